@@ -19,13 +19,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallymq.proto.certificates import common_names
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.transport.tls import period_problem
 from tallymq.service.auth.authority import UNREADABLE, Authority, RequestUnusable, is_issued_by
 from tallymq.service.bootstrap.files import write
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.tasks import Tasks

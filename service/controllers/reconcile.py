@@ -17,14 +17,13 @@ from msgspec import structs
 
 from tallymq.proto.broker_logic.layout import first_count
 from tallymq.proto.broker_logic.topics import ensure_command, is_in_sync
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.controllers.removal import Removal
 from tallymq.service.core import leaderless
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_on_shard, is_unknown_to_metadata, put_group
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import group_pages, group_pages_of, has_group_remnants, topic_pages
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices

@@ -10,14 +10,13 @@ from heapq import nlargest
 
 import structlog
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.admin.cluster.nodes import StalledGroup
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import KEEP_ALIVE_S, REMEMBERED_S, Usage
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.host import Shard
 from tallymq.service.core.messaging import Messaging

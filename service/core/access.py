@@ -9,10 +9,9 @@ from typing import NamedTuple
 import structlog
 
 from tallymq.proto.broker_logic.reserved_groups import topic_of_reserved
-from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import is_public
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.policy import CLUSTER, PERMISSIONS, UNRESOLVED, Action, Kind, Policy, Resource
 from tallymq.service.core.revocation import OpenCalls
 from tallymq.txn.metadata import access

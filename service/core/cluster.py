@@ -8,14 +8,13 @@ from typing import Any, Protocol, TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
 from tallymq.proto.broker_logic.model import NodeAddress
-from tallymq.proto.refusals import Error
 from tallymq.raftlog import errors as raftlog_errors
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.proposal_future import outcome_of
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.revocation import Revocations
 from tallymq.service.core import current_change
-from tallymq.service.core.errors import Refused, from_exception, from_outcome
+from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.host import Host, Shard
 from tallymq.service.core.leaderless import Leaderless
 from tallymq.service.core.survey import ask_each

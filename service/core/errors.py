@@ -9,7 +9,16 @@ from tallymq.proto.broker_logic.errors import DETAIL_BYTES_MAX, Error, Refused, 
 from tallymq.proto.refusals import CLIENT, REFUSALS, Refusal
 from tallymq.raftlog import errors as raftlog_errors
 
-__all__ = ["DETAIL_BYTES_MAX", "Refused", "clipped", "errors_page", "from_exception", "from_outcome", "shards_text"]
+__all__ = [
+    "DETAIL_BYTES_MAX",
+    "Error",
+    "Refused",
+    "clipped",
+    "errors_page",
+    "from_exception",
+    "from_outcome",
+    "shards_text",
+]
 
 PAGE_COLUMNS_MAX = 120
 

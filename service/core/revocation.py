@@ -6,8 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 
 RECHECK_S = 2.0
 """Interval at which a stream that no node holds, and that makes no other calls, asks whether it is still allowed."""

@@ -6,9 +6,8 @@ from collections.abc import Sequence
 
 from tallymq.proto.broker_logic.model import Route, ShardLeader
 from tallymq.proto.broker_logic.validation import check_items, check_name
-from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.queries.epoch import epoch_of
 
 ROUTE_TOPICS_MAX = 256

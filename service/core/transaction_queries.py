@@ -10,9 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.txn.model.answers import DecisionInfo, HalfInfo
 from tallymq.txn.model.bits import pack, unpack

@@ -7,9 +7,8 @@ the shard's members. Once committed, it holds while a node is down, too.
 
 from __future__ import annotations
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.txn.model.commands import RaiseVersion
 from tallymq.txn.model.types import MACHINE_VERSION_11

@@ -9,11 +9,10 @@ import ssl
 from typing import Any
 
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
-from tallymq.proto.refusals import Error
 from tallymq.service.auth.revocation import issue_time_ms
 from tallymq.service.config.loading import SettingsError, is_ip, listening_keys
 from tallymq.service.config.settings import Address, ServerSettings
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 
 

@@ -15,8 +15,7 @@ from msgspec import inspect
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.validation import BITS_BYTES_MAX
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import Signature
 
 _Check = Callable[[Any], None]

@@ -12,11 +12,10 @@ import xxhash
 from msgspec import Struct, field
 
 from tallymq.proto.broker_logic.model import Route
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.revocation import Revocations
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.routing import find_route

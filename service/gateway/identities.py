@@ -6,10 +6,9 @@ import hashlib
 import time
 from collections import OrderedDict
 
-from tallymq.proto.refusals import Error
 from tallymq.service.auth.certificates import MAKE_CERTIFICATE
 from tallymq.service.core.access import SYSTEM, Principal
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Signature, is_access_key
 from tallymq.service.core.identity.verifier import Verifier
 from tallymq.service.core.operations.calls import Calls

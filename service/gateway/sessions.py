@@ -12,10 +12,9 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.router import TRANSIENT
 from tallymq.service.core.forwarding.rpc import Rpc, Unreachable

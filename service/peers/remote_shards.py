@@ -18,10 +18,9 @@ import msgspec
 import structlog
 
 from tallymq.proto import relay_pb2
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.host import Shard
 from tallymq.service.core.time_slices import answer_of
 from tallymq.service.peers.rpc import PeerRpc

@@ -12,11 +12,10 @@ import structlog
 from msgspec.structs import asdict, replace
 
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
-from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused, clipped
+from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.directory import NodeDirectory
 from tallymq.service.core.forwarding.rpc import Rpc

@@ -12,9 +12,8 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.tasks import Tasks
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.model import Delivered, Sink
 from tallymq.service.core.consume.unsent import STALLED_S
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.model.commands import LeasedRange
 
 CREDIT_RECORDS_MAX = 1_000_000

@@ -13,8 +13,7 @@ from typing import Any, get_type_hints
 
 import msgspec
 
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 
 _WIDE_INTEGER = 1
 """The extension type of a bit set that exceeds MessagePack's 64-bit integers."""

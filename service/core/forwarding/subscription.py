@@ -7,11 +7,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from tallymq.proto.broker_logic.validation import FETCH_BYTES_MAX, RECORDS_DEFAULT
-from tallymq.proto.refusals import Error
 from tallymq.service.core.consume.model import Delivered, Sink
 from tallymq.service.core.consume.subscription import SINK_BYTES_MAX, check_credit, stalled_error
 from tallymq.service.core.consume.unsent import STALLED_S
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.forwarding.poller import RETRY_S, part
 from tallymq.txn.model.commands import LeasedRange
 

@@ -14,9 +14,8 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from tallymq.proto.credentials import CREDENTIAL_BYTES_MAX, JWT, KEY_ID
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.failures import FailedLogins
 
 HEADERS_MAX = 4

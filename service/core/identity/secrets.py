@@ -10,10 +10,9 @@ from contextlib import suppress
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import SettingsError, unreadable
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 
 KEY_LENGTH_MIN = 32
 FILE_BYTES_MAX = 4_096

@@ -11,11 +11,10 @@ from typing import Any
 import jwt
 
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX
-from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import check_protected
 from tallymq.service.core.identity.issuer_keys import IssuerKeys
 from tallymq.service.core.identity.key_formats import KeysUnusable

@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING
 import structlog
 
 from tallymq.proto.access_keys import digest_of
-from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Signature, check_protected, is_access_key
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.watching import LEADER_REPLY_S_MAX, catch_up_with_leader

@@ -12,9 +12,8 @@ import structlog
 
 from tallymq.proto.broker_logic.limits import TopicLimits
 from tallymq.proto.broker_logic.model import EncodedBatch, Frame
-from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.policy import INTERVAL_S, OverloadPolicy, Stage
 from tallymq.service.observability.metrics import Metrics

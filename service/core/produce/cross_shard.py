@@ -6,9 +6,8 @@ from collections.abc import Sequence
 
 from tallymq.proto.broker_logic.translation import with_role
 from tallymq.proto.broker_logic.validation import PARTICIPANTS_MAX, TIME_MS_MAX, check_items, check_present, check_range
-from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.produce.model import HalfFrame
 from tallymq.txn.model.commands import Prepare, machine_version

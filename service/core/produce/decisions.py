@@ -7,10 +7,9 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.errors import OutcomeUnknown
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import enable_in_order
 from tallymq.txn.messages.transaction import contradicted

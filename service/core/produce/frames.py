@@ -26,9 +26,8 @@ from tallymq.proto.broker_logic.validation import (
     check_optional_name,
     check_range,
 )
-from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused, from_outcome
+from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.admission import Admission
 from tallymq.service.core.produce.cross_shard import cross_shard_command

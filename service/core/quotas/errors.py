@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.metadata.tenant import is_tenant
 
 RETRY_MS = 1_000

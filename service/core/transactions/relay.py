@@ -18,8 +18,7 @@ import structlog
 from tallymq.proto import relay_pb2
 from tallymq.proto.broker_logic.encoding import check_message
 from tallymq.proto.broker_logic.validation import bits_of, bits_to_bytes
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.transactions.check_messages import parse_check
 from tallymq.service.core.transactions.model import Check
 from tallymq.service.core.transactions.producers import CheckQueue, CheckTimeout, OpenCheck, Producers

@@ -16,12 +16,11 @@ from msgspec import Struct
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.validation import check_present, check_range
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.errors import StoreFailed, TooManyTombstones
 from tallymq.service.core import current_change
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.backups.pages import Page, PageReader
 

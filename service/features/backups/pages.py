@@ -11,9 +11,8 @@ from typing import TYPE_CHECKING, TypeVar
 from msgspec import Struct
 
 from tallymq.proto.backup_records import encode_body, encode_pair
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 
 if TYPE_CHECKING:
     from tallymq.raftlog.snapshot.export import ShardExport

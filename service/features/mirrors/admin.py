@@ -11,11 +11,10 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.layout import set_size
 from tallymq.proto.broker_logic.validation import check_name
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.upgrade import require_version

@@ -14,11 +14,10 @@ from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic.batches import check_batch, describe_batch, hashes_of_keys
 from tallymq.proto.broker_logic.layout import first_count, set_size
 from tallymq.proto.broker_logic.model import EncodedBatch, Frame
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.node.proposal_future import outcome_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.positions import join_shard
-from tallymq.service.core.errors import Refused, from_exception, from_outcome
+from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.overload.admission import Admission
 from tallymq.service.core.upgrade import require_version
 from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, Link, Page, Progress, Read

@@ -11,9 +11,8 @@ from google.protobuf.message import Message
 
 from tallymq.proto import CLUSTER_KEY, FORWARD_KEY, FORWARD_TO_LEADER, admin_pb2, admin_pb2_grpc
 from tallymq.proto.credentials import AUTHORIZATION_KEY
-from tallymq.proto.refusals import Error
 from tallymq.service.bootstrap.calls import CHANNEL_OPTIONS
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import time_left_s
 from tallymq.service.features.mirrors.model import Login, Page, Read, SourceTopic
 from tallymq.service.features.mirrors.wire import fields_of, struct_of

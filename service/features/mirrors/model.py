@@ -9,8 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from tallymq.proto.broker_logic.layout import first_count
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.mirror import Checkpoint, Copy, Finished, Mirror

@@ -11,10 +11,9 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.validation import check_items, check_name, check_text
 from tallymq.proto.credentials import ACCESS_KEY, CREDENTIAL_BYTES_MAX, JWT
-from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import Address
 from tallymq.service.config.values import BadValue, read_address
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.features.mirrors.model import GROUPS_MAX, Login
 from tallymq.txn.model.mirror import Mirror
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from tallymq.proto.broker_logic.broadcast import ReadOptions
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.features.mqtt.feeds import GONE
 from tallymq.service.features.mqtt.model import Place, Progress
 

@@ -14,10 +14,9 @@ from itertools import zip_longest
 from typing import Protocol
 
 from tallymq.proto.broker_logic.broadcast import Page, Position, ReadOptions, position_of
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.features.mqtt.calls import RETRY_S

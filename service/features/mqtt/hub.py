@@ -16,10 +16,9 @@ from itertools import count
 
 import structlog
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.tasks import Tasks

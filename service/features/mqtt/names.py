@@ -6,8 +6,7 @@ import re
 from typing import Generic, TypeVar
 
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 
 LEVELS_MAX = 32
 """Per filter."""

@@ -13,10 +13,9 @@ from time import monotonic
 
 from msgspec import msgpack
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.coalescing import BATCH_CALLS_MAX, Coalescer
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message
 from tallymq.service.core.simple.records import encode_records

@@ -11,9 +11,8 @@ from itertools import groupby
 import structlog
 from msgspec import msgpack
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mqtt.calls import on_store
 from tallymq.service.features.mqtt.checkpoints import Checkpoints

@@ -14,11 +14,10 @@ from msgspec import Struct, msgpack
 
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_present, check_range, check_text
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.upgrade import require_version

@@ -11,10 +11,9 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.broadcast import Position
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mqtt.calls import on_store
 from tallymq.service.features.mqtt.catalog import Catalog

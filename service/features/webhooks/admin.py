@@ -7,10 +7,9 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused, from_outcome
+from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.operations.model import Permission
 from tallymq.service.core.upgrade import require_version

@@ -9,8 +9,7 @@ from contextlib import suppress
 from yarl import URL
 
 from tallymq.proto.broker_logic.validation import check_text
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.txn.model.webhook import WebhookSecret
 

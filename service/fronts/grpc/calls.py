@@ -17,10 +17,9 @@ from google.protobuf.message import Message
 from tallymq.proto import CLUSTER_KEY, FORWARD_KEY, FORWARD_TO_LEADER, FORWARD_TO_NODE
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_node_name, check_text
 from tallymq.proto.credentials import AUTHORIZATION_KEY
-from tallymq.proto.refusals import Error
 from tallymq.service.auth.revocation import issue_time_ms
 from tallymq.service.core.access import Principal
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.identity.authenticator import Authenticator, Caller, certified_principal
 from tallymq.service.core.lifecycle import Draining, deadline
 from tallymq.service.core.retries import for_call

@@ -14,8 +14,7 @@ from google.protobuf.message import DecodeError, Message
 
 from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic.batches import BATCHES_MAX
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 
 _Message = TypeVar("_Message", bound=Message)
 

@@ -20,8 +20,7 @@ from grpc_health.v1 import health, health_pb2
 from grpc_reflection.v1alpha import _async as reflection_aio
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import from_exception
+from tallymq.service.core.errors import Error, from_exception
 from tallymq.service.fronts.grpc.calls import Context, GenericHandler, serialize
 from tallymq.service.fronts.grpc.fields import decode
 from tallymq.service.fronts.grpc.status import abort

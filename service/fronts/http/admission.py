@@ -8,8 +8,7 @@ from collections.abc import Awaitable, Callable
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.http.problems import malformed
 from tallymq.service.fronts.http.server import HEAD_BYTES_MAX, WRITE_S_MAX, Connection
 

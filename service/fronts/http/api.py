@@ -11,9 +11,8 @@ import structlog
 from aiohttp import web
 
 from tallymq.proto.broker_logic.validation import WAIT_MS_MAX
-from tallymq.proto.refusals import Error
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.fronts.http.admin import ADMIN_ROUTES

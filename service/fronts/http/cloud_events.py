@@ -16,8 +16,7 @@ from msgspec import Raw
 
 from tallymq.proto.broker_logic.batches import HEADERS_MAX
 from tallymq.proto.broker_logic.validation import check_items
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.model import MESSAGES_MAX, Received
 from tallymq.service.fronts.http.json_text import as_json, is_json_type, media_type, parse_json
 

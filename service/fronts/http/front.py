@@ -9,13 +9,12 @@ from functools import partial
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from tallymq.proto.refusals import Error
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.addresses import dialable
 from tallymq.service.config.loading import api_key, http_keys, is_loopback
 from tallymq.service.config.settings import Address, ServerSettings
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.fronts.http.api import Api
 from tallymq.service.fronts.http.console.mount import is_console

@@ -8,10 +8,9 @@ from urllib.parse import quote, unquote
 
 from aiohttp import web
 
-from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import is_ip, is_loopback
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.fronts.listening import certified_caller
 

@@ -13,8 +13,7 @@ from aiohttp import web
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from tallymq.proto.broker_logic.validation import check_items
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Received, StoredMessage, fields_of
 from tallymq.service.fronts.http import cloud_events
 from tallymq.service.fronts.http.cloud_events import CONTENT_TYPE, text_of

@@ -8,8 +8,7 @@ from collections.abc import Iterable
 import msgspec
 from aiohttp import web
 
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 
 PROBLEM_TYPE = "application/problem+json"
 RETRY_AFTER_S = 1

@@ -11,9 +11,8 @@ from aiohttp import web
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import Address
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.retries import Repeat
 from tallymq.service.fronts.http.admission import Admission
 from tallymq.service.fronts.http.api import ROUTES, path_pattern

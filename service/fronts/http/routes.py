@@ -14,10 +14,9 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta, Struct
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.retries import for_call
 from tallymq.service.fronts.http.json_text import is_json_type, media_type, parse_json
 from tallymq.service.fronts.http.problems import malformed

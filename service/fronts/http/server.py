@@ -18,10 +18,9 @@ import structlog
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong  # noqa: TID251
 
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.transport.acceptor import HANDSHAKES_MAX, Acceptor, address_text, first_of_busiest
 from tallymq.raftlog.transport.tls import why
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.http.problems import PROBLEM_TYPE, malformed, problem_document, problem_response, status_of
 
 SPARE_CONNECTIONS = 64

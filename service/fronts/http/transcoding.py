@@ -19,8 +19,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from tallymq.proto import messaging_pb2
 from tallymq.proto.json_numbers import STRING_FORMS
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.admin.handlers import snake_case
 from tallymq.service.fronts.http.messages import Content, StringForm, body_fields
 from tallymq.service.fronts.http.problems import malformed

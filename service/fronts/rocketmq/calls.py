@@ -16,10 +16,9 @@ from google.protobuf.message import Message
 
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.credentials import AUTHORIZATION_KEY, KEY_ID
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.identity.authenticator import Signature, certified_principal
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.quotas.connections import Connection

@@ -8,9 +8,8 @@ from collections.abc import Sequence
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.broker_logic.filters import ANY_TAG, filter_of
 from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, LEASE_MS_MIN, WAIT_MS_MAX, check_items
-from tallymq.proto.refusals import Error
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import deadline, time_left_s
 from tallymq.service.core.simple.model import MESSAGES_MAX, Received
 from tallymq.service.core.simple.records import split_by_plain_size

@@ -7,10 +7,9 @@ from contextlib import suppress
 
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.broker_logic.groups import GroupSettings, with_defaults
-from tallymq.proto.refusals import Error
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.fronts.rocketmq.calls import Call
 from tallymq.service.fronts.rocketmq.consuming import POLLING_MS_DEFAULT

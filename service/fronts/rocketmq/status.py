@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.grpc.status import NOT_DEFINITE
 
 OK = pb.Status(code=pb.OK, message="OK")

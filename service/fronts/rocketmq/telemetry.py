@@ -6,9 +6,8 @@ import asyncio
 
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.broker_logic.validation import check_items
-from tallymq.proto.refusals import Error
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.simple.model import TransactionCheck
 from tallymq.service.core.tasks import Tasks

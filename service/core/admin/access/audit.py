@@ -13,10 +13,9 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.policy import tenant_of
 from tallymq.txn.metadata import audit
 from tallymq.txn.model.audit import AuditRecord

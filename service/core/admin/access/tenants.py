@@ -6,10 +6,9 @@ from dataclasses import dataclass
 
 from tallymq.proto.broker_logic.quotas import TOPICS_MAX, Account, check_quotas, subject_of_tenant
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused, from_outcome
+from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.quotas.accounts import Accounts
 from tallymq.service.core.replica_queries import group_pages
 from tallymq.service.core.upgrade import require_version

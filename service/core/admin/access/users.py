@@ -13,10 +13,9 @@ from msgspec.structs import replace
 
 from tallymq.proto.access_keys import KEY_ID, digest_of
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX, check_items, check_name, check_range, check_text
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.policy import Kind, tenant_of
 from tallymq.service.core.upgrade import require_version

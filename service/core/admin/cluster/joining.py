@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 import structlog
 
 from tallymq.proto.broker_logic.validation import check_range, check_text
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, PARTIAL_REPLICATION_FORMAT_VERSION
 from tallymq.service.auth.authority import Authority, RequestUnusable, SigningRequest
 from tallymq.service.auth.join_identity import JoinIdentity
@@ -22,7 +21,7 @@ from tallymq.service.core.admin.cluster.membership import check_applies
 from tallymq.service.core.admin.cluster.nodes import NodeStatus, node_statuses
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import concerns
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import HEALTHY
 from tallymq.service.core.replica_queries import members
 from tallymq.service.core.topology import MEMBERS, names_of

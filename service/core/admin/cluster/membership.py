@@ -24,7 +24,6 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.membership import ChangeRejection
 from tallymq.raftlog.node.placement import DesiredMembers
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
@@ -35,7 +34,7 @@ from tallymq.service.core.admin.cluster import plans
 from tallymq.service.core.admin.cluster.plans import Replicas, Step, StepKind
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import about_to_change
-from tallymq.service.core.errors import Refused, clipped, from_outcome
+from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.leaderless import Absences, leaderless_text
 from tallymq.service.core.replica_queries import Members, members

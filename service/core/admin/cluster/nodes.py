@@ -15,7 +15,6 @@ from importlib.metadata import version
 from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_optional_name, check_range
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.auth.certificates import SHOWN_TO
@@ -24,7 +23,7 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused, clipped
+from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.replica_queries import count_dead_letters
 from tallymq.txn.model.access import AuthMode

@@ -11,10 +11,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.placement import DesiredMembers
-from tallymq.service.core.errors import SHARDS_NAMED_MAX, Refused
+from tallymq.service.core.errors import SHARDS_NAMED_MAX, Error, Refused
 
 
 class StepKind(Enum):

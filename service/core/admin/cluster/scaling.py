@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.validation import check_node_name, check_range
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.added_shards import first_entry
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN, NodePlace
@@ -21,7 +20,7 @@ from tallymq.service.core.admin.cluster import plans
 from tallymq.service.core.admin.cluster.membership import check_applies, replicas_of
 from tallymq.service.core.admin.cluster.plans import Replicas, Step
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.replica_queries import members
 from tallymq.service.core.topology import members_of, next_layout, places_of
 from tallymq.service.core.upgrade import require_support, require_version

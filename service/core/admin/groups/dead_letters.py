@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from tallymq.proto.broker_logic.dead_letters import Handled, Listed, Page, Selection, check_selection
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import group_record
 from tallymq.service.core.survey import ask_each

@@ -32,7 +32,6 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
@@ -40,7 +39,7 @@ from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.consume.groups import deletion_of, ensure_in_metadata, is_unknown_to_metadata
 from tallymq.service.core.consume.groups import put_group as to_command
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.leaderless import ELECTION_WAIT_MS
 from tallymq.service.core.replica_queries import (

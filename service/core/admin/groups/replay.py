@@ -10,11 +10,10 @@ from msgspec.structs import asdict
 
 from tallymq.proto.broker_logic.resets import ResetRequest, ResetResult, begin_command, check_reset, queues_to_reset
 from tallymq.proto.broker_logic.search import Found, Search, check_search, scan
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.groups.handlers import find_group
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import reset_plans
 from tallymq.service.core.survey import ask_each

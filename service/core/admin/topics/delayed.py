@@ -7,10 +7,9 @@ from typing import Any
 
 from tallymq.proto.broker_logic.delayed import DelayedPage, check_listing, page_of
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_id
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import shards_of
 from tallymq.service.core.survey import ask_each, known

@@ -25,13 +25,12 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.topics.shard_loads import ShardLoads
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import deliveries_of
 from tallymq.service.core.consume.model import Delivered
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.replica_queries import deletion_progress, has_all_queues, shards_of, topic_queues

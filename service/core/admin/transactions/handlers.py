@@ -23,14 +23,13 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.proto.refusals import Error
 from tallymq.proto.slices import cut, positions_of
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.transactions.key_search import find_in_doubt
 from tallymq.service.core.admin.transactions.timeline import Event, coordinator_id, timeline
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import concerns
-from tallymq.service.core.errors import Refused, clipped, from_outcome
+from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.survey import known
 from tallymq.service.core.tasks import Tasks

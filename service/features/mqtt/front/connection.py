@@ -11,9 +11,8 @@ from dataclasses import dataclass
 
 import structlog
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.identity.authenticator import Caller, is_access_key
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mqtt.front import packets, reasons

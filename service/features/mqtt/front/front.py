@@ -10,13 +10,12 @@ from contextlib import suppress
 import structlog
 from aiohttp import web
 
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
 from tallymq.raftlog.transport.tls import why
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mqtt.front.connection import CONNECT_S, Connection, PartialPackets

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 
 
 class Reason(IntEnum):

@@ -13,10 +13,9 @@ from urllib.parse import parse_qsl, quote, unquote
 import structlog
 from aiohttp import web
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused, clipped, from_exception
+from tallymq.service.core.errors import Error, Refused, clipped, from_exception
 from tallymq.service.core.identity.authenticator import protects_secrets
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.retries import Repeat

@@ -7,8 +7,7 @@ import asyncio
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.rpc import Unreachable
 from tallymq.service.fronts.http.console.visit import Visit
 

@@ -8,12 +8,11 @@ from typing import Any, Literal, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
 from tallymq.proto.parsing import ParseError
-from tallymq.proto.refusals import Error
 from tallymq.service.core import policy
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.access.users import AuthStatus
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.txn.model.access import AuthMode, UserState
 

@@ -12,8 +12,7 @@ from tallymq._cluster.survey import Answer, Survey
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.http.console.survey import ANSWER_S_MAX, survey
 from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, url
 

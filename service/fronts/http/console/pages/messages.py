@@ -13,8 +13,7 @@ from tallymq.exceptions import DecodeError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.dead_letters import PLACE, Place
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.model import Message
 from tallymq.service.fronts.http.console.pages.topics import get_topic
 from tallymq.service.fronts.http.console.visit import (

@@ -12,9 +12,8 @@ from typing import NamedTuple
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.encoding import transaction_message
-from tallymq.proto.refusals import Error
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.http.console.visit import ROWS, Done, Page, View, Visit, url
 from tallymq.service.fronts.http.deliveries import Listed, listed
 
