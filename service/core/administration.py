@@ -53,6 +53,7 @@ class Administration:
         self.monitoring = add(MonitoringAdmin(cluster.node, settings.data))
         self.membership = add(MembershipAdmin(cluster, identity, absences, is_standalone=is_standalone))
         self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority))
+        add(self.groups.filter_claims)
         add(TopicAdmin(cluster, authorizer, draining, spread_queues=settings.spread_queues))
         add(ReplayAdmin(cluster))
         add(DeadLetterAdmin(cluster))

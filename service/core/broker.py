@@ -10,10 +10,11 @@ from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_subscription
-from tallymq.service.core.consume.filter_claims import FilterClaims
+from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.consume.filter_holds import FilterHolds
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.model import ConsumerOptions, Sink
+from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.dispatch import Dispatcher
 from tallymq.service.core.errors import Refused
@@ -50,11 +51,12 @@ class Broker:
         checks: Checks,
         consumers: Consumers,
         leases: Leases,
-        filter_claims: FilterClaims,
         metrics: Metrics,
         draining: Draining,
     ) -> None:
-        self._handlers = dispatcher.add(Messaging(cluster, authorizer, frames, consumers, leases, filter_claims))
+        self._handlers = dispatcher.add(Messaging(cluster, authorizer, frames, consumers))
+        for handlers in (leases, QueueReads(cluster, consumers.watches), DeadLetterReads(cluster, authorizer)):
+            dispatcher.add(handlers)
         self.node = cluster.node
         self.cluster_name = cluster.name
         self.dispatcher = dispatcher
@@ -72,10 +74,10 @@ class Broker:
         self.check_producer = call.bind(Messaging.check_producer)
         self.fetch = call.bind(Messaging.fetch)
         self.join_group = call.bind(Messaging.join_group)
-        self.acknowledge = call.bind(Messaging.acknowledge)
-        self.negative_acknowledge = call.bind(Messaging.negative_acknowledge)
-        self.extend = call.bind(Messaging.extend)
-        self.release = call.bind(Messaging.release)
+        self.acknowledge = call.bind(Leases.acknowledge)
+        self.negative_acknowledge = call.bind(Leases.negative_acknowledge)
+        self.extend = call.bind(Leases.extend)
+        self.release = call.bind(Leases.release)
         self._authorizer = authorizer
         self._frames = frames
         self._metadata_wait = self._handlers.metadata_wait

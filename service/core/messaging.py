@@ -1,23 +1,17 @@
-"""The handlers of routing, produce and consume, for the shards that this node leads."""
+"""The handlers of routing, produce and fetch, for the shards that this node leads."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
 
-from tallymq.proto.broker_logic.broadcast import ReadOptions, ShardPage
-from tallymq.proto.broker_logic.filters import Filter
-from tallymq.proto.broker_logic.model import Ranges, Route
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.proto.broker_logic.model import Route
+from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_fetch
-from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
-from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.consume.filter_holds import FilterHolds
-from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.model import ConsumerOptions, Delivered
 from tallymq.service.core.consume.presence import Usage
-from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.metadata_wait import MetadataWait
 from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame, Handle
@@ -25,7 +19,7 @@ from tallymq.service.core.routing import find_route
 from tallymq.service.core.time_slices import Pace
 from tallymq.service.core.transactions.halves import Half, read_halves
 from tallymq.txn.metadata.tenant import tenant_subject
-from tallymq.txn.model.commands import Decision, LeasedRange
+from tallymq.txn.model.commands import Decision
 from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
 from tallymq.txn.queries import quotas
 
@@ -35,25 +29,13 @@ class Messaging:
 
     filter_holds: FilterHolds
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        authorizer: Authorizer,
-        frames: Frames,
-        consumers: Consumers,
-        leases: Leases,
-        filter_claims: FilterClaims,
-    ) -> None:
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, frames: Frames, consumers: Consumers) -> None:
         self.pace = Pace()
         self.metadata_wait = MetadataWait(cluster)
         self._cluster = cluster
         self._authorizer = authorizer
         self._frames = frames
         self._consumers = consumers
-        self._leases = leases
-        self._filter_claims = filter_claims
-        self._dead_letters = DeadLetterReads(cluster)
-        self._reads = QueueReads(cluster, consumers.watches)
 
     async def route(self, principal: Principal, topics: Sequence[str] = ()) -> Route:
         """Return the nodes, the shard leaders and the placement of `topics`."""
@@ -135,86 +117,6 @@ class Messaging:
     async def group_usage(self, principal: Principal, groups: Sequence[str]) -> Usage:
         """Return how long ago these groups had consumers on this node."""
         return self._consumers.presence.usage(groups)
-
-    async def claim_filter(self, principal: Principal, group: str, topic: str, wanted: Filter) -> None:
-        """On the metadata shard's leader: set a group's filter, unless a live consumer has stated another."""
-        await self._filter_claims.claim(principal.name, group, topic, wanted)
-
-    async def hold_filter(self, principal: Principal, group: str, topic: str, wanted: Filter) -> None:
-        """As `claim_filter`, then count as a live consumer until the call returns, which takes a moment."""
-        await self._filter_claims.hold(principal.name, group, topic, wanted)
-
-    # Broadcast reads of one shard that this node leads. `offsets` has the reader's next offset by queue.
-
-    async def start_offsets(
-        self, principal: Principal, options: ReadOptions, topic_id: int, shard: int, queues: list[int]
-    ) -> list[int]:
-        """Return where a read without a cursor starts on each queue."""
-        return await self._reads.starts(options, topic_id, shard, queues)
-
-    async def wait_for_offsets(
-        self, principal: Principal, topic: str, topic_id: int, shard: int, offsets: dict[int, int], wait_ms: int
-    ) -> bool:
-        """Return whether there is anything to read, waiting up to `wait_ms` for it."""
-        return await self._reads.wait(topic, topic_id, shard, offsets, wait_ms)
-
-    async def read_queues(
-        self, principal: Principal, options: ReadOptions, topic_id: int, shard: int, offsets: dict[int, int]
-    ) -> ShardPage:
-        """Return stored messages without leasing them."""
-        return await self._reads.read(options, topic_id, shard, offsets)
-
-    # Settle leases of one shard. Each call returns, per range, whether its lease was still held.
-
-    async def acknowledge(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
-        """Mark messages as handled."""
-        return await self._leases.acknowledge(group, ranges)
-
-    async def negative_acknowledge(
-        self,
-        principal: Principal,
-        group: str,
-        ranges: Ranges,
-        *,
-        delay_ms: int = 0,
-        reason: str = "",
-        dead_letter: bool = False,
-    ) -> list[bool]:
-        """Schedule messages for redelivery, or make them dead letters."""
-        return await self._leases.negative_acknowledge(group, ranges, delay_ms, reason, dead_letter)
-
-    async def extend(
-        self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int, begin_attempt: bool = False
-    ) -> list[bool]:
-        """Let leases run for `lease_ms` from now."""
-        held = await self._leases.extend(group, ranges, lease_ms, begin_attempt)
-        self._consumers.presence.seen(group)
-        return held
-
-    async def renew(self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int) -> list[bool]:
-        """Like `extend`, but a range that is already acknowledged counts as no longer held."""
-        await self.extend(principal, group, ranges, lease_ms=lease_ms)
-        return self._leases.still_leased(group, ranges)
-
-    async def release(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
-        """Give back messages that were not handled."""
-        return await self._leases.release(group, ranges)
-
-    # Consume a group's dead letters on one shard that this node leads
-
-    async def lease_dead_letters(
-        self, principal: Principal, group: str, shard: int, records_max: int, lease_ms: int
-    ) -> list[Delivered]:
-        """Lease dead letters of the topics that the caller may consume."""
-
-        def may_read(topic: str) -> bool:
-            return self._authorizer.allows(principal, Action.CONSUME, Resource("topic", topic))
-
-        return await self._dead_letters.lease(group, shard, records_max, lease_ms, may_read)
-
-    async def settle_dead_letter(self, principal: Principal, group: str, leased: LeasedRange, lease_ms: int) -> None:
-        """Let the lease of one dead letter run for `lease_ms` from now, or with 0 delete the dead letter."""
-        await self._dead_letters.settle(group, leased, lease_ms)
 
     async def _admit(self, frame: Frame) -> None:
         await self.metadata_wait.wait(frame, {batch.topic for batch in frame.batches})

@@ -180,7 +180,6 @@ class Parts:
             checks=self.checks,
             consumers=self.consumers,
             leases=leases,
-            filter_claims=self.admin.groups.filter_claims,
             metrics=metrics,
             draining=self.draining,
         )

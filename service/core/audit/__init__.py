@@ -1,6 +1,6 @@
 """Writes the audit log.
 
-`changes` wraps the operations whose rows ask for it, and `core.current_change` lets their first proposal store a record
-before it. `catalog` says which arguments are recorded. `denials` aggregates denials. `outbox` takes records to the
-metadata shard's leader.
+`recorder` wraps the operations whose rows ask for it. Through `core.current_change`, the first proposal of such a call
+stores a record before it (`changes`). `catalog` says which arguments are recorded. `denials` aggregates denials.
+`outbox` takes records to the metadata shard's leader.
 """

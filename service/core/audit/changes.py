@@ -6,18 +6,13 @@ command that would leave the metadata as it is.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
 from msgspec.structs import replace
 
-from tallymq.proto.refusals import Error
-from tallymq.service.core import current_change
 from tallymq.service.core.access import Principal
 from tallymq.service.core.audit import catalog
-from tallymq.service.core.audit.denials import Denials
 from tallymq.service.core.audit.outbox import ELECTION_S, LASTING_ERRORS, Outbox, write_to_log
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused, from_exception
+from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import time_left_s
 from tallymq.service.core.operations.model import Arguments, Audit
@@ -27,46 +22,10 @@ from tallymq.txn.model.commands import Barrier, Command, Entry, RaiseVersion
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Delete, Put
 
-RESULT_S = 1.0
-"""How long a reply waits for its result to be stored."""
-BAD_TOKENS = frozenset({Error.TOKEN_UNKNOWN, Error.TOKEN_USED, Error.TOKEN_EXPIRED})
-"""Denials that do not come from the authorizer."""
-
 _NO_CHANGE = (RaiseVersion, Barrier)
 
 
-async def record_change(
-    cluster: Cluster,
-    outbox: Outbox,
-    denials: Denials,
-    name: str,
-    audit: Audit,
-    call: Callable[[Arguments], Awaitable[object]],
-    arguments: Arguments,
-) -> object:
-    """Make a call and record it. A call within another change is part of that one."""
-    outer = current_change.current.get()
-    if isinstance(outer, _Change) and not outer.has_ended:
-        return await call(arguments)
-    change = _Change(cluster, outbox, name, audit, arguments)
-    token, result = current_change.current.set(change), "OUTCOME_UNKNOWN"
-    try:
-        reply = await call(arguments)
-        result = "OK"
-    except Exception as error:
-        result = from_exception(error).name
-        if result in BAD_TOKENS:
-            denials.note(change.principal, change.action, ("cluster", ""), result)
-        raise
-    finally:
-        current_change.current.reset(token)
-        record = change.end(result)
-    if record is not None:
-        await outbox.wait(record, _within_deadline(RESULT_S))
-    return reply
-
-
-class _Change:
+class Change:
     """One call of an operation. Tasks that it starts inherit it, and may outlive it."""
 
     def __init__(self, cluster: Cluster, outbox: Outbox, name: str, audit: Audit, arguments: Arguments) -> None:
@@ -125,7 +84,7 @@ class _Change:
         """Wait for the record to be stored. An operator must be able to act even if that is impossible."""
         record = self._record = self._new_record()
         self._outbox.put(record)
-        if not await self._outbox.wait(record, _within_deadline(ELECTION_S)):
+        if not await self._outbox.wait(record, within_deadline(ELECTION_S)):
             write_to_log(record)
 
     def _new_record(self) -> AuditRecord:
@@ -144,7 +103,7 @@ def _result_without_change(shard: Shard, command: Command) -> Result | None:
     return result if is_same else None
 
 
-def _within_deadline(seconds: float) -> float:
+def within_deadline(seconds: float) -> float:
     """Return a wait that leaves the caller at least half of its time."""
     left_s = time_left_s()
     return seconds if left_s is None else min(seconds, left_s / 2)

@@ -59,6 +59,7 @@ class Consumers:
         self._draining = draining
         self.watches = Watches(cluster, draining)
         self.presence = Presence()
+        leases.on_extended = self.presence.seen
         self._subscriptions: set[Subscription] = set()
         self._fetches: dict[asyncio.Event, tuple[TopicInfo, Member]] = {}
         self._unsent = Unsent()

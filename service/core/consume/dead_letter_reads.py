@@ -12,6 +12,7 @@ from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, check_name, check_range, check_ranges
 from tallymq.proto.refusals import Error
 from tallymq.proto.slices import Sliced
+from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -38,24 +39,29 @@ _Key = tuple[int, int, int]
 class DeadLetterReads:
     """The readers of dead letters on the shards that this node leads. Methods raise Refused."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, authorizer: Authorizer) -> None:
+        self._authorizer = authorizer
         self._cluster = cluster
         self._leased: dict[str, dict[_Key, float]] = {}
         """By group, the loop time at which each lease ends."""
 
-    async def lease(
-        self, group: str, shard_number: int, records_max: int, lease_ms: int, may_read: Callable[[str], bool]
+    async def lease_dead_letters(
+        self, principal: Principal, group: str, shard: int, records_max: int, lease_ms: int
     ) -> list[Delivered]:
-        """Lease a group's dead letters on one shard, from the topics that `may_read` accepts."""
+        """Lease a group's dead letters on one shard, from the topics that the caller may consume."""
+
+        def may_read(topic: str) -> bool:
+            return self._authorizer.allows(principal, Action.CONSUME, Resource("topic", topic))
+
         check_name(group, "consumer_group")
         check_range(records_max, 1, LEASED_MAX, "records_max")
         check_range(lease_ms, 1, LEASE_MS_MAX, "lease_ms")
-        shard = self._cluster.shard_of_handle(shard_number)
-        await self._cluster.catch_up(shard)
+        led = self._cluster.shard_of_handle(shard)
+        await self._cluster.catch_up(led)
         self._expire(group)
         found: list[Delivered] = []
         size = 0
-        async for queue, letter in self._letters(shard, group, may_read):
+        async for queue, letter in self._letters(led, group, may_read):
             key = (_token(queue), queue.queue, letter.offset)
             if key in self._leased.get(group, ()):
                 continue
@@ -63,13 +69,13 @@ class DeadLetterReads:
             # It is leased before it is read, so that a damaged one does not block the rest.
             if (found and size > READ_BYTES_MAX) or not self._hold(group, key, lease_ms):
                 break
-            found.append(_delivered(shard, queue, letter, lease_ms))
+            found.append(_delivered(led, queue, letter, lease_ms))
             if len(found) == records_max:
                 break
             await self._cluster.query_slice.pause()
         return found
 
-    async def settle(self, group: str, leased: LeasedRange, lease_ms: int) -> None:
+    async def settle_dead_letter(self, principal: Principal, group: str, leased: LeasedRange, lease_ms: int) -> None:
         """Let the lease of one dead letter run for `lease_ms` from now, or with 0 delete the dead letter."""
         check_name(group, "consumer_group")
         check_ranges([leased])

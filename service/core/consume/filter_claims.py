@@ -1,6 +1,6 @@
 """The metadata shard's leader decides whether a group's filter may change: not while a live consumer states it.
 
-Each node and gateway with such a consumer keeps a `hold` call open here (`filter_holds`). Holds are not
+Each node and gateway with such a consumer keeps a `hold_filter` call open here (`filter_holds`). Holds are not
 replicated: a new leader delays changes until they have had time to arrive.
 """
 
@@ -17,6 +17,7 @@ import structlog
 from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of
 from tallymq.proto.broker_logic.scanning import filter_update, group_filter
 from tallymq.proto.broker_logic.validation import check_name
+from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.service.core.upgrade import require_version
@@ -51,7 +52,7 @@ class FilterClaims:
         """Note that the holds are still on their way from the previous leader."""
         self._complete_s = asyncio.get_running_loop().time() + RESERVED_S
 
-    async def claim(self, principal: str, group: str, topic: str, wanted: Filter) -> None:
+    async def claim_filter(self, principal: Principal, group: str, topic: str, wanted: Filter) -> None:
         """Return once `wanted` is the group's filter on every shard that has a leader. Raises Refused."""
         check_name(group, "consumer_group")
         check_name(topic, "topic")
@@ -65,17 +66,17 @@ class FilterClaims:
                 await ensure_in_metadata(cluster, group)
                 await cluster.require(metadata, filter_update(group, topic, wanted))
                 log.info(
-                    "a consumer changed its group's filter", group=group, topic=topic, by=principal, to=str(wanted)
+                    "a consumer changed its group's filter", group=group, topic=topic, by=principal.name, to=str(wanted)
                 )
                 if (info := lookup.group(metadata.view, group)) is not None:
                     await self._wait_for_copies(info)
             self._reserve((group, topic))
 
-    async def hold(self, principal: str, group: str, topic: str, wanted: Filter) -> None:
+    async def hold_filter(self, principal: Principal, group: str, topic: str, wanted: Filter) -> None:
         """Claim a filter, and keep it from changing for `HOLD_S` or until the call is cancelled. Raises Refused."""
         key = (group, topic)
         if not self._cluster.metadata.is_leader or not is_same(wanted, self._current(key)) or key in self._locks:
-            await self.claim(principal, group, topic, wanted)
+            await self.claim_filter(principal, group, topic, wanted)
         self._unreserve(key)
         self._holds[key] += 1
         try:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.model import Ranges
@@ -16,6 +18,7 @@ from tallymq.proto.broker_logic.validation import (
     check_text,
 )
 from tallymq.proto.refusals import Error
+from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
@@ -34,16 +37,24 @@ class Leases:
     """
 
     def __init__(self, cluster: Cluster, traffic: Traffic) -> None:
+        self.on_extended: Callable[[str], None] = lambda _group: None
         self._cluster = cluster
         self._traffic = traffic
 
-    async def acknowledge(self, group: str, ranges: Ranges) -> list[bool]:
+    async def acknowledge(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
         """Mark messages as handled."""
         held = await self._propose(self._place(group, ranges), Acknowledge(group, ranges))
         return _count(self._traffic.acknowledged, group, ranges, held)
 
     async def negative_acknowledge(
-        self, group: str, ranges: Ranges, delay_ms: int, reason: str, dead_letter: bool
+        self,
+        principal: Principal,
+        group: str,
+        ranges: Ranges,
+        *,
+        delay_ms: int = 0,
+        reason: str = "",
+        dead_letter: bool = False,
     ) -> list[bool]:
         """Schedule messages for redelivery, or make them dead letters."""
         check_range(delay_ms, 0, DELAY_MS_MAX, "delay_ms")
@@ -52,19 +63,24 @@ class Leases:
         held = await self._propose(shard, NegativeAcknowledge(group, ranges, delay_ms, reason, dead_letter))
         return _count(self._traffic.failed, group, ranges, held)
 
-    async def extend(self, group: str, ranges: Ranges, lease_ms: int, begin_attempt: bool) -> list[bool]:
+    async def extend(
+        self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int, begin_attempt: bool = False
+    ) -> list[bool]:
         """Let leases run for `lease_ms` from now."""
         check_range(lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms")
         shard = self._place(group, ranges)
         begin_attempt = begin_attempt and await self._can_refund(shard, group)
-        return await self._propose(shard, Extend(group, ranges, lease_ms, begin_attempt))
+        held = await self._propose(shard, Extend(group, ranges, lease_ms, begin_attempt))
+        self.on_extended(group)
+        return held
 
-    def still_leased(self, group: str, ranges: Ranges) -> list[bool]:
-        """Return, per range, whether its lease holds any of its messages. Call it right after a command on them."""
+    async def renew(self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int) -> list[bool]:
+        """Like `extend`, but a range that is already acknowledged counts as no longer held."""
+        await self.extend(principal, group, ranges, lease_ms=lease_ms)
         view = self._place(group, ranges).view
         return [lookup.is_leased(view, group, leased) for leased in ranges]
 
-    async def release(self, group: str, ranges: Ranges) -> list[bool]:
+    async def release(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
         """Give back messages that were not handled."""
         return await self.release_on(self._place(group, ranges), group, ranges)
 

@@ -14,6 +14,7 @@ from tallymq.proto.broker_logic.broadcast import (
 )
 from tallymq.proto.broker_logic.filters import matcher_of
 from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
+from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.watches import Watches
 from tallymq.service.core.host import Shard
@@ -29,30 +30,36 @@ class QueueReads:
         self._cluster = cluster
         self._watches = watches
 
-    async def starts(self, options: ReadOptions, topic_id: int, number: int, queues: list[int]) -> list[int]:
+    async def start_offsets(
+        self, principal: Principal, options: ReadOptions, topic_id: int, shard: int, queues: list[int]
+    ) -> list[int]:
         """Return where a read without a cursor starts on each queue, by a linearizable read. Raises Refused."""
-        shard = self._led(number)
-        await self._cluster.catch_up(shard)
-        return start_offsets(shard.view, options, topic_id, queues)
+        led = self._led(shard)
+        await self._cluster.catch_up(led)
+        return start_offsets(led.view, options, topic_id, queues)
 
-    async def wait(self, topic: str, topic_id: int, number: int, offsets: dict[int, int], wait_ms: int) -> bool:
+    async def wait_for_offsets(
+        self, principal: Principal, topic: str, topic_id: int, shard: int, offsets: dict[int, int], wait_ms: int
+    ) -> bool:
         """Return whether any queue has a message at its offset or later, waiting up to `wait_ms`. Raises Refused."""
         check_range(wait_ms, 0, WAIT_MS_MAX, "wait_ms")
         now_s = asyncio.get_running_loop().time
         until_s = now_s() + wait_ms / 1_000
         while True:
-            view = self._led(number).view
+            view = self._led(shard).view
             if any(find_queue(view, topic, topic_id, queue).next_offset > at for queue, at in offsets.items()):
                 return True
             if (left_ms := int((until_s - now_s()) * 1_000)) <= 0:
                 return False
-            await self._watches.wait(NO_GROUP, topic, (number,), left_ms)
+            await self._watches.wait(NO_GROUP, topic, (shard,), left_ms)
 
-    async def read(self, options: ReadOptions, topic_id: int, number: int, offsets: dict[int, int]) -> ShardPage:
+    async def read_queues(
+        self, principal: Principal, options: ReadOptions, topic_id: int, shard: int, offsets: dict[int, int]
+    ) -> ShardPage:
         """Return the matching messages from `offsets` on, without waiting. Raises Refused."""
         check_read(options)
-        shard = self._led(number)
-        reader = ShardReader(shard.view, shard.read, options, topic_id, matcher_of(options.filter))
+        led = self._led(shard)
+        reader = ShardReader(led.view, led.read, options, topic_id, matcher_of(options.filter))
         for _ in reader.read(offsets):
             await self._cluster.query_slice.pause()
         return reader.page

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from tallymq.proto.broker_logic.broadcast import Page, Position, ReadOptions, check_read, position_of
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
+from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline
-from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.tasks import Tasks
 from tallymq.txn.model.answers import TopicInfo
 
@@ -75,7 +75,7 @@ class Broadcasts:
 
         async def find(shard: int, queues: list[int]) -> None:
             place = (options, topic.topic_id, shard, queues)
-            offsets = await self._forwarding.on_leader(shard, Messaging.start_offsets, principal, *place)
+            offsets = await self._forwarding.call(QueueReads.start_offsets, principal, *place)
             for queue, offset in zip(queues, offsets, strict=True):
                 position.offsets[queue] = offset
 
@@ -137,7 +137,7 @@ class _Round:
         try:
             with deadline(wait_s + ANSWER_S):
                 async with asyncio.timeout(wait_s + ANSWER_S):
-                    return await self._forwarding.on_leader(shard, Messaging.wait_for_offsets, self._principal, *place)
+                    return await self._forwarding.call(QueueReads.wait_for_offsets, self._principal, *place)
         except TimeoutError:
             self._failed(Refused(Error.NOT_LEADER, f"shard {shard}"))
         except Refused as refused:
@@ -153,8 +153,8 @@ class _Round:
             return
         rest = replace(options, records_max=records_left, record_bytes_max=bytes_left)
         try:
-            found = await self._forwarding.on_leader(
-                shard, Messaging.read_queues, self._principal, rest, self._topic.topic_id, shard, self._offsets[shard]
+            found = await self._forwarding.call(
+                QueueReads.read_queues, self._principal, rest, self._topic.topic_id, shard, self._offsets[shard]
             )
         except Refused as refused:
             self._failed(refused)

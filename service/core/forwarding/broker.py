@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from functools import partial
 from random import Random
-from typing import Concatenate, ParamSpec, TypeVar, cast
 
 import structlog
 from msgspec.structs import replace
@@ -29,7 +28,9 @@ from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access import Principal
 from tallymq.service.core.consume import presence
 from tallymq.service.core.consume.consumers import check_fetch, check_subscription
+from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.consume.filter_holds import FilterHolds
+from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.model import ConsumerOptions, Delivered, Sink
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.directory import Directory
@@ -39,9 +40,9 @@ from tallymq.service.core.forwarding.subscription import ForwardedSubscription
 from tallymq.service.core.lifecycle import Draining, deadline
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations.calls import Calls
-from tallymq.service.core.operations.table import OPERATIONS
+from tallymq.service.core.operations.model import Arguments, Operation
 from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
-from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame, Handle
+from tallymq.service.core.produce.model import Frame, HalfFrame, Handle
 from tallymq.service.core.revocation import until_denied
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.time_slices import Pace
@@ -50,7 +51,7 @@ from tallymq.service.core.transactions.sessions import Session
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Decision, LeasedRange
-from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
+from tallymq.txn.model.outcomes import DecisionOutcome
 from tallymq.txn.model.types import Identity
 
 RELEASE_S = 2.0
@@ -61,9 +62,6 @@ STALE_TOPIC = frozenset(
 )
 """Errors that may mean that the directory has an outdated placement."""
 
-_Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result")
-_Frame = TypeVar("_Frame", bound=Frame)
 OpenSession = Callable[[Principal, SessionOptions], AbstractContextManager[Session]]
 
 log = structlog.get_logger("tallymq.service.core.forwarding")
@@ -97,12 +95,21 @@ class ForwardingBroker:
         self.metrics = metrics
         self.draining = draining
         self.pace = Pace()
-        call = self.call = Calls(node, partial(router.call, None))
+        call = self.call = self.leader(None)
         """Runs any operation, and follows redirects."""
         self.at = router.at
         self.connection_quotas = call.bind(Messaging.connection_quotas)
         self.check_producer = call.bind(Messaging.check_producer)
-        self.filter_holds = FilterHolds(call.bind(Messaging.claim_filter), call.bind(Messaging.hold_filter))
+        self.join_group = call.bind(Messaging.join_group)
+        produce, settle = Calls(node, self._produce), Calls(node, self._settle)
+        self.publish = produce.bind(Messaging.publish)
+        self.prepare = produce.bind(Messaging.prepare)
+        self.acknowledge = settle.bind(Leases.acknowledge)
+        self.negative_acknowledge = settle.bind(Leases.negative_acknowledge)
+        self.extend = settle.bind(Leases.extend)
+        self.renew = settle.bind(Leases.renew)
+        self.release = settle.bind(Leases.release)
+        self.filter_holds = FilterHolds(call.bind(FilterClaims.claim_filter), call.bind(FilterClaims.hold_filter))
         self._identities = Identities(random)
         self._described: set[tuple[str, str]] = set()
         """Principals, each with a topic whose route a node has given it."""
@@ -114,16 +121,9 @@ class ForwardingBroker:
         self._tasks.cancel()
         self.filter_holds.close()
 
-    async def on_leader(
-        self,
-        shard: int | None,
-        function: Callable[Concatenate[Messaging, _Arguments], Awaitable[_Result]],
-        /,
-        *positional: _Arguments.args,
-        **named: _Arguments.kwargs,
-    ) -> _Result:
-        """Run an operation on a shard's leader, or on any node and wherever that redirects."""
-        return cast("_Result", await self.router.call(shard, OPERATIONS.by_handler[function], positional, named))
+    def leader(self, shard: int | None) -> Calls:
+        """Return the operations of a shard's leader, for the calls whose arguments do not name their shard."""
+        return Calls(self.node, partial(self.router.call, shard))
 
     async def route(self, principal: Principal, topics: Sequence[str] = ()) -> Route:
         """Return the nodes, the shard leaders and the placement of `topics`."""
@@ -146,7 +146,7 @@ class ForwardingBroker:
         return found
 
     async def _route(self, shard: int | None, principal: Principal, topics: Sequence[str]) -> Route:
-        route = await self.on_leader(shard, Messaging.route, principal, topics)
+        route = await self.leader(shard)(Messaging.route, principal, topics)
         self.directory.learn(route)
         if len(self._described) >= DESCRIBED_MAX:
             self._described.clear()
@@ -159,25 +159,17 @@ class ForwardingBroker:
         """Return an identity for a frame, with the default deadline."""
         return self._identities.of(Identity(0, 0, self.directory.clock_ms() + DEADLINE_MS_DEFAULT))
 
-    async def publish(self, principal: Principal, frame: Frame) -> Accepted[StoredBatch]:
-        """Store messages that become visible at once."""
-        return await self._produce(Messaging.publish, principal, frame)
-
-    async def prepare(self, principal: Principal, frame: HalfFrame) -> Accepted[HalfBatchStored]:
-        """Store half messages."""
-        return await self._produce(Messaging.prepare, principal, frame)
-
     async def decide(self, principal: Principal, group: str, handles: Sequence[Handle], *, commit: bool) -> None:
         """Commit or roll back half messages of one shard."""
         shard = handles[0].shard if handles else None
-        await self.on_leader(shard, Messaging.decide, principal, group, handles, commit=commit)
+        await self.leader(shard)(Messaging.decide, principal, group, handles, commit=commit)
 
     async def decide_batches(
         self, principal: Principal, group: str, decisions: Sequence[tuple[int, Decision]]
     ) -> tuple[DecisionOutcome, ...]:
         """Apply decisions on half batches of one shard."""
         shard = decisions[0][0] if decisions else None
-        return await self.on_leader(shard, Messaging.decide_batches, principal, group, decisions)
+        return await self.leader(shard)(Messaging.decide_batches, principal, group, decisions)
 
     def submit_publish(self, principal: Principal, frame: Frame) -> None:
         """Decline: a forwarded frame needs the task of `publish`."""
@@ -188,12 +180,9 @@ class ForwardingBroker:
     def submit_decisions(self, principal: Principal, group: str, decisions: Sequence[tuple[int, Decision]]) -> None:
         """Decline: forwarded decisions need the task of `decide_batches`."""
 
-    async def _produce(
-        self,
-        function: Callable[[Messaging, Principal, _Frame], Awaitable[_Result]],
-        principal: Principal,
-        frame: _Frame,
-    ) -> _Result:
+    async def _produce(self, operation: Operation, positional: Sequence[object], named: Arguments) -> object:
+        """Send a frame to the leader of its queues."""
+        principal, frame = operation.bind(positional, named).values()
         check_batch_count(len(frame.batches))
         topics = {name: await self.topic(principal, name) for name in {batch.topic for batch in frame.batches}}
         # If the producer left the queue open, the first node that is asked chooses it and names its leader.
@@ -204,7 +193,7 @@ class ForwardingBroker:
             # With an identity, retries store the frame once. A coordinator must bring its own, or is rejected.
             frame = replace(frame, identity=self._identities.of(frame.identity))
         try:
-            return await self.on_leader(shard, function, principal, frame)
+            return await self.router.call(shard, operation, (principal, frame), {})
         except Refused as error:
             for name in topics if error.name in STALE_TOPIC else ():
                 self.directory.forget(name)
@@ -304,65 +293,7 @@ class ForwardingBroker:
             subscription.stop()
             self.release_soon(principal, options.group, sink.unwritten())
 
-    async def join_group(
-        self,
-        principal: Principal,
-        group: str,
-        topic: str,
-        shard: int,
-        *,
-        start_at_latest: bool = False,
-        start_at_ms: int = 0,
-    ) -> None:
-        """Give a group a position on the topic's queues of one shard, without leasing anything."""
-        await self.on_leader(
-            shard,
-            Messaging.join_group,
-            principal,
-            group,
-            topic,
-            shard,
-            start_at_latest=start_at_latest,
-            start_at_ms=start_at_ms,
-        )
-
-    # Settle leases of any shards. Each call returns, per range, whether its lease was still held.
-
-    async def acknowledge(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
-        """Mark messages as handled."""
-        return await self._settle(Messaging.acknowledge, principal, group, ranges)
-
-    async def negative_acknowledge(
-        self,
-        principal: Principal,
-        group: str,
-        ranges: Ranges,
-        *,
-        delay_ms: int = 0,
-        reason: str = "",
-        dead_letter: bool = False,
-    ) -> list[bool]:
-        """Schedule messages for redelivery, or make them dead letters."""
-        function = Messaging.negative_acknowledge
-        return await self._settle(
-            function, principal, group, ranges, delay_ms=delay_ms, reason=reason, dead_letter=dead_letter
-        )
-
-    async def extend(
-        self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int, begin_attempt: bool = False
-    ) -> list[bool]:
-        """Let leases run for `lease_ms` from now."""
-        return await self._settle(
-            Messaging.extend, principal, group, ranges, lease_ms=lease_ms, begin_attempt=begin_attempt
-        )
-
-    async def renew(self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int) -> list[bool]:
-        """Like `extend`, but a range that is already acknowledged counts as no longer held."""
-        return await self._settle(Messaging.renew, principal, group, ranges, lease_ms=lease_ms)
-
-    async def release(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
-        """Give back messages that were not handled."""
-        return await self._settle(Messaging.release, principal, group, ranges)
+    # Settle leases
 
     def release_soon(self, principal: Principal, group: str, deliveries: Sequence[Delivered]) -> None:
         """Give back messages that reached no client. If that fails, their leases expire."""
@@ -387,14 +318,10 @@ class ForwardingBroker:
         except (Refused, TimeoutError) as error:
             log.info("undelivered messages wait for their leases to expire", group=group, error=str(error))
 
-    async def _settle(
-        self,
-        function: Callable[..., Awaitable[list[bool]]],
-        principal: Principal,
-        group: str,
-        ranges: Ranges,
-        **named: object,
-    ) -> list[bool]:
+    async def _settle(self, operation: Operation, positional: Sequence[object], named: Arguments) -> object:
+        """Send leased ranges to the leaders of their shards. Return, per range, whether its lease was still held."""
+        arguments = operation.bind(positional, named)
+        principal, ranges = arguments["principal"], arguments["ranges"]
         check_ranges(ranges)
         topics = {name: await self.topic(principal, name) for name in {leased.topic for leased in ranges}}
         by_shard = defaultdict[int, list[int]](list)
@@ -409,7 +336,7 @@ class ForwardingBroker:
                 raise Refused(Error.UNKNOWN_QUEUE, f"{leased.topic} has {len(queue_shards)} queues")
             by_shard[queue_shards[leased.queue]].append(position)
         calls = [
-            self.on_leader(shard, function, principal, group, tuple([ranges[each] for each in positions]), **named)
+            self.router.call(shard, operation, (), {**arguments, "ranges": tuple([ranges[each] for each in positions])})
             for shard, positions in by_shard.items()
         ]
         if len(calls) == 1:

@@ -17,7 +17,7 @@ from tallymq.service.core.forwarding.rpc import Rpc, Unreachable
 from tallymq.service.core.lifecycle import time_left_s
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations.calls import Calls
-from tallymq.service.core.operations.model import METADATA, Operation
+from tallymq.service.core.operations.model import METADATA, SHARD, Operation
 
 RETRYING_S_DEFAULT, RETRYING_S_MAX = 10.0, 30.0
 """How long a call is retried without a deadline, and at most. A shard remembers a frame for 60 s."""
@@ -76,7 +76,10 @@ class Router:
         self, shard: int | None, operation: Operation, positional: Sequence[object], named: Mapping[str, object]
     ) -> Any:  # noqa: ANN401 - the operation's own
         """Run an operation where its row says. Without a shard, any node is asked first. Raises Refused."""
-        shard = METADATA_SHARD if operation.on is METADATA else shard
+        if operation.on is METADATA:
+            shard = METADATA_SHARD
+        elif operation.on is SHARD and shard is None:
+            shard = operation.bind(positional, named).get("shard")
         loop = asyncio.get_running_loop()
         left_s = time_left_s()
         until = loop.time() + (RETRYING_S_DEFAULT if left_s is None else min(left_s - MARGIN_S, RETRYING_S_MAX))

@@ -28,7 +28,7 @@ class On(Enum):
     METADATA = auto()
     """The leader of the metadata shard."""
     SHARD = auto()
-    """The leader of the shard that the call concerns. A caller that does not know the shard starts at any node."""
+    """The leader of the shard that the argument `shard` or the caller names. If neither does, any node."""
 
 
 class Servers(Enum):

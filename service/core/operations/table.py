@@ -17,6 +17,10 @@ from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin, may_create_topic
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, may_list_transactions
+from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
+from tallymq.service.core.consume.filter_claims import FilterClaims
+from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.identity.verifier import Verifier
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations import permissions
@@ -72,20 +76,28 @@ OPERATIONS = Table({
         Operation("check_consumer", Messaging.check_consumer, ANY_NODE, consume, retry=True),
         Operation("join_group", Messaging.join_group, SHARD, consume, retry=True),
         Operation("group_usage", Messaging.group_usage, ANY_NODE, may(DESCRIBE, "consumer_group"), retry=True),
-        Operation("claim_filter", Messaging.claim_filter, METADATA, consume, retry=True, audit=_SET_FILTER),
-        Operation("hold_filter", Messaging.hold_filter, METADATA, consume, retry=True, audit=_SET_FILTER),
-        Operation("start_offsets", Messaging.start_offsets, SHARD, may(CONSUME, "topic", "options.topic"), retry=True),
+    ),
+    Leases: (
+        Operation("acknowledge", Leases.acknowledge, SHARD, settle, retry=True),
+        Operation("negative_acknowledge", Leases.negative_acknowledge, SHARD, settle, retry=True),
+        Operation("extend", Leases.extend, SHARD, settle, retry=True),
+        Operation("renew", Leases.renew, SHARD, settle, retry=True),
+        Operation("release", Leases.release, SHARD, settle, retry=True),
+    ),
+    FilterClaims: (
+        Operation("claim_filter", FilterClaims.claim_filter, METADATA, consume, retry=True, audit=_SET_FILTER),
+        Operation("hold_filter", FilterClaims.hold_filter, METADATA, consume, retry=True, audit=_SET_FILTER),
+    ),
+    QueueReads: (
+        Operation("start_offsets", QueueReads.start_offsets, SHARD, may(CONSUME, "topic", "options.topic"), retry=True),
         # It changes nothing, but a retried call would be sent again in the middle of its wait.
-        Operation("wait_for_offsets", Messaging.wait_for_offsets, SHARD, may(CONSUME, "topic", "topic"),
+        Operation("wait_for_offsets", QueueReads.wait_for_offsets, SHARD, may(CONSUME, "topic", "topic"),
                   long_poll=True),
-        Operation("read_queues", Messaging.read_queues, SHARD, may(CONSUME, "topic", "options.topic"), retry=True),
-        Operation("acknowledge", Messaging.acknowledge, SHARD, settle, retry=True),
-        Operation("negative_acknowledge", Messaging.negative_acknowledge, SHARD, settle, retry=True),
-        Operation("extend", Messaging.extend, SHARD, settle, retry=True),
-        Operation("renew", Messaging.renew, SHARD, settle, retry=True),
-        Operation("release", Messaging.release, SHARD, settle, retry=True),
-        Operation("lease_dead_letters", Messaging.lease_dead_letters, SHARD, consume, also=FILTERS),
-        Operation("settle_dead_letter", Messaging.settle_dead_letter, SHARD,
+        Operation("read_queues", QueueReads.read_queues, SHARD, may(CONSUME, "topic", "options.topic"), retry=True),
+    ),
+    DeadLetterReads: (
+        Operation("lease_dead_letters", DeadLetterReads.lease_dead_letters, SHARD, consume, also=FILTERS),
+        Operation("settle_dead_letter", DeadLetterReads.settle_dead_letter, SHARD,
                   both(may(CONSUME, "consumer_group", "group"), may(CONSUME, "topic", "leased.topic")), retry=True),
     ),
     Verifier: (Operation("verifier.verify", Verifier.verify, ANY_NODE, Servers.CERTIFIED, retry=True),),

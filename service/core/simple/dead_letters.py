@@ -13,9 +13,9 @@ from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
 from tallymq.service.core.access import Principal
+from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline
-from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.simple.model import Received
 from tallymq.service.core.simple.records import received_messages
 from tallymq.service.core.simple.tokens import Tokens
@@ -74,8 +74,8 @@ class DeadLetters:
     async def _lease(self, principal: Principal, group: str, shard: int, count: int, lease_ms: int) -> list[Delivered]:
         try:
             with deadline(SHARD_S):
-                return await self._forwarding.on_leader(
-                    shard, Messaging.lease_dead_letters, principal, group, shard, count, lease_ms
+                return await self._forwarding.call(
+                    DeadLetterReads.lease_dead_letters, principal, group, shard, count, lease_ms
                 )
         except Refused as error:
             if not error.row.retryable:
@@ -86,4 +86,4 @@ class DeadLetters:
         group, leased = self._tokens.lease(receipt, "receipt")
         shards = (await self._forwarding.topic(principal, leased.topic)).queue_shards
         shard = shards[leased.queue] if leased.queue < len(shards) else None
-        await self._forwarding.on_leader(shard, Messaging.settle_dead_letter, principal, group, leased, lease_ms)
+        await self._forwarding.leader(shard)(DeadLetterReads.settle_dead_letter, principal, group, leased, lease_ms)

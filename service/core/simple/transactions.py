@@ -49,8 +49,8 @@ class TransactionReader:
         try:
             with deadline(READ_S):
                 async with asyncio.timeout(READ_S):
-                    return await self._forwarding.on_leader(
-                        shard, Messaging.read_halves, self._principal, self._group, shard, places, bytes_max
+                    return await self._forwarding.call(
+                        Messaging.read_halves, self._principal, self._group, shard, places, bytes_max
                     )
         except (Refused, TimeoutError):
             return [None] * len(places)

@@ -18,18 +18,15 @@ class Handlers:
         self._call = call.using(OPERATIONS)
 
     async def begin_backup(self, request: pb.BeginBackupRequest, principal: Principal) -> pb.BeginBackupReply:
-        """Handle BeginBackup."""
         capture = await self._call(BackupAdmin.begin_backup, principal, request.session, request.pause_ms)
         shards = [pb.BackupShard(**asdict(each)) for each in capture.shards]
         return pb.BeginBackupReply(shards=shards, shard_count=capture.shard_count)
 
     async def confirm_backup(self, request: pb.ConfirmBackupRequest, principal: Principal) -> pb.ConfirmBackupReply:
-        """Handle ConfirmBackup."""
         await self._call(BackupAdmin.confirm_backup, principal, request.session)
         return pb.ConfirmBackupReply()
 
     async def get_backup_page(self, request: pb.GetBackupPageRequest, principal: Principal) -> pb.GetBackupPageReply:
-        """Handle GetBackupPage."""
         place = request.after_key, request.after_index, request.until_index, request.skip_bytes
         page = await self._call(
             BackupAdmin.get_backup_page, principal, request.session, request.shard, request.part, *place
@@ -37,6 +34,5 @@ class Handlers:
         return pb.GetBackupPageReply(**asdict(page))
 
     async def end_backup(self, request: pb.EndBackupRequest, principal: Principal) -> pb.EndBackupReply:
-        """Handle EndBackup."""
         await self._call(BackupAdmin.end_backup, principal, request.session)
         return pb.EndBackupReply()

@@ -20,32 +20,26 @@ class Handlers:
         self._call = call.using(OPERATIONS)
 
     async def create_mirror(self, request: pb.CreateMirrorRequest, principal: Principal) -> pb.MirrorReply:
-        """Handle CreateMirror."""
         lists = tuple(request.servers), tuple(request.topics), tuple(request.groups)
         mirror = Mirror(request.name, "", *lists, request.tls_ca, request.tls_certificate)
         status = await self._call(MirrorAdmin.create_mirror, principal, mirror, struct_of(Login, request))
         return pb.MirrorReply(mirror=_message(status))
 
     async def delete_mirror(self, request: pb.DeleteMirrorRequest, principal: Principal) -> pb.DeleteMirrorReply:
-        """Handle DeleteMirror."""
         await self._call(MirrorAdmin.delete_mirror, principal, request.name)
         return pb.DeleteMirrorReply()
 
     async def list_mirrors(self, _request: pb.ListMirrorsRequest, principal: Principal) -> pb.ListMirrorsReply:
-        """Handle ListMirrors."""
         return pb.ListMirrorsReply(mirrors=map(_message, await self._call(MirrorAdmin.list_mirrors, principal)))
 
     async def get_mirror(self, request: pb.GetMirrorRequest, principal: Principal) -> pb.MirrorReply:
-        """Handle GetMirror."""
         return pb.MirrorReply(mirror=_message(await self._call(MirrorAdmin.get_mirror, principal, request.name)))
 
     async def get_mirror_source(self, request: pb.GetMirrorSourceRequest, principal: Principal) -> pb.MirrorSource:
-        """Handle GetMirrorSource."""
         topic = await self._call(MirrorSource.get_mirror_source, principal, request.topic, request.groups)
         return pb.MirrorSource(**fields_of(topic))
 
     async def browse_for_mirror(self, request: pb.BrowseForMirrorRequest, principal: Principal) -> pb.MirrorPage:
-        """Handle BrowseForMirror."""
         page = await self._call(MirrorSource.browse_for_mirror, principal, struct_of(Read, request))
         return pb.MirrorPage(**fields_of(page))
 

@@ -13,8 +13,8 @@ from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.api import Core
+from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.simple.model import Received
 from tallymq.service.core.simple.records import received_messages
@@ -132,7 +132,7 @@ class Catalog:
         if topic.topic_id != place.topic_id:
             return []
         shard, options = topic.queue_shards[place.queue], ReadOptions(place.topic, records_max=1)
-        page = await forwarding.on_leader(
-            shard, Messaging.read_queues, principal, options, topic.topic_id, shard, {place.queue: place.offset}
+        page = await forwarding.call(
+            QueueReads.read_queues, principal, options, topic.topic_id, shard, {place.queue: place.offset}
         )
         return [each for delivered in page.deliveries for each in self.stored_in(delivered, topic.topic_id)]

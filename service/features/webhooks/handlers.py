@@ -16,7 +16,6 @@ class Handlers:
         self._call = call.using(OPERATIONS)
 
     async def create_webhook(self, request: pb.CreateWebhookRequest, principal: Principal) -> pb.WebhookReply:
-        """Handle CreateWebhook."""
         created = await self._call(
             WebhookAdmin.create_webhook,
             principal,
@@ -31,7 +30,6 @@ class Handlers:
         return pb.WebhookReply(webhook=_message(created))
 
     async def update_webhook(self, request: pb.UpdateWebhookRequest, principal: Principal) -> pb.WebhookReply:
-        """Handle UpdateWebhook."""
         overlap_ms = request.overlap_ms if request.HasField("overlap_ms") else None
         changed = await self._call(
             WebhookAdmin.update_webhook,
@@ -44,17 +42,14 @@ class Handlers:
         return pb.WebhookReply(webhook=_message(changed))
 
     async def delete_webhook(self, request: pb.DeleteWebhookRequest, principal: Principal) -> pb.DeleteWebhookReply:
-        """Handle DeleteWebhook."""
         await self._call(WebhookAdmin.delete_webhook, principal, request.name, checks=request.checks)
         return pb.DeleteWebhookReply()
 
     async def get_webhook(self, request: pb.GetWebhookRequest, principal: Principal) -> pb.WebhookReply:
-        """Handle GetWebhook."""
         found = await self._call(WebhookAdmin.get_webhook, principal, request.name, checks=request.checks)
         return pb.WebhookReply(webhook=_message(found))
 
     async def list_webhooks(self, _request: pb.ListWebhooksRequest, principal: Principal) -> pb.ListWebhooksReply:
-        """Handle ListWebhooks."""
         return pb.ListWebhooksReply(webhooks=map(_message, await self._call(WebhookAdmin.list_webhooks, principal)))
 
 

@@ -25,43 +25,34 @@ class AccessHandlers:
     _call: Calls
 
     async def create_user(self, request: pb.CreateUserRequest, principal: Principal) -> pb.UserReply:
-        """Handle CreateUser."""
         return _reply(await self._call(AccessAdmin.create_user, principal, request.name, _key(request), request.secret))
 
     async def add_user_key(self, request: pb.AddUserKeyRequest, principal: Principal) -> pb.UserReply:
-        """Handle AddUserKey."""
         return _reply(await self._call(AccessAdmin.add_key, principal, request.name, _key(request), request.secret))
 
     async def delete_user_key(self, request: pb.DeleteUserKeyRequest, principal: Principal) -> pb.UserReply:
-        """Handle DeleteUserKey."""
         return _reply(await self._call(AccessAdmin.delete_key, principal, request.name, request.key_id))
 
     async def delete_user(self, request: pb.DeleteUserRequest, principal: Principal) -> pb.DeleteUserReply:
-        """Handle DeleteUser."""
         await self._call(AccessAdmin.delete_user, principal, request.name)
         return pb.DeleteUserReply()
 
     async def get_user(self, request: pb.GetUserRequest, principal: Principal) -> pb.UserReply:
-        """Handle GetUser."""
         return _reply(await self._call(AccessAdmin.get_user, principal, request.name))
 
     async def list_users(self, request: pb.ListUsersRequest, principal: Principal) -> pb.ListUsersReply:
-        """Handle ListUsers."""
         found = await self._call(AccessAdmin.list_users, principal, request.after, request.limit)
         return pb.ListUsersReply(users=map(_user, found))
 
     async def add_grants(self, request: pb.AddGrantsRequest, principal: Principal) -> pb.UserReply:
-        """Handle AddGrants."""
         return _reply(await self._call(AccessAdmin.add_grants, principal, request.name, [*map(_grant, request.grants)]))
 
     async def remove_grants(self, request: pb.RemoveGrantsRequest, principal: Principal) -> pb.UserReply:
-        """Handle RemoveGrants."""
         return _reply(
             await self._call(AccessAdmin.remove_grants, principal, request.name, [*map(_grant, request.grants)])
         )
 
     async def set_auth_mode(self, request: pb.SetAuthModeRequest, principal: Principal) -> pb.SetAuthModeReply:
-        """Handle SetAuthMode."""
         mode = next((mode for mode, number in _MODES.items() if number == request.mode), None)
         if mode is None:
             raise Refused(Error.OUT_OF_RANGE if request.mode else Error.MISSING_FIELD, "mode")
@@ -70,7 +61,6 @@ class AccessHandlers:
         return pb.SetAuthModeReply()
 
     async def get_auth_status(self, _request: pb.GetAuthStatusRequest, principal: Principal) -> pb.GetAuthStatusReply:
-        """Handle GetAuthStatus."""
         status = await self._call(AccessAdmin.get_auth_status, principal)
         return pb.GetAuthStatusReply(
             mode=_MODES[status.mode],
@@ -81,7 +71,6 @@ class AccessHandlers:
         )
 
     async def get_permission(self, request: pb.GetPermissionRequest, principal: Principal) -> pb.GetPermissionReply:
-        """Handle GetPermission."""
         is_granted, mode = await self._call(AccessAdmin.get_permission, principal, _grant(request), request.name)
         return pb.GetPermissionReply(granted=is_granted, mode=_MODES[mode])
 

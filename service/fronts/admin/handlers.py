@@ -52,7 +52,6 @@ class Admin(AccessHandlers):
         return await getattr(feature(self._call) if feature else self, snake_case(method))(request, principal)
 
     async def create_topic(self, request: pb.CreateTopicRequest, principal: Principal) -> pb.CreateTopicReply:
-        """Handle CreateTopic."""
         settings = request.settings
         if settings.order not in pb.TopicOrder.values():
             raise Refused(Error.OUT_OF_RANGE, f"order is {settings.order}")
@@ -70,24 +69,20 @@ class Admin(AccessHandlers):
         return pb.CreateTopicReply(topic=topic_message(topic))
 
     async def update_topic(self, request: pb.UpdateTopicRequest, principal: Principal) -> pb.UpdateTopicReply:
-        """Handle UpdateTopic."""
         after, before = await self._call(
             TopicAdmin.update_topic, principal, request.name, changes_of(request), dry_run=request.dry_run
         )
         return pb.UpdateTopicReply(topic=topic_message(after), previous=topic_message(before))
 
     async def delete_topic(self, request: pb.DeleteTopicRequest, principal: Principal) -> pb.DeleteTopicReply:
-        """Handle DeleteTopic."""
         await self._call(TopicAdmin.delete_topic, principal, request.name)
         return pb.DeleteTopicReply()
 
     async def list_topics(self, request: pb.ListTopicsRequest, principal: Principal) -> pb.ListTopicsReply:
-        """Handle ListTopics."""
         topics = await self._call(TopicAdmin.list_topics, principal, request.after, request.limit)
         return pb.ListTopicsReply(topics=map(topic_message, topics))
 
     async def get_topic(self, request: pb.GetTopicRequest, principal: Principal) -> pb.GetTopicReply:
-        """Handle GetTopic."""
         status = await self._call(TopicAdmin.get_topic, principal, request.name)
         return pb.GetTopicReply(
             topic=topic_message(status.topic, status.queues),
@@ -96,7 +91,6 @@ class Admin(AccessHandlers):
         )
 
     async def browse(self, request: pb.BrowseRequest, principal: Principal) -> frames_pb2.BrowseReply:
-        """Handle Browse."""
         deliveries, next_offset = await self._call(
             TopicAdmin.browse,
             principal,
@@ -110,7 +104,6 @@ class Admin(AccessHandlers):
         return frames_pb2.BrowseReply(deliveries=map(delivery_message, deliveries), next_offset=next_offset)
 
     async def put_group(self, request: pb.PutGroupRequest, principal: Principal) -> pb.PutGroupReply:
-        """Handle PutGroup."""
         given, settings = request.settings, None
         if request.HasField("settings"):
             settings = GroupSettings(given.attempts_max, given.lease_ms, given.backoff_ms_min, given.backoff_ms_max)
@@ -119,7 +112,6 @@ class Admin(AccessHandlers):
         return pb.PutGroupReply(group=group_message(update.group), group_wide=update.group_wide, replaced=replaced)
 
     async def update_group(self, request: pb.UpdateGroupRequest, principal: Principal) -> pb.UpdateGroupReply:
-        """Handle UpdateGroup."""
         settings = settings_of(request.settings) if request.settings.ListFields() else None
         group, missing = await self._call(
             GroupAdmin.update_group, principal, update_of(request), settings, create=request.create
@@ -127,17 +119,14 @@ class Admin(AccessHandlers):
         return pb.UpdateGroupReply(group=group_message(group), missing_shards=missing)
 
     async def reset_group(self, request: pb.ResetGroupRequest, principal: Principal) -> pb.ResetGroupReply:
-        """Handle ResetGroup."""
         return resets.reset_reply(await self._call(ReplayAdmin.reset_group, principal, resets.request_of(request)))
 
     async def find_messages(
         self, request: pb.FindMessagesRequest, principal: Principal
     ) -> frames_pb2.FindMessagesReply:
-        """Handle FindMessages."""
         return found_reply(await self._call(ReplayAdmin.find_messages, principal, search_of(request)))
 
     async def list_groups(self, request: pb.ListGroupsRequest, principal: Principal) -> pb.ListGroupsReply:
-        """Handle ListGroups."""
         found = await self._call(GroupAdmin.list_groups, principal, request.after, request.limit)
         groups = [
             pb.Group(name=name, settings=settings_message(each.settings), lags=lag_messages(each.lags))
@@ -146,21 +135,18 @@ class Admin(AccessHandlers):
         return pb.ListGroupsReply(groups=groups)
 
     async def get_group(self, request: pb.GetGroupRequest, principal: Principal) -> pb.GetGroupReply:
-        """Handle GetGroup."""
         status = await self._call(GroupAdmin.get_group, principal, request.name)
         group = group_message(status.group, status.queues, status.consumers, status.lags)
         group.resets.extend(resets.reset_message(*each) for each in status.resets)
         return pb.GetGroupReply(group=group, missing_shards=status.missing_shards, time_ms=status.time_ms)
 
     async def delete_group(self, request: pb.DeleteGroupRequest, principal: Principal) -> pb.DeleteGroupReply:
-        """Handle DeleteGroup."""
         await self._call(GroupAdmin.delete_group, principal, request.name)
         return pb.DeleteGroupReply()
 
     async def list_dead_letters(
         self, request: pb.ListDeadLettersRequest, principal: Principal
     ) -> pb.ListDeadLettersReply:
-        """Handle ListDeadLetters."""
         found, missing = await self._call(
             GroupAdmin.list_dead_letters, principal, request.group, request.topic, request.limit
         )
@@ -169,7 +155,6 @@ class Admin(AccessHandlers):
     async def delete_dead_letters(
         self, request: pb.DeleteDeadLettersRequest, principal: Principal
     ) -> pb.DeleteDeadLettersReply:
-        """Handle DeleteDeadLetters."""
         done = await self._call(
             GroupAdmin.delete_dead_letters,
             principal,
@@ -183,14 +168,12 @@ class Admin(AccessHandlers):
     async def browse_dead_letters(
         self, request: pb.BrowseDeadLettersRequest, principal: Principal
     ) -> pb.BrowseDeadLettersReply:
-        """Handle BrowseDeadLetters."""
         listed = await self._call(DeadLetterAdmin.list_with_records, principal, dead_letters.selection_of(request))
         return dead_letters.listed_message(listed)
 
     async def redrive_dead_letters(
         self, request: pb.RedriveDeadLettersRequest, principal: Principal
     ) -> pb.HandledDeadLetters:
-        """Handle RedriveDeadLetters."""
         selection = dead_letters.selection_of(request)
         handled = await self._call(DeadLetterAdmin.remove, principal, selection, redrive=True, dry_run=request.dry_run)
         return dead_letters.handled_message(handled)
@@ -198,19 +181,16 @@ class Admin(AccessHandlers):
     async def discard_dead_letters(
         self, request: pb.DiscardDeadLettersRequest, principal: Principal
     ) -> pb.HandledDeadLetters:
-        """Handle DiscardDeadLetters."""
         selection = dead_letters.selection_of(request)
         handled = await self._call(DeadLetterAdmin.remove, principal, selection, redrive=False, dry_run=request.dry_run)
         return dead_letters.handled_message(handled)
 
     async def get_message(self, request: pb.GetMessageRequest, principal: Principal) -> pb.GetMessageReply:
-        """Handle GetMessage."""
         return replies.message(await self._call(TransactionAdmin.get_message, principal, request.message_id))
 
     async def list_delayed_messages(
         self, request: pb.ListDelayedMessagesRequest, principal: Principal
     ) -> pb.ListDelayedMessagesReply:
-        """Handle ListDelayedMessages."""
         page = await self._call(
             DelayedAdmin.list_delayed_messages, principal, request.topic, request.after, request.limit
         )
@@ -219,18 +199,15 @@ class Admin(AccessHandlers):
     async def list_audit_records(
         self, request: pb.ListAuditRecordsRequest, principal: Principal
     ) -> pb.ListAuditRecordsReply:
-        """Handle ListAuditRecords."""
         wanted, after, limit = audit.filter_of(request), request.after, request.limit
         return audit.page_message(await self._call(AuditAdmin.list_audit_records, principal, wanted, after, limit))
 
     async def cancel_message(self, request: pb.CancelMessageRequest, principal: Principal) -> pb.CancelMessageReply:
-        """Handle CancelMessage."""
         return delayed.cancelled_message(await self._call(DelayedAdmin.cancel_message, principal, request.message_id))
 
     async def list_transactions(
         self, request: pb.ListTransactionsRequest, principal: Principal
     ) -> pb.ListTransactionsReply:
-        """Handle ListTransactions."""
         criteria = TransactionFilter(
             request.in_doubt or request.earlier_epoch,
             request.unanswered,
@@ -248,21 +225,18 @@ class Admin(AccessHandlers):
         )
 
     async def get_transaction(self, request: pb.GetTransactionRequest, principal: Principal) -> pb.GetTransactionReply:
-        """Handle GetTransaction."""
         found, events = await self._call(TransactionAdmin.get_transaction, principal, request.transaction_id)
         return pb.GetTransactionReply(transaction=transaction_message(found), events=map(replies.event, events))
 
     async def check_transaction(
         self, request: pb.CheckTransactionRequest, principal: Principal
     ) -> pb.CheckTransactionReply:
-        """Handle CheckTransaction."""
         sessions = await self._call(TransactionAdmin.check_transaction, principal, request.transaction_id)
         return pb.CheckTransactionReply(sessions=sessions)
 
     async def decide_transaction(
         self, request: pb.DecideTransactionRequest, principal: Principal
     ) -> pb.DecideTransactionReply:
-        """Handle DecideTransaction."""
         decided = await self._call(
             TransactionAdmin.decide_transaction,
             principal,
@@ -274,28 +248,23 @@ class Admin(AccessHandlers):
         return pb.DecideTransactionReply(transaction=transaction_message(decided))
 
     async def create_tenant(self, request: pb.CreateTenantRequest, principal: Principal) -> pb.CreateTenantReply:
-        """Handle CreateTenant."""
         tenant = await self._call(TenantAdmin.create_tenant, principal, request.name, quotas.changes_of(request.quotas))
         return pb.CreateTenantReply(tenant=quotas.account_message(tenant))
 
     async def update_tenant(self, request: pb.UpdateTenantRequest, principal: Principal) -> pb.UpdateTenantReply:
-        """Handle UpdateTenant."""
         tenant = await self._call(TenantAdmin.update_tenant, principal, request.name, quotas.changes_of(request.quotas))
         return pb.UpdateTenantReply(tenant=quotas.account_message(tenant))
 
     async def delete_tenant(self, request: pb.DeleteTenantRequest, principal: Principal) -> pb.DeleteTenantReply:
-        """Handle DeleteTenant."""
         await self._call(TenantAdmin.delete_tenant, principal, request.name)
         return pb.DeleteTenantReply()
 
     async def list_tenants(self, _request: pb.ListTenantsRequest, principal: Principal) -> pb.ListTenantsReply:
-        """Handle ListTenants."""
         return pb.ListTenantsReply(
             tenants=map(quotas.account_message, await self._call(TenantAdmin.list_tenants, principal))
         )
 
     async def get_tenant(self, request: pb.GetTenantRequest, principal: Principal) -> pb.GetTenantReply:
-        """Handle GetTenant."""
         status = await self._call(TenantAdmin.get_tenant, principal, request.name)
         return pb.GetTenantReply(
             tenant=quotas.account_message(status.tenant),
@@ -306,21 +275,18 @@ class Admin(AccessHandlers):
     async def update_user_quotas(
         self, request: pb.UpdateUserQuotasRequest, principal: Principal
     ) -> pb.UpdateUserQuotasReply:
-        """Handle UpdateUserQuotas."""
         user = await self._call(
             TenantAdmin.update_user_quotas, principal, request.name, quotas.changes_of(request.quotas)
         )
         return pb.UpdateUserQuotasReply(user=quotas.account_message(user))
 
     async def get_user_quotas(self, request: pb.GetUserQuotasRequest, principal: Principal) -> pb.GetUserQuotasReply:
-        """Handle GetUserQuotas."""
         user = await self._call(TenantAdmin.get_user_quotas, principal, request.name)
         return pb.GetUserQuotasReply(user=quotas.account_message(user))
 
     async def get_cluster_status(
         self, _request: pb.GetClusterStatusRequest, principal: Principal
     ) -> pb.GetClusterStatusReply:
-        """Handle GetClusterStatus."""
         status = await self._call(NodeAdmin.get_cluster_status, principal)
         nodes, shards = map(replies.node, status.nodes), map(replies.shard, status.shards)
         return pb.GetClusterStatusReply(
@@ -328,12 +294,10 @@ class Admin(AccessHandlers):
         )
 
     async def list_nodes(self, _request: pb.ListNodesRequest, principal: Principal) -> pb.ListNodesReply:
-        """Handle ListNodes."""
         nodes = await self._call(NodeAdmin.list_nodes, principal)
         return pb.ListNodesReply(cluster=self._cluster, node=self._call.node, nodes=map(replies.node, nodes))
 
     async def get_node(self, request: pb.GetNodeRequest, principal: Principal) -> pb.GetNodeReply:
-        """Handle GetNode."""
         status, report = await self._call(
             NodeAdmin.get_node, principal, request.node, with_dead_letters=request.counts_dead_letters
         )
@@ -342,13 +306,11 @@ class Admin(AccessHandlers):
         )
 
     async def get_history(self, request: pb.GetHistoryRequest, principal: Principal) -> pb.GetHistoryReply:
-        """Handle GetHistory."""
         history = await self._call(MonitoringAdmin.get_history, principal, request.limit)
         samples = [pb.HistorySample(**asdict(sample)) for sample in history.samples]
         return pb.GetHistoryReply(cluster=self._cluster, **vars(history) | {"samples": samples})
 
     async def get_flows(self, _request: pb.GetFlowsRequest, principal: Principal) -> pb.GetFlowsReply:
-        """Handle GetFlows."""
         flows = await self._call(MonitoringAdmin.get_flows, principal)
         return pb.GetFlowsReply(
             cluster=self._cluster,
@@ -358,19 +320,16 @@ class Admin(AccessHandlers):
         )
 
     async def list_shards(self, request: pb.ListShardsRequest, principal: Principal) -> pb.ListShardsReply:
-        """Handle ListShards."""
         reports = await self._call(NodeAdmin.list_shards, principal, request.first_shard, request.limit)
         return pb.ListShardsReply(
             cluster=self._cluster, node=self._call.node, shards=map(replies.shard_report, reports)
         )
 
     async def get_shard(self, request: pb.GetShardRequest, principal: Principal) -> pb.GetShardReply:
-        """Handle GetShard."""
         report = await self._call(NodeAdmin.get_shard, principal, request.shard)
         return pb.GetShardReply(cluster=self._cluster, node=self._call.node, shard=replies.shard_report(report))
 
     async def add_node(self, request: pb.AddNodeRequest, principal: Principal) -> pb.AddNodeReply:
-        """Handle AddNode."""
         change = await self._call(
             MembershipAdmin.add_node,
             principal,
@@ -382,12 +341,10 @@ class Admin(AccessHandlers):
         return pb.AddNodeReply(**replies.change(change), token=change.token)
 
     async def remove_node(self, request: pb.RemoveNodeRequest, principal: Principal) -> pb.RemoveNodeReply:
-        """Handle RemoveNode."""
         change = await self._call(MembershipAdmin.remove_node, principal, request.node, dry_run=request.dry_run)
         return pb.RemoveNodeReply(**replies.change(change))
 
     async def replace_node(self, request: pb.ReplaceNodeRequest, principal: Principal) -> pb.ReplaceNodeReply:
-        """Handle ReplaceNode."""
         change = await self._call(
             MembershipAdmin.replace_node,
             principal,
@@ -400,14 +357,12 @@ class Admin(AccessHandlers):
         return pb.ReplaceNodeReply(**replies.change(change), token=change.token)
 
     async def transfer_shard(self, request: pb.TransferShardRequest, principal: Principal) -> pb.TransferShardReply:
-        """Handle TransferShard."""
         steps, leader = await self._call(
             MembershipAdmin.transfer_shard, principal, request.shard, request.node, dry_run=request.dry_run
         )
         return pb.TransferShardReply(steps=map(replies.step, steps), leader=leader)
 
     async def resize_cluster(self, request: pb.ResizeClusterRequest, principal: Principal) -> pb.ResizeClusterReply:
-        """Handle ResizeCluster."""
         size = await self._call(
             ScalingAdmin.resize_cluster,
             principal,
@@ -422,40 +377,33 @@ class Admin(AccessHandlers):
         )
 
     async def drain_node(self, request: pb.DrainNodeRequest, principal: Principal) -> pb.DrainNodeReply:
-        """Handle DrainNode."""
         steps = await self._call(ScalingAdmin.drain_node, principal, request.node, dry_run=request.dry_run)
         return pb.DrainNodeReply(steps=map(replies.step, steps))
 
     async def undrain_node(self, request: pb.UndrainNodeRequest, principal: Principal) -> pb.UndrainNodeReply:
-        """Handle UndrainNode."""
         await self._call(ScalingAdmin.undrain_node, principal, request.node)
         return pb.UndrainNodeReply()
 
     async def list_operations(self, request: pb.ListOperationsRequest, principal: Principal) -> pb.ListOperationsReply:
-        """Handle ListOperations."""
         found = await self._call(MembershipAdmin.list_operations, principal, request.before, request.limit)
         return pb.ListOperationsReply(operations=map(replies.operation, found))
 
     async def get_operation(self, request: pb.GetOperationRequest, principal: Principal) -> pb.GetOperationReply:
-        """Handle GetOperation."""
         found = await self._call(MembershipAdmin.get_operation, principal, request.operation)
         return pb.GetOperationReply(operation=replies.operation(found))
 
     async def cancel_operation(
         self, request: pb.CancelOperationRequest, principal: Principal
     ) -> pb.CancelOperationReply:
-        """Handle CancelOperation."""
         change = await self._call(
             MembershipAdmin.cancel_operation, principal, request.operation, dry_run=request.dry_run
         )
         return pb.CancelOperationReply(**replies.change(change))
 
     async def get_authority(self, _request: pb.GetAuthorityRequest, principal: Principal) -> pb.GetAuthorityReply:
-        """Handle GetAuthority."""
         return pb.GetAuthorityReply(authority=await self._call(JoinAdmin.get_authority, principal))
 
     async def join(self, request: pb.JoinRequest, principal: Principal) -> pb.JoinReply:
-        """Handle Join."""
         admission = await self._call(
             JoinAdmin.join,
             principal,

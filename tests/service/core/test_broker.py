@@ -14,7 +14,6 @@ from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.model import ConsumerOptions
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.produce.model import EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.observability.metrics import Metrics
@@ -23,7 +22,7 @@ from tallymq.service.server.wiring import Parts
 from tallymq.txn.model.commands import Decision, LeasedRange
 from tests.service.running import SECONDS
 from tests.support.instant_host import InstantHost
-from tests.support.operations import ByName, admin_of
+from tests.support.operations import BY_NAME, ByName, admin_of
 
 ALICE = Principal("alice")
 OPTIONS = ConsumerOptions("readers", "orders", consumer=1)
@@ -139,7 +138,7 @@ CALLS = {
 
 
 async def test_every_call_is_authorized_before_it_acts(denied, broker):
-    public = {name for kind in (type(broker), Messaging) for name in vars(kind) if not name.startswith("_")}
+    public = {name for name in (*vars(type(broker)), *BY_NAME) if not name.startswith("_") and "." not in name}
     assert public - {"use_filter_holds"} == set(CALLS)
     for name, (action, resource, arguments, keywords) in CALLS.items():
         denied.clear()

@@ -86,11 +86,12 @@ def test_every_operation_has_a_name_of_its_own_and_a_permission():
         assert ("principal" in signature_of(row.handler).arguments.type.__struct_fields__) == callable(row.needs), name
 
 
-def test_every_public_coroutine_of_a_class_of_handlers_is_an_operation():
+def test_every_public_coroutine_that_takes_a_principal_is_an_operation():
     handlers = {row.handler for _, row in ROWS}
     for kind in {kind for kind, row in ROWS if callable(row.needs)}:
         for name, function in inspect.getmembers(kind, inspect.iscoroutinefunction):
-            assert name.startswith("_") or function in handlers, function
+            is_internal = name.startswith("_") or "principal" not in inspect.signature(function).parameters
+            assert is_internal or function in handlers, function
 
 
 def own_checks(kind, function):

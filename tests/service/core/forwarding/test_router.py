@@ -20,7 +20,7 @@ def route(method, *answers, shard=1, outdated="", peers=("a",)):
     """Return the nodes that get asked, and a call to the leader `a` whose attempts end with `answers`."""
     asked = []
 
-    async def call(node, *_):
+    async def call(node, *_, **__):
         asked.append(node)
         answer = answers[min(len(asked), len(answers)) - 1]
         if answer is None:
@@ -31,10 +31,12 @@ def route(method, *answers, shard=1, outdated="", peers=("a",)):
 
     directory = SimpleNamespace(leader={0: "m", 1: "a"}.get, is_outdated=outdated.__eq__, redirected=lambda *_: None)
     rpc = SimpleNamespace(call=call, peers=lambda: peers)
-    return asked, Router(directory, rpc, None).call(shard, method, [Principal()], {})
+    return asked, Router(directory, rpc, None).call(shard, method, [Principal()], {"shard": 1})
 
 
-@pytest.mark.parametrize(("name", "first"), [("admin.topics.get_topic", "m"), ("admin.nodes.list_nodes", "any")])
+@pytest.mark.parametrize(
+    ("name", "first"), [("admin.topics.get_topic", "m"), ("read_queues", "a"), ("admin.backups.get_backup_page", "any")]
+)
 async def test_a_call_goes_first_to_where_its_row_says(name, first):
     asked, call = route(BY_NAME[name], "done", shard=None, peers=["any"])
     assert (await call, asked) == ("done", [first])
