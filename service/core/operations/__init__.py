@@ -1,4 +1,4 @@
-"""Every call that a client, a gateway or another node can make of a node, with the rules that apply to it.
+"""Every call that a front can forward to a node, with the rules that apply to it.
 
 `table` lists the core's operations, and each feature has a table of its own. `model` says what a row means, and
 `permissions` has the rules that rows share. Callers use `calls`, and `core.dispatch` enforces the rows.
