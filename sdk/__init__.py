@@ -116,10 +116,12 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:  # noqa: ANN401 - any of the exported classes
-    if name not in _HOME_OF:
+    if name not in _HOME_OF and name != "admin":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     import importlib
 
+    if name == "admin":
+        return importlib.import_module("tallymq.admin")
     value = getattr(importlib.import_module(f"tallymq.{_HOME_OF[name]}"), name)
     globals()[name] = value
     return value

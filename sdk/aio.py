@@ -7,7 +7,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
@@ -24,11 +24,13 @@ from tallymq._runtime.host import watch_fork
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.signals import on_sigterm
-from tallymq.admin import AsyncAdmin
 from tallymq.databases.adapter import has_savepoints
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.receiving import AsyncReceiver
 from tallymq.types import Body, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
+
+if TYPE_CHECKING:
+    from tallymq.admin import AsyncAdmin
 
 Result = TypeVar("Result")
 
@@ -98,7 +100,10 @@ class AsyncTally(Registry):
 
     @property
     def admin(self) -> AsyncAdmin:
-        """Creates, describes and deletes topics and consumer groups: see `tallymq.admin.AsyncAdmin`."""
+        """Manages topics, groups, users, nodes and the rest of the cluster: see `tallymq.admin.AsyncAdmin`."""
+        # Imported on use: most programs only send and receive.
+        from tallymq.admin import AsyncAdmin
+
         return AsyncAdmin(self._drive, self._timeout)
 
     @overload

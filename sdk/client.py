@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
@@ -22,10 +22,12 @@ from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.host import Host
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.signals import on_sigterm
-from tallymq.admin import Admin
 from tallymq.databases.adapter import has_savepoints
 from tallymq.receiving import Receiver
 from tallymq.types import Body, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
+
+if TYPE_CHECKING:
+    from tallymq.admin import Admin
 
 Result = TypeVar("Result")
 
@@ -116,7 +118,10 @@ class Tally(Registry):
 
     @property
     def admin(self) -> Admin:
-        """Creates, describes and deletes topics and consumer groups: see `tallymq.admin.Admin`."""
+        """Manages topics, groups, users, nodes and the rest of the cluster: see `tallymq.admin.Admin`."""
+        # Imported on use: most programs only send and receive.
+        from tallymq.admin import Admin
+
         return Admin(self._drive, self._timeout)
 
     @overload

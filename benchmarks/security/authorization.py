@@ -13,7 +13,8 @@ import tempfile
 from dataclasses import replace
 from pathlib import Path
 
-from tallymq.cli.user import NewKey
+from tallymq.admin import AccessKey
+from tallymq.admin.access import key_fields
 from tallymq.load.offer import KINDS, Offer
 from tallymq.load.work import Load
 from tallymq.proto import FORWARD_KEY, FORWARD_TO_LEADER, admin_pb2, admin_pb2_grpc
@@ -34,14 +35,14 @@ def measure(cluster: Cluster, offer: Offer) -> tuple[float, float]:
 
 def run(cluster: Cluster, key_file: Path, given: argparse.Namespace) -> None:
     """Run the rounds and print their figures."""
-    root, key = enable_authorization(cluster, USER), NewKey()
+    root, key = enable_authorization(cluster, USER), AccessKey.generate()
     options = {"timeout": SECONDS, "metadata": [("authorization", f"Bearer {root}"), (FORWARD_KEY, FORWARD_TO_LEADER)]}
     offer = Offer(cluster.url, given.kind, TOPIC, given.body_bytes, given.in_flight, 0, given.seconds, warm_up_s=1)
     figures: dict[str, list[tuple[float, float]]] = {name: [] for name in MODES}
     with cluster.nodes[0].channel() as channel:
         admin = admin_pb2_grpc.AdminStub(channel)
-        admin.CreateUser(admin_pb2.CreateUserRequest(name=USER, **key.fields), **options)
-        key_file.write_text(":".join(key.pair))
+        admin.CreateUser(admin_pb2.CreateUserRequest(name=USER, **key_fields(key)), **options)
+        key_file.write_text(key.credential)
         for number in range(given.rounds):
             # The order alternates, so that a drift of the machine's speed favours neither.
             for name in sorted(MODES, reverse=number % 2 == 1):

@@ -1,4 +1,4 @@
-"""Backups at rest, shared by `tallymq backup` and `tallymqd restore`. docs/decisions/backups.md has the format.
+"""Backups at rest, shared by `tally.admin` and `tallymqd restore`. docs/decisions/backups.md has the format.
 
 - `storage` reads and writes files in a directory or in S3.
 - `manifest` describes one backup.

@@ -14,7 +14,7 @@ LOG_INTERVAL_S = 15.0
 class Progress:
     """Counts bytes from any thread, and passes a line to `say` every few seconds. A total of 0 is unknown."""
 
-    def __init__(self, say: Callable[[str], None], verb: str, total_bytes: int = 0) -> None:
+    def __init__(self, say: Callable[[str], object], verb: str, total_bytes: int = 0) -> None:
         self.detail = ""
         self._say = say
         self._verb = verb

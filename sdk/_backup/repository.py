@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import re
+import time
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 
 from tallymq._backup.errors import BackupError
@@ -18,7 +19,9 @@ from tallymq._backup.manifest import (
     Manifest,
     decode_manifest,
     encode_manifest,
+    id_at,
 )
+from tallymq._backup.progress import Progress
 from tallymq._backup.storage import DRAFT_SUFFIX, Storage
 from tallymq.proto.refusals import Error
 
@@ -84,6 +87,16 @@ class Repository:
             while reads:
                 yield reads.popleft().result()
 
+    def verify(self, backup_id: str, intact: set[str], say: Callable[[str], object]) -> Manifest:
+        """Read a backup's chunks, except those in `intact`, and add them to it. `say` gets the progress."""
+        manifest = self.read_manifest(backup_id)
+        chunks = [chunk for chunk in manifest.chunks() if chunk.sha256 not in intact]
+        progress = Progress(say, "Verified", sum(chunk.size for chunk in chunks))
+        for chunk, _ in zip(chunks, self.read_chunks(chunks), strict=True):
+            intact.add(chunk.sha256)
+            progress.add(chunk.size)
+        return manifest
+
     def _read_chunk(self, chunk: Chunk) -> bytes:
         content = self.storage.read(f"chunks/{chunk.sha256}", chunk.size + 1)
         if content is None or hashlib.sha256(content).hexdigest() != chunk.sha256:
@@ -92,6 +105,15 @@ class Repository:
 
     def _damaged(self, chunk: Chunk, problem: str) -> BackupError:
         return BackupError(Error.BACKUP_DAMAGED, f"The file {self.storage.url}/chunks/{chunk.sha256} {problem}.")
+
+    def select_old(self, wanted: Iterable[str], keep: int, keep_within_ms: int | None) -> list[str]:
+        """Return the `wanted` backups or, without any, those that are neither among the latest nor young enough."""
+        # Without any manifest, the URL may be a mistake, and its files another program's.
+        self.find()
+        old = sorted(set(map(self.find, wanted))) or self.ids()[:-keep]
+        if keep_within_ms is None:
+            return old
+        return [each for each in old if each < id_at(max(time.time_ns() // 1_000_000 - keep_within_ms, 0))]
 
     def unused_chunks(self, without: Collection[str]) -> dict[str, int]:
         """Return the sizes of the chunks that only these backups need, or none. Fails if another backup is damaged."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Generator
+from collections.abc import Collection, Coroutine, Generator, Iterable
 from typing import Any
 
 from tallymq._base.settings import SETTLE_S_MIN
@@ -50,3 +50,12 @@ def raise_if_cancelled() -> None:
     task = asyncio.current_task()
     if task is not None and task.cancelling():
         raise asyncio.CancelledError
+
+
+async def run_all(coroutines: Iterable[Coroutine[Any, Any, object]]) -> None:
+    """Run coroutines at once. If one fails, cancel the others, wait for them, and raise its error."""
+    tasks = [asyncio.create_task(each) for each in coroutines]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        await stop_tasks(tasks)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from tallymq._base.formats import duration_text, plain_text, size_text, time_text
 from tallymq._cluster.survey import Survey
@@ -88,7 +88,6 @@ class Speed:
 
     began_s: float
     first: float = -1.0
-    last_line: str = field(default="", init=False)
 
     def left_s(self, share: float, now_s: float) -> float | None:
         """Return the seconds that are left at the speed so far, None while it is not known."""

@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from tallymq.exceptions import refusal_error
 from tallymq.proto import admin_pb2 as admin
+from tallymq.proto.refusals import Error
 
 
 @dataclass
@@ -80,6 +82,13 @@ class Survey:
         voters = [len(each.voters) for answer in self.responding for each in answer.shards if each.status.shard]
         return max(voters, default=len(self.answers))
 
+    def node(self, name: str) -> Answer:
+        """Return the node of this name. Raises UnknownNode."""
+        for answer in self.answers:
+            if answer.node == name:
+                return answer
+        raise refusal_error(Error.UNKNOWN_NODE, f"The cluster has no node {name!r}.")
+
     def replicas(self, number: int) -> list[tuple[Answer, admin.ShardReport]]:
         """Return each answering node that has a replica of a shard, with the replica."""
         found = [(answer, answer.shard(number)) for answer in self.responding]
@@ -89,3 +98,9 @@ class Survey:
         """Return the node that claims to lead a shard; of several, the one with the latest term."""
         leading = [(answer, replica) for answer, replica in self.replicas(number) if replica.leads]
         return max(leading, key=lambda pair: pair[1].status.term, default=None)
+
+    def foremost(self, number: int) -> tuple[Answer, admin.ShardReport]:
+        """Return the leader of one of `shard_numbers`, or else its most advanced replica."""
+        return self.leader(number) or max(
+            self.replicas(number), key=lambda pair: (pair[1].status.term, pair[1].status.majority_index)
+        )

@@ -11,11 +11,13 @@ import contextlib
 import copy
 import os
 import socket
-from collections.abc import AsyncIterator, Callable, Collection, Iterator
+import ssl
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 
+from google.protobuf.message import DecodeError
 from google.protobuf.message import Message as Protobuf
 from google.rpc import error_details_pb2
 from grpclib.client import Channel, Handler, Stream
@@ -40,6 +42,7 @@ from tallymq._transport.tls import Credentials
 from tallymq.exceptions import (
     OVERSIZE,
     OutcomeUnknown,
+    Refused,
     TallyError,
     Unavailable,
     error_of_refusal,
@@ -104,6 +107,16 @@ class _Codec(CodecBase):
 
     def decode(self, data: bytes, message_type: type[Protobuf]) -> Protobuf:
         return message_type.FromString(data)
+
+
+class _DetailsCodec(ProtoStatusDetailsCodec):
+    """Ignores error details that cannot be decoded, so that the call fails with its status."""
+
+    def decode(self, status: Status, message: str | None, data: bytes) -> Sequence[Any]:
+        try:
+            return super().decode(status, message, data)
+        except DecodeError:
+            return ()
 
 
 def _keep_alive(connection: socket.socket) -> None:
@@ -226,7 +239,7 @@ class _Connection(Channel):
             port,
             ssl=None if credentials is None else credentials.context(),
             codec=_Codec(),
-            status_details_codec=ProtoStatusDetailsCodec(),
+            status_details_codec=_DetailsCodec(),
             config=Configuration(http2_connection_window_size=WINDOW_BYTES, http2_stream_window_size=WINDOW_BYTES),
         )
         self.address = address
@@ -238,6 +251,8 @@ class _Connection(Channel):
         self.connecting: asyncio.Task[None] | None = None
         self.connect_error = ""
         """Why there is no connection, from the start of an attempt until one succeeds."""
+        self.connect_reason = ""
+        """The same in a few words, without the address."""
 
     async def __connect__(self) -> H2Protocol:
         """Return the open connection, connecting if needed. Raises Unreachable."""
@@ -266,14 +281,17 @@ class _Connection(Channel):
     async def _connect(self) -> None:
         try:
             before, self.connect_error = self.connect_error, self._describe("the name server has not answered yet")
+            self.connect_reason = "the name server does not answer"
             ips = await self._resolver.resolve()
-            self.connect_error = before
+            self.connect_error, self.connect_reason = before, "no answer"
             if self._is_local_only:
                 ips = local_only(ips)
             self._protocol = await connect_first(ips, self._connect_to, _Http2.abort)
             self.connect_error = ""
         except OSError as error:
             self.connect_error = self._describe(str(error) or "no answer")
+            number = None if isinstance(error, ssl.SSLError) else error.errno
+            self.connect_reason = os.strerror(number).lower() if number else str(error) or "no answer"
 
     async def _connect_to(self, ip: str) -> _Http2:
         context = None if self._credentials is None else self._credentials.context()
@@ -297,6 +315,10 @@ class _Connection(Channel):
         super().close()
 
 
+def _is_ours(detail: object) -> bool:
+    return isinstance(detail, error_details_pb2.ErrorInfo) and detail.domain == "tallymq"
+
+
 def error_of_status(error: GRPCError) -> TallyError:
     """Convert a gRPC status to a TallyError, by its error details.
 
@@ -304,7 +326,7 @@ def error_of_status(error: GRPCError) -> TallyError:
     only the reply was lost. The exception is a size limit, since a node runs only requests that arrive whole.
     """
     for detail in error.details or ():
-        if isinstance(detail, error_details_pb2.ErrorInfo) and detail.domain == "tallymq":
+        if _is_ours(detail):
             facts = detail.metadata
             return error_of_refusal(
                 messaging_pb2.Refusal(
@@ -335,6 +357,28 @@ def _status_first(stream: Stream[Any, Any]) -> Iterator[None]:
     except Http2Error:
         stream._maybe_raise()
         raise
+
+
+class CallStatus(NamedTuple):
+    """How a call ended. `is_refusal`: with an error of the table. `is_lost`: with its connection."""
+
+    name: str
+    details: str
+    is_refusal: bool = False
+    is_lost: bool = False
+
+
+def status_of(error: TallyError) -> CallStatus | None:
+    """Return the gRPC status behind an error of `NodeChannel.unary`; None if the call was not sent."""
+    cause = error.__cause__
+    if isinstance(cause, GRPCError):
+        is_refusal = isinstance(error, Refused) or any(map(_is_ours, cause.details or ()))
+        return CallStatus(cause.status.name, cause.message or "", is_refusal)
+    if isinstance(error, Unavailable) or not isinstance(cause, BROKEN):
+        return None
+    if isinstance(cause, TimeoutError):
+        return CallStatus("DEADLINE_EXCEEDED", "")
+    return CallStatus("UNAVAILABLE", str(cause), is_lost=True)
 
 
 class OpenStream(Generic[Reply]):
@@ -387,7 +431,7 @@ class NodeChannel:
         self.address = address
         self._channels = channels
         hint = "" if address in channels.seeds else ADVERTISE_HINT
-        self._channel = _Connection(address, credentials, hint, credentials is None and channels.bearer is not None)
+        self._channel = _Connection(address, credentials, hint, credentials is None and channels.sends_secrets)
         self._forward_to = ""
 
     def forwarding(self, target: str) -> NodeChannel:
@@ -395,6 +439,20 @@ class NodeChannel:
         channel = copy.copy(self)
         channel.address, channel._forward_to = self.address + FORWARDING, target
         return channel
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether a connection is open."""
+        return bool(self._channel.live)
+
+    async def why_unreachable(self, timeout_s: float) -> str:
+        """Connect if needed. Return why that failed, or ""."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._channel.__connect__()
+        except (Unreachable, TimeoutError):
+            return self._channel.connect_reason or "no answer"
+        return ""
 
     async def unary(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
         """Make one call. Raises TallyError: Unavailable if it was not sent, OutcomeUnknown if it was not answered."""
@@ -406,7 +464,7 @@ class NodeChannel:
                 was_connected = True
                 while True:
                     try:
-                        return await self._call(path, request, reply_type, credential)
+                        return await self._call(path, request, reply_type, credential, timeout_s)
                     except GRPCError as error:
                         problem = error_of_status(error)
                         if not (bearer and problem.name == UNAUTHENTICATED and await bearer.has_replaced(credential)):
@@ -419,8 +477,13 @@ class NodeChannel:
                 raise Unavailable(reason) from error
             raise OutcomeUnknown(f"{self.address} did not answer: {str(error) or 'time-out'}.") from error
 
-    async def _call(self, path: str, request: Protobuf, reply_type: type[Reply], credential: str) -> Reply:
-        async with self._request(path, Cardinality.UNARY_UNARY, type(request), reply_type, credential) as stream:
+    async def _call(
+        self, path: str, request: Protobuf, reply_type: type[Reply], credential: str, timeout_s: float
+    ) -> Reply:
+        # grpclib rounds down, above 10 s to seconds. The server must not give up before the client.
+        told_s = timeout_s + (1 if timeout_s > 9 else 0.001) if self._channels.sends_deadlines else None
+        opening = self._request(path, Cardinality.UNARY_UNARY, type(request), reply_type, credential, told_s)
+        async with opening as stream:
             with _status_first(stream):
                 await stream.send_message(request, end=True)
             reply = await stream.recv_message()
@@ -462,14 +525,20 @@ class NodeChannel:
             raise
 
     def _request(
-        self, path: str, cardinality: Cardinality, request_type: type[Any], reply_type: type[Reply], credential: str
+        self,
+        path: str,
+        cardinality: Cardinality,
+        request_type: type[Any],
+        reply_type: type[Reply],
+        credential: str,
+        timeout_s: float | None = None,
     ) -> Stream[Any, Reply]:
         metadata = {CLUSTER_KEY: self._channels.cluster} if self._channels.cluster else {}
         if credential:
             metadata[AUTHORIZATION_KEY] = "Bearer " + credential
         if self._forward_to:
             metadata[FORWARD_KEY] = self._forward_to
-        return self._channel.request(path, cardinality, request_type, reply_type, metadata=metadata)
+        return self._channel.request(path, cardinality, request_type, reply_type, metadata=metadata, timeout=timeout_s)
 
     def close(self) -> None:
         """Close the connection."""
@@ -490,12 +559,17 @@ class Channels:
     cluster = ""
     """The expected cluster name: the configured one, or else that of the first node that answers."""
     bearer: Bearer | None = None
+    sends_secrets = False
+    """If so, a channel connects without TLS only on loopback. Set it before the first call."""
+    sends_deadlines = False
+    """Whether a call tells the server its timeout."""
     _connections: Collection[_Connection] = ()
 
     def __init__(
         self, tls: Tls | None, cluster: str = "", seeds: Collection[str] = (), source: CredentialSource | None = None
     ) -> None:
         self.bearer = Bearer(source) if source else None
+        self.sends_secrets = source is not None
         self.cluster = cluster
         self.seeds = seeds
         """The addresses that the program gave. Any other address was advertised by a node."""
@@ -521,6 +595,12 @@ class Channels:
         for each in self._connections:
             if each.connecting is not None:
                 each.connecting.cancel()
+
+    async def disconnect(self) -> None:
+        """Close the connections. The next call on a channel opens a new one."""
+        for each in self._connections:
+            each.close()
+        await self.wait_closed()
 
     def pin_cluster(self, cluster: str) -> None:
         """Record the cluster that answered. Raises Refused for a wrong one, since older nodes do not check it."""

@@ -1,10 +1,42 @@
-"""`tally.admin`: topics and consumer groups from code.
+"""`tally.admin`: everything that an operator can do, from code. The command line is built on it.
 
-`operations` has the methods, each written once for both clients; `results` has what they return; `_calls` runs them.
-The in-memory broker answers them in `tallymq.memory.admin`.
+Each subject is a module with its methods, written once for both clients, and the classes that they return.
+`operations` has those for topics and groups, whose classes are in `results`, and joins them all. `_calls` runs a
+method, `_reading` turns a reply into a result, `_nodes` asks single nodes, and `_backup` takes a backup. The in-memory
+broker answers in `tallymq.memory.admin`.
 """
 
-from tallymq.admin.messages import DeadLetter, DelayedMessage, Page
+from tallymq._cluster.health import Finding, ZoneLoss
+from tallymq.admin.access import AccessKey, AuthStatus, Grant, PermissionCheck, User, UserKey
+from tallymq.admin.audit import AuditRecord
+from tallymq.admin.backups import Backup, BackupPruning, BackupRun
+from tallymq.admin.browsing import StoredMessage
+from tallymq.admin.cluster import (
+    Certificate,
+    ClusterHealth,
+    ClusterStatus,
+    ConsumerFlow,
+    Flows,
+    Gateway,
+    HistorySample,
+    Node,
+    NodeReport,
+    NodeStatus,
+    ProducerFlow,
+    Replica,
+    ReplicaProgress,
+    ShardStatus,
+)
+from tallymq.admin.membership import Admission, ClusterSize, NodeChange, NodeOperation, PlanStep, ShardTransfer
+from tallymq.admin.messages import (
+    DeadLetter,
+    DeadLetterPosition,
+    DeadLetterPositions,
+    DeadLetterTrim,
+    DelayedMessage,
+    Page,
+)
+from tallymq.admin.mirrors import Mirror, MirrorBacklog, MirroredTopic, MirrorSource
 from tallymq.admin.operations import Admin, AsyncAdmin
 from tallymq.admin.results import (
     Group,
@@ -20,12 +52,41 @@ from tallymq.admin.results import (
     Topic,
     TopicStatus,
 )
+from tallymq.admin.tenants import Account, QuotaChanges, Quotas, TenantStatus
+from tallymq.admin.transactions import (
+    Transaction,
+    TransactionEvent,
+    TransactionHandle,
+    TransactionList,
+    TransactionStatus,
+)
+from tallymq.admin.webhooks import Webhook, new_webhook_secret
 
 __all__ = [
+    "AccessKey",
+    "Account",
     "Admin",
+    "Admission",
     "AsyncAdmin",
+    "AuditRecord",
+    "AuthStatus",
+    "Backup",
+    "BackupPruning",
+    "BackupRun",
+    "Certificate",
+    "ClusterHealth",
+    "ClusterSize",
+    "ClusterStatus",
+    "ConsumerFlow",
     "DeadLetter",
+    "DeadLetterPosition",
+    "DeadLetterPositions",
+    "DeadLetterTrim",
     "DelayedMessage",
+    "Finding",
+    "Flows",
+    "Gateway",
+    "Grant",
     "Group",
     "GroupLag",
     "GroupOptions",
@@ -33,10 +94,41 @@ __all__ = [
     "GroupReset",
     "GroupSettings",
     "GroupStatus",
+    "HistorySample",
+    "Mirror",
+    "MirrorBacklog",
+    "MirrorSource",
+    "MirroredTopic",
+    "Node",
+    "NodeChange",
+    "NodeOperation",
+    "NodeReport",
+    "NodeStatus",
     "Page",
+    "PermissionCheck",
+    "PlanStep",
+    "ProducerFlow",
     "Queue",
     "QueueReset",
+    "QuotaChanges",
+    "Quotas",
+    "Replica",
+    "ReplicaProgress",
     "RetentionHolder",
+    "ShardStatus",
+    "ShardTransfer",
+    "StoredMessage",
+    "TenantStatus",
     "Topic",
     "TopicStatus",
+    "Transaction",
+    "TransactionEvent",
+    "TransactionHandle",
+    "TransactionList",
+    "TransactionStatus",
+    "User",
+    "UserKey",
+    "Webhook",
+    "ZoneLoss",
+    "new_webhook_secret",
 ]

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
+from datetime import timedelta
 from types import MethodType
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from google.protobuf.message import Message as Protobuf
 
+from tallymq._base.credential import check_local
+from tallymq._cluster.survey import Survey
 from tallymq._produce.engine import Engine
 from tallymq._runtime.flows import Flow, on_engine
-from tallymq._runtime.runtime import Runtime
-from tallymq._transport.channel import ADMIN, Reply
-from tallymq.exceptions import ConfigurationError
+from tallymq._transport.channel import Channels, Reply
+from tallymq._transport.servers import Servers
+from tallymq.admin._nodes import Nodes, path_of
+from tallymq.exceptions import ClosedError, ConfigurationError
+from tallymq.types import Duration, duration_ms
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
@@ -24,15 +30,69 @@ class Caller:
 
     _engine: Engine
     """Set when an operation starts."""
+    _surveyed: tuple[str, ...] = ()
+    """The addresses of the nodes that the last survey named: any of them may be the last that answers."""
 
     def __init__(self, drive: Callable[[Flow[Any]], Any], timeout: Callable[[float | None], float]) -> None:
         self._drive = drive
         self._timeout = timeout
 
+    def _run(self, start: Callable[[Engine], Coroutine[Any, Any, object]]) -> object:
+        return self._drive(on_engine(lambda runtime: start(runtime.engine)))
+
     async def _call(self, request: Protobuf, reply_type: type[Reply], timeout_s: float | None) -> Reply:
         """Make the call that `request` is named after, at the node that can serve it. A lost call is repeated."""
-        path = ADMIN + request.DESCRIPTOR.name.removesuffix("Request")
-        return await self._engine.call_any(path, request, reply_type, self._timeout(timeout_s))
+        return await self._engine.call_any(path_of(request), request, reply_type, self._timeout(timeout_s))
+
+    async def _ask(
+        self,
+        reply_type: type[Reply],
+        timeout_s: float | None,
+        request_type: Callable[Parameters, Protobuf],
+        /,
+        *args: Parameters.args,
+        **fields: Parameters.kwargs,
+    ) -> Reply:
+        """Like `_call`, with a request that is built from the caller's arguments."""
+        return await self._call(built(request_type, *args, **fields), reply_type, timeout_s)
+
+    async def _call_with_secret(
+        self, secret: str, request: Protobuf, reply_type: type[Reply], timeout_s: float | None
+    ) -> Reply:
+        """Like `_call`, but unless `secret` is empty only over TLS or loopback, also after a redirect."""
+        settings = self._engine.settings
+        if not secret or settings.tls or settings.broker or self._engine.channels.sends_secrets:
+            return await self._call(request, reply_type, timeout_s)
+        check_local(settings.addresses, "Pass tls= to the client.")
+        channels = Channels(None, self._engine.channels.cluster, settings.addresses)
+        channels.sends_secrets = True
+        servers = Servers(channels, settings.addresses, settings.forwarding)
+        try:
+            return await servers.call(path_of(request), request, reply_type, self._timeout(timeout_s))
+        finally:
+            await servers.close()
+            await channels.disconnect()
+
+    async def _pause(self, pause_s: float) -> None:
+        await asyncio.sleep(pause_s)
+        if self._engine.closed:
+            raise ClosedError("The client was closed.")
+
+    def _nodes(self, timeout_s: float | None) -> Nodes:
+        """Return the means to ask single nodes."""
+        settings = self._engine.settings
+        if settings.broker is not None:
+            raise ConfigurationError("A broker in memory has no nodes to ask.", hint="Use a real node.")
+        return Nodes(self._engine.channels, settings.forwarding, self._timeout(timeout_s))
+
+    async def _survey(self, timeout_s: float | None) -> Survey:
+        """Ask every node about itself."""
+        others = self._surveyed or sorted(self._engine.routes.node_addresses())
+        found = await self._nodes(timeout_s).survey(self._engine.settings.addresses, others)
+        # Hidden nodes cannot be reached at their addresses, and every call would wait for them.
+        if not any(answer.forwarded_because for answer in found.answers):
+            self._surveyed = tuple(sorted({status.client_address for status in found.addresses.values()} - {""}))
+        return found
 
 
 class Blocking(Caller):
@@ -58,11 +118,11 @@ class operation(Generic[Parameters, Result]):  # noqa: N801 - a decorator, like 
     def __get__(self, caller: Caller | None, owner: type) -> Callable[..., Any]:
         @functools.wraps(self._method)
         def run(caller: Caller, /, *args: Parameters.args, **kwargs: Parameters.kwargs) -> object:
-            def start(runtime: Runtime) -> Coroutine[Any, Any, Result]:
-                caller._engine = runtime.engine
+            def start(engine: Engine) -> Coroutine[Any, Any, Result]:
+                caller._engine = engine
                 return self._method(caller, *args, **kwargs)
 
-            return caller._drive(on_engine(start))
+            return caller._run(start)
 
         return run if caller is None else MethodType(run, caller)
 
@@ -71,3 +131,25 @@ def check_count(name: str, value: object, low: int, high: int) -> None:
     """Raise ConfigurationError unless an argument is a whole number in [low, high]."""
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
         raise ConfigurationError(f"{name} is a whole number from {low:,} to {high:,}, not {value!r}.")
+
+
+def built(kind: Callable[Parameters, Reply], /, *args: Parameters.args, **fields: Parameters.kwargs) -> Reply:
+    """Return a protobuf message. Raises ConfigurationError for an argument that its field cannot hold."""
+    for name, value in fields.items():
+        try:
+            cast("Callable[..., Reply]", kind)(**{name: value})
+        except (TypeError, ValueError) as error:
+            raise ConfigurationError(f"{name} is invalid: {error}.") from None
+    return kind(*args, **fields)
+
+
+def optional_ms(name: str, value: Duration | None) -> int | None:
+    """Return the milliseconds of an optional `Duration` argument that may be zero. Raises ConfigurationError."""
+    if value is None:
+        return None
+    return 0 if value in (timedelta(0), "0", "0s") else duration_ms(name, value)
+
+
+def listed(value: str | Iterable[str]) -> list[str]:
+    """Return the items of an argument that takes one string or several."""
+    return [value] if isinstance(value, str) else list(value)

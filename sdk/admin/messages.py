@@ -9,14 +9,16 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, TypeVar
 
+from tallymq._base import times
 from tallymq._base.compression import plain_body
 from tallymq._base.dead_letters import RATE_MAX, Request, Walk
 from tallymq._base.records import check_name, checked_id, readable
 from tallymq._transport.attempts import ACTS_AGAIN, after_unknown_outcome, forbid_repeat
-from tallymq.admin._calls import Caller, check_count, operation
+from tallymq.admin._calls import Caller, built, check_count, operation
+from tallymq.admin._reading import read
 from tallymq.exceptions import ClosedError, ConfigurationError, DecodeError, TallyError, Unavailable
 from tallymq.proto import admin_pb2 as pb
-from tallymq.types import Message, utc_time
+from tallymq.types import Message, Time, utc_time
 
 PAGE_MAX = 1_000
 
@@ -68,6 +70,53 @@ class DeadLetter:
     time: datetime
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeadLetterPosition:
+    """A dead letter without its message.
+
+    Attributes:
+        topic: The topic.
+        queue: The queue within the topic.
+        offset: The position in the queue.
+        attempts: How often it was delivered.
+        reason: What the last consumer gave as the reason.
+        time: When it became a dead letter.
+    """
+
+    topic: str
+    queue: int
+    offset: int
+    attempts: int
+    reason: str
+    time: datetime | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeadLetterPositions:
+    """Dead letters without their messages.
+
+    Attributes:
+        dead_letters: By queue and offset.
+        missing_shards: Shards that are left out, because they have no leader now.
+    """
+
+    dead_letters: tuple[DeadLetterPosition, ...]
+    missing_shards: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeadLetterTrim:
+    """What `trim_dead_letters` did on a queue.
+
+    Attributes:
+        deleted: How many it deleted.
+        left: How many the group still has there.
+    """
+
+    deleted: int
+    left: int
+
+
 class MessageOperations(Caller):
     """The part of `Operations` that handles single messages."""
 
@@ -94,7 +143,7 @@ class MessageOperations(Caller):
                 print(message.id, message.deliver_at)
         """
         check_count("limit", limit, 1, PAGE_MAX)
-        request = pb.ListDelayedMessagesRequest(topic=check_name(topic, "Topic"), after=_place(after), limit=limit)
+        request = pb.ListDelayedMessagesRequest(topic=check_name(topic, "Topic"), after=place_of(after), limit=limit)
         reply = await self._call(request, pb.ListDelayedMessagesReply, timeout_s)
         if reply.missing_shards:
             raise Unavailable(f"Shard {reply.missing_shards[0]} has no leader, so the list would be incomplete.")
@@ -156,7 +205,7 @@ class MessageOperations(Caller):
                 print(letter.message.id, letter.reason)
         """
         check_count("limit", limit, 1, PAGE_MAX)
-        request = pb.BrowseDeadLettersRequest(**_selection(group, topic, message_id, reason), after=_place(after))
+        request = pb.BrowseDeadLettersRequest(**_selection(group, topic, message_id, reason), after=place_of(after))
         found: list[DeadLetter] = []
         while True:
             request.limit = limit - len(found)
@@ -241,6 +290,61 @@ class MessageOperations(Caller):
         request = pb.DiscardDeadLettersRequest(**_selection(group, topic, message_id, reason), dry_run=dry_run)
         return await self._walk(request, rate, timeout_s)
 
+    @operation
+    async def locate_dead_letters(
+        self, group: str, topic: str, *, limit: int = 100, timeout_s: float | None = None
+    ) -> DeadLetterPositions:
+        """List a group's dead letters on a topic without reading their messages, also while a shard has no leader.
+
+        Args:
+            group: The consumer group.
+            topic: The topic.
+            limit: How many at most, 1 to 1,000.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            Their positions and reasons.
+
+        Raises:
+            UnknownGroup: There is no such group.
+
+        Example:
+            reasons = {each.reason for each in tally.admin.locate_dead_letters("bank-b", "transfers").dead_letters}
+        """
+        check_count("limit", limit, 1, PAGE_MAX)
+        request = built(pb.ListDeadLettersRequest, group=group, topic=topic, limit=limit)
+        return read(DeadLetterPositions, await self._call(request, pb.ListDeadLettersReply, timeout_s))
+
+    @operation
+    async def trim_dead_letters(
+        self, group: str, topic: str, queue: int, *, until: Time, timeout_s: float | None = None
+    ) -> DeadLetterTrim:
+        """Delete a group's oldest dead letters on one queue permanently, up to the first that is newer than a time.
+
+        Args:
+            group: The consumer group.
+            topic: The topic.
+            queue: The queue.
+            until: Keep those that became dead letters later.
+            timeout_s: Overrides the client's timeout, for each call to the service.
+
+        Returns:
+            How many were deleted, and how many are left.
+
+        Raises:
+            UnknownGroup: There is no such group.
+
+        Example:
+            tally.admin.trim_dead_letters("bank-b", "transfers", 0, until="7d ago")
+        """
+        until_ms, deleted = times.time_ms("until", until), 0
+        request = built(pb.DeleteDeadLettersRequest, group=group, topic=topic, queue=queue, until_time_ms=until_ms)
+        while True:
+            reply = await self._call(request, pb.DeleteDeadLettersReply, timeout_s)
+            deleted += reply.deleted
+            if not reply.more:
+                return DeadLetterTrim(deleted=deleted, left=reply.left)
+
     async def _walk(self, request: Request, rate: int | None, timeout_s: float | None) -> int:
         if rate is not None:
             check_count("rate", rate, 1, RATE_MAX)
@@ -284,7 +388,8 @@ def _dead_letter_of(letter: pb.DeadLetter) -> DeadLetter:
     return DeadLetter(message=message, attempts=letter.attempts, reason=letter.reason, time=time)
 
 
-def _place(after: str | None) -> bytes:
+def place_of(after: str | None) -> bytes:
+    """Return the position that an `after` argument names. Raises ConfigurationError."""
     try:
         return bytes.fromhex(after or "")
     except (TypeError, ValueError):

@@ -6,16 +6,29 @@ import secrets
 from dataclasses import replace
 from typing import Literal
 
+from google.protobuf.message import Message as Protobuf
+
 from tallymq._base import times
 from tallymq._base.compression import plain_body
 from tallymq._base.records import check_name
 from tallymq._consume.options import filter_text
 from tallymq._consume.received import message_of
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
+from tallymq._transport.channel import Reply
 from tallymq.admin import results
 from tallymq.admin._calls import Awaited, Blocking, check_count, operation
+from tallymq.admin.access import AccessOperations
+from tallymq.admin.audit import AuditOperations
+from tallymq.admin.backups import BackupOperations
+from tallymq.admin.browsing import BrowsingOperations
+from tallymq.admin.cluster import ClusterOperations
+from tallymq.admin.membership import MembershipOperations
 from tallymq.admin.messages import MessageOperations
+from tallymq.admin.mirrors import MirrorOperations
 from tallymq.admin.results import Group, GroupReset, GroupStatus, Topic, TopicClass, TopicStatus
+from tallymq.admin.tenants import TenantOperations
+from tallymq.admin.transactions import TransactionOperations
+from tallymq.admin.webhooks import WebhookOperations
 from tallymq.exceptions import REFUSAL_CLASSES, ConfigurationError, TallyError, UnknownTopic, refusal_error
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
@@ -30,8 +43,37 @@ EXPIRES_AFTER_MS_MIN = 60_000
 UnknownGroup = REFUSAL_CLASSES[Error.UNKNOWN_GROUP]
 
 
-class Operations(MessageOperations):
+class Operations(
+    MessageOperations,
+    AccessOperations,
+    AuditOperations,
+    BackupOperations,
+    BrowsingOperations,
+    ClusterOperations,
+    MembershipOperations,
+    MirrorOperations,
+    TenantOperations,
+    TransactionOperations,
+    WebhookOperations,
+):
     """The methods that `Admin` and `AsyncAdmin` share."""
+
+    @operation
+    async def call(self, request: Protobuf, reply_type: type[Reply], *, timeout_s: float | None = None) -> Reply:
+        """Make any call of `admin.proto` with its protobuf messages, for a field that no other method offers.
+
+        Args:
+            request: The request. The call is the one that it is named after, and is repeated if it is lost.
+            reply_type: The class of the reply.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The reply.
+
+        Example:
+            reply = tally.admin.call(admin_pb2.ListGroupsRequest(limit=10), admin_pb2.ListGroupsReply)
+        """
+        return await self._call(request, reply_type, timeout_s)
 
     # Topics.
 
@@ -556,11 +598,12 @@ def _group_options(paused: bool | None, expire_after: Duration | None, max_rate:
 
 
 class Admin(Operations, Blocking):
-    """`Tally.admin`: manages topics and consumer groups.
+    """`Tally.admin`: everything that an operator can do to a running cluster.
 
     Every method finds the node that can serve it, and retries across leader changes until its timeout. Besides the
     errors that it lists, it raises `ConfigurationError` or `IllegalName` for an invalid argument, and `Unavailable` or
-    `OutcomeUnknown` after the timeout. The error classes are in `tallymq.exceptions`.
+    `OutcomeUnknown` after the timeout. The error classes are in `tallymq.exceptions`. On `memory://`,
+    a method that needs a real node raises `ConfigurationError`.
 
     Example:
         tally.admin.create_topic("transfers", order="key")

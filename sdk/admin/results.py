@@ -8,8 +8,8 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 from tallymq._base.records import PRIORITY_MAX
+from tallymq.admin._reading import read, read_all
 from tallymq.proto import admin_pb2 as pb
-from tallymq.types import utc_time
 
 TopicClass = Literal["critical", "normal", "bulk"]
 TOPIC_CLASSES: dict[pb.TopicClass, TopicClass] = {
@@ -320,29 +320,7 @@ def topic_of(topic: pb.Topic) -> Topic:
 
 def topic_status_of(reply: pb.GetTopicReply) -> TopicStatus:
     """Read a topic with its queues."""
-    return TopicStatus(
-        retention_holders=tuple(
-            RetentionHolder(group=each.group, messages=each.messages, age=timedelta(milliseconds=each.age_ms))
-            for each in reply.retention_holders
-        ),
-        topic=topic_of(reply.topic),
-        queues=tuple(map(_queue_of, reply.topic.queues)),
-        missing_shards=tuple(reply.missing_shards),
-    )
-
-
-def _queue_of(queue: pb.Queue) -> Queue:
-    return Queue(
-        queue=queue.queue,
-        shard=queue.shard,
-        leader=queue.leader,
-        first_offset=queue.first_offset,
-        next_offset=queue.next_offset,
-        size_bytes=queue.record_bytes,
-        in_doubt=queue.in_doubt,
-        delayed=queue.delayed,
-        held=queue.held,
-    )
+    return read(TopicStatus, reply, topic=topic_of(reply.topic), queues=tuple(read_all(Queue, reply.topic.queues)))
 
 
 def group_of(group: pb.Group) -> Group:
@@ -363,7 +341,7 @@ def group_status_of(reply: pb.GetGroupReply) -> GroupStatus:
         group=group_of(reply.group),
         consumers=reply.group.consumers,
         resets=tuple(map(group_reset_of, reply.group.resets)),
-        queues=tuple(map(_group_queue_of, positions)),
+        queues=tuple(read_all(GroupQueue, positions)),
         lags={lag.topic: _lag_of(lag) for lag in reply.group.lags},
         missing_shards=tuple(reply.missing_shards),
     )
@@ -371,20 +349,7 @@ def group_status_of(reply: pb.GetGroupReply) -> GroupStatus:
 
 def group_reset_of(reset: pb.GroupReset, queues: Iterable[pb.QueueReset] = ()) -> GroupReset:
     """Read a reset with its plan."""
-    return GroupReset(
-        topic=reset.topic,
-        to=reset.to,
-        by=reset.by,
-        time=utc_time(reset.time_ms) if reset.time_ms else None,
-        reapply=reset.reapply,
-        replayed=reset.replayed,
-        skipped=reset.skipped,
-        finished=reset.finished,
-        queues=tuple(
-            QueueReset(queue=each.queue, target_offset=each.target_offset, replayed=each.replayed, skipped=each.skipped)
-            for each in queues
-        ),
-    )
+    return read(GroupReset, reset, queues=tuple(read_all(QueueReset, queues)))
 
 
 def _lag_of(lag: pb.GroupLag) -> GroupLag:
@@ -413,18 +378,4 @@ def _group_options_of(options: pb.GroupOptions) -> GroupOptions:
         max_rate=options.max_rate or None,
         tags=options.tags,
         where=options.where,
-    )
-
-
-def _group_queue_of(position: pb.GroupQueue) -> GroupQueue:
-    return GroupQueue(
-        topic=position.topic,
-        queue=position.queue,
-        ack_offset=position.floor_offset,
-        next_offset=position.next_offset,
-        end_offset=position.end_offset,
-        leased=position.leased,
-        waiting=position.waiting,
-        behind=position.behind,
-        dead_letters=position.dead_letters,
     )

@@ -1,18 +1,13 @@
 """The command line for operators and developers: `tallymq`.
 
-Each noun is a module (`topic.py`, `transaction.py`) that calls the service through `connection.py` and prints through
-`printer.py`. Every error becomes a `Failure`, with an exit code from `exits.py`. Heavy imports happen only after `main`
-has installed its Ctrl-C handler.
+Each noun is a module (`topic.py`, `transaction.py`) that calls the service through `tally.admin`, which
+`admin.py` runs, and prints through `printer.py`. Every error becomes a `Failure`, with an exit code from `exits.py`.
+Heavy imports happen only after `main` has installed its Ctrl-C handler.
 """
 
 from __future__ import annotations
 
-import os
-
 from tallymq.cli.interruption import given_back, taken
-
-# Otherwise gRPC's core would print some text from the server unescaped.
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

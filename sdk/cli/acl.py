@@ -2,37 +2,50 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeVar
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 import click
 
-from tallymq.cli.command import Group, Run, pass_run
-from tallymq.cli.printer import Column
-from tallymq.cli.user import GRANT_COLUMNS, every_user, grant_item
+from tallymq.admin import Grant, User
+from tallymq.admin.access import ROLES
+from tallymq.cli.command import Group, Run, parameters, pass_run
+from tallymq.cli.printer import Column, item_of
+from tallymq.cli.user import GRANT_COLUMNS
 from tallymq.cli.values import valid_text
-from tallymq.proto import admin_pb2 as admin
 
 PERMISSIONS = ("describe", "publish", "consume", "decide", "administer")
-ROLES: dict[str, dict[str, tuple[str, ...]]] = {
-    "producer": {"topic": ("publish",), "producer_group": ("decide",), "wide": ("publish", "decide")},
-    "consumer": dict.fromkeys(("topic", "consumer_group", "wide"), ("consume",)),
-    "viewer": dict.fromkeys(("topic", "consumer_group", "producer_group", "wide"), ("describe",)),
-    "admin": dict.fromkeys(("topic", "consumer_group", "producer_group", "wide"), ("administer",)),
-}
-"""The permissions of each role by kind of resource. "wide" stands for a tenant or the cluster."""
 _OPTIONS = {"topic": "--topic", "consumer_group": "--group", "producer_group": "--producer-group", "tenant": "--tenant"}
 
-_Function = TypeVar("_Function", bound=Callable[..., None])
 
-
-def resource_options(command: _Function) -> _Function:
-    """Add the options that `resources_of` reads."""
-    click.option("--all", "everything", is_flag=True, help="The cluster and everything in it.")(command)
-    for kind, option in reversed(_OPTIONS.items()):
-        text = "Everything under NAME/." if kind == "tenant" else f"A {kind.replace('_', ' ')}, or 'PREFIX*'."
-        click.option(option, kind, type=valid_text, multiple=True, metavar="NAME", help=f"{text} Repeatable.")(command)
-    return command
+resource_options = parameters(
+    *(
+        click.option(
+            option,
+            kind,
+            type=valid_text,
+            multiple=True,
+            metavar="NAME",
+            help="Everything under NAME/. Repeatable."
+            if kind == "tenant"
+            else f"A {kind.replace('_', ' ')}, or 'PREFIX*'. Repeatable.",
+        )
+        for kind, option in _OPTIONS.items()
+    ),
+    click.option("--all", "everything", is_flag=True, help="The cluster and everything in it."),
+)
+"""The options that `resources_of` reads."""
+_grant_options = parameters(
+    click.argument("name", type=valid_text),
+    *(
+        click.option(option, name, type=click.Choice(choices, case_sensitive=False), multiple=True, help=text)
+        for option, name, choices, text in (
+            ("--role", "roles", tuple(ROLES), "The permissions for a usual job. Repeatable."),
+            ("--permission", "permissions", PERMISSIONS, "A single permission. Repeatable."),
+        )
+    ),
+    resource_options,
+)
 
 
 def resources_of(options: dict[str, Any]) -> list[tuple[str, str]]:
@@ -44,31 +57,21 @@ def resources_of(options: dict[str, Any]) -> list[tuple[str, str]]:
     return found
 
 
-def _grant_options(command: _Function) -> _Function:
-    resource_options(command)
-    for option, name, choices, text in (
-        ("--permission", "permissions", PERMISSIONS, "A single permission. Repeatable."),
-        ("--role", "roles", tuple(ROLES), "The permissions for a usual job. Repeatable."),
-    ):
-        click.option(option, name, type=click.Choice(choices, case_sensitive=False), multiple=True, help=text)(command)
-    return click.argument("name", type=valid_text)(command)
-
-
-def _grants_of(roles: Sequence[str], permissions: Sequence[str], options: dict[str, Any]) -> list[admin.Grant]:
+def _grants_of(roles: Sequence[str], permissions: Sequence[str], options: dict[str, Any]) -> list[Grant]:
     if not roles and not permissions:
         raise click.UsageError("Pass --role or --permission.")
     grants = []
     for kind, pattern in resources_of(options):
-        key = "wide" if kind in ("tenant", "cluster") else kind
-        wanted = {*permissions, *(permission for role in roles for permission in ROLES[role].get(key, ()))}
+        wanted = {Grant(each, kind, pattern) for each in permissions}
+        wanted.update(*(Grant.of_role(role, kind, pattern) for role in roles))
         if not wanted:
             raise click.UsageError(f"{_OPTIONS[kind]} does not go with the role {' or '.join(roles)}.")
-        grants += [admin.Grant(permission=each, kind=kind, pattern=pattern) for each in sorted(wanted)]
+        grants += sorted(wanted)
     return grants
 
 
-def _print_grants(run: Run, users: Iterable[admin.User]) -> None:
-    items = [{"principal": each.name, **grant_item(grant)} for each in users for grant in each.grants]
+def _print_grants(run: Run, users: Iterable[User]) -> None:
+    items = [{"principal": each.name, **item_of(grant)} for each in users for grant in each.grants]
     run.printer.list(items, (Column("PRINCIPAL", "principal"), *GRANT_COLUMNS), "No grants.")
 
 
@@ -89,8 +92,8 @@ def acl() -> None:
 @pass_run
 def grant(run: Run, /, name: str, roles: Sequence[str], permissions: Sequence[str], **options: Any) -> None:  # noqa: ANN401
     """Add grants to NAME: a user, a certificate's common name or jwt:SUBJECT. Print all its grants."""
-    request = admin.AddGrantsRequest(name=name, grants=_grants_of(roles, permissions, options))
-    user = run.write(lambda stubs: stubs.admin.AddGrants, request).user
+    grants = _grants_of(roles, permissions, options)
+    user = run.writer.add_grants(name, grants)
     _print_grants(run, [user])
     if not user.keys and not name.startswith("jwt:"):
         run.printer.say(f"{name} has no access key, so the grants apply to a client certificate with that name.")
@@ -103,8 +106,8 @@ def grant(run: Run, /, name: str, roles: Sequence[str], permissions: Sequence[st
 @pass_run
 def revoke(run: Run, /, name: str, roles: Sequence[str], permissions: Sequence[str], **options: Any) -> None:  # noqa: ANN401
     """Remove grants from NAME, and end the streams that needed them. Print the grants that remain."""
-    request = admin.RemoveGrantsRequest(name=name, grants=_grants_of(roles, permissions, options))
-    _print_grants(run, [run.write(lambda stubs: stubs.admin.RemoveGrants, request).user])
+    grants = _grants_of(roles, permissions, options)
+    _print_grants(run, [run.writer.remove_grants(name, grants)])
 
 
 @acl.command("list", examples=("tallymq acl list", "tallymq acl list billing"))
@@ -112,7 +115,4 @@ def revoke(run: Run, /, name: str, roles: Sequence[str], permissions: Sequence[s
 @pass_run
 def list_grants(run: Run, name: str | None) -> None:
     """List the grants of NAME, or of everyone whom you may manage."""
-    if name is None:
-        _print_grants(run, every_user(run))
-    else:
-        _print_grants(run, [run.read(lambda stubs: stubs.admin.GetUser, admin.GetUserRequest(name=name)).user])
+    _print_grants(run, run.reader.list_users() if name is None else [run.reader.describe_user(name)])

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import click
 
-from tallymq._base.formats import time_text
-from tallymq.cli.command import PAGE, Group, Run, pass_run
-from tallymq.cli.printer import Column, Item
+from tallymq.admin.audit import LISTED_MAX
+from tallymq.cli.command import Group, Run, pass_run
+from tallymq.cli.printer import Column, item_of
 from tallymq.cli.values import moment, place, valid_text
-from tallymq.proto import admin_pb2 as admin
+from tallymq.types import utc_time
 
-LISTED_MAX = 2_000_000
 COLUMNS = (
     Column("TIME", "time"),
     Column("USER", "user"),
@@ -22,7 +23,6 @@ COLUMNS = (
     Column("COUNT", "count", right=True),
     Column("DETAIL", "detail"),
 )
-TEXTS = ("user", "credential", "source", "node", "action", "kind", "resource", "detail", "result")
 
 
 @click.group(cls=Group, examples=("tallymq audit list --since 1h",))
@@ -55,32 +55,9 @@ def _since(text: str) -> int:
 @click.option("--limit", type=click.IntRange(1, LISTED_MAX), default=100, show_default=True, help="How many at most.")
 @click.option("--after", type=place, default="", metavar="PLACE", help="Continue an earlier list.")
 @pass_run
-def list_records(
-    run: Run, since: int | None, user: str, action: str, resource: str, tenant: str, denied: bool | None, limit: int,
-    after: bytes,
-) -> None:  # fmt: skip
+def list_records(run: Run, /, since: int | None, after: bytes, **fields: Any) -> None:  # noqa: ANN401 - from click
     """List administrative changes, forced decisions and denials, newest first."""
-    request = admin.ListAuditRecordsRequest(user=user, action=action, resource=resource, tenant=tenant)
-    request.since_time_ms = since or 0
-    if denied is not None:
-        request.denied = denied
-    items: list[Item] = []
-    while len(items) < limit:
-        request.after, request.limit = after, min(limit - len(items), PAGE)
-        reply = run.read(lambda stubs: stubs.admin.ListAuditRecords, request)
-        items += map(_item, reply.records)
-        if not (after := reply.next):
-            break
-    run.printer.list(items, COLUMNS, "No audit records.")
-    if after:
-        run.printer.say(f"There are more: continue with --after {after.hex()}")
-
-
-def _item(record: admin.AuditRecord) -> Item:
-    return {
-        "time": time_text(record.time_ms),
-        **{name: getattr(record, name) or None for name in TEXTS},
-        "denied": record.denied,
-        "count": record.count,
-        "last_time": time_text(record.last_time_ms),
-    }
+    page = run.reader.list_audit_records(since=utc_time(since) if since else None, after=after.hex(), **fields)
+    run.printer.list([*map(item_of, page)], COLUMNS, "No audit records.")
+    if page.next:
+        run.printer.say(f"There are more: continue with --after {page.next}")

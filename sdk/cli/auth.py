@@ -5,25 +5,25 @@ from __future__ import annotations
 import threading
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import click
 
+from tallymq.admin import AccessKey, Grant
 from tallymq.cli.acl import PERMISSIONS, resource_options, resources_of
-from tallymq.cli.command import Group, Run, confirm, pass_run
+from tallymq.cli.command import Group, Run, confirm, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
-from tallymq.cli.printer import Column
-from tallymq.cli.user import GRANT_COLUMNS, NewKey, grant_item
+from tallymq.cli.printer import Column, item_of
+from tallymq.cli.user import GRANT_COLUMNS, print_key
 from tallymq.cli.values import valid_text
-from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.access_keys import RECOVERY_ERROR_FILE, RECOVERY_FILE, digest_of, recovery_request
 
-MODES = {admin.AUTH_MODE_OFF: "off", admin.AUTH_MODE_AUDIT_ONLY: "audit-only", admin.AUTH_MODE_ENFORCING: "enforcing"}
+_Mode = Literal["off", "audit_only", "enforcing"]
 EFFECTS = {
-    admin.AUTH_MODE_OFF: "Authorization is off: grants are kept, but not checked.",
-    admin.AUTH_MODE_AUDIT_ONLY: 'Authorization is audit-only: the nodes log "would be denied", and allow the call.',
-    admin.AUTH_MODE_ENFORCING: "Authorization is enforced: everything that is not granted is denied.",
+    "off": "Authorization is off: grants are kept, but not checked.",
+    "audit_only": 'Authorization is audit-only: the nodes log "would be denied", and allow the call.',
+    "enforcing": "Authorization is enforced: everything that is not granted is denied.",
 }
 RECOVERY_POLL_S = 0.1
 
@@ -33,15 +33,11 @@ def auth() -> None:
     """Turn authorization on or off, and test credentials and grants."""
 
 
-def _status(run: Run) -> admin.GetAuthStatusReply:
-    return run.read(lambda stubs: stubs.admin.GetAuthStatus, admin.GetAuthStatusRequest())
-
-
-def _set_mode(run: Run, request: admin.SetAuthModeRequest) -> None:
-    run.write(lambda stubs: stubs.admin.SetAuthMode, request)
-    if run.printer.for_programs and not request.administrator:
-        run.printer.one({"mode": MODES[request.mode]}, ())
-    run.printer.say(EFFECTS[request.mode])
+def _set_mode(run: Run, mode: _Mode, administrator: str | None = None, key: AccessKey | None = None) -> None:
+    run.writer.set_auth_mode(mode, administrator=administrator, key=key)
+    if run.printer.for_programs and not administrator:
+        run.printer.one({"mode": mode.replace("_", "-")}, ())
+    run.printer.say(EFFECTS[mode])
 
 
 @auth.command(examples=("tallymq auth enable", "tallymq auth enable --audit-only --admin ops"))
@@ -50,19 +46,19 @@ def _set_mode(run: Run, request: admin.SetAuthModeRequest) -> None:
 @pass_run
 def enable(run: Run, audit_only: bool, name: str | None) -> None:
     """Deny everything that is not granted. Unless you are an administrator, create one and print its key once."""
-    mode = admin.AUTH_MODE_AUDIT_ONLY if audit_only else admin.AUTH_MODE_ENFORCING
-    found = _status(run)
-    is_administrator = admin.Grant(permission="administer", kind="cluster") in found.grants
-    if name is None and (found.mode != admin.AUTH_MODE_OFF or (is_administrator and found.credential != "certificate")):
-        _set_mode(run, admin.SetAuthModeRequest(mode=mode))
+    mode: _Mode = "audit_only" if audit_only else "enforcing"
+    found = run.reader.auth_status()
+    is_administrator = Grant("administer", "cluster") in found.grants
+    if name is None and (found.mode != "off" or (is_administrator and found.credential != "certificate")):
+        _set_mode(run, mode)
         return
     # Otherwise the new key could not be used from here, and nothing else would work any more.
     run.require_safe_for_credentials()
-    name, key = name or "admin", NewKey()
+    name, key = name or "admin", AccessKey.generate()
     # Before the call: if its reply is lost, this may be the only key that still works.
-    key.print(run, name)
+    print_key(run, name, key)
     try:
-        _set_mode(run, admin.SetAuthModeRequest(mode=mode, administrator=name, **key.fields))
+        _set_mode(run, mode, name, key)
     except Failure as failure:
         advice = "The key above was not stored." if failure.definite else "Keep the key, and try `tallymq auth whoami`."
         failure.hint = f"{advice} {failure.hint}"
@@ -72,20 +68,20 @@ def enable(run: Run, audit_only: bool, name: str | None) -> None:
 
 
 @auth.command(examples=("tallymq auth disable --yes",))
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @pass_run
 def disable(run: Run, yes: bool) -> None:
     """Stop checking grants. Users, keys and grants are kept."""
     confirm("Let every client read, change and delete everything?", yes=yes)
-    _set_mode(run, admin.SetAuthModeRequest(mode=admin.AUTH_MODE_OFF))
+    _set_mode(run, "off")
 
 
 @auth.command(examples=("tallymq auth status",))
 @pass_run
 def status(run: Run) -> None:
     """Show whether grants are checked and, to those who may manage users, the administrators."""
-    found = _status(run)
-    item = {"mode": MODES[found.mode], "administrators": list(found.administrators)}
+    found = run.reader.auth_status()
+    item = {"mode": found.mode.replace("_", "-"), "administrators": list(found.administrators)}
     run.printer.one(item, (Column("Mode", "mode"), Column("Administrators", "administrators")))
 
 
@@ -93,14 +89,12 @@ def status(run: Run) -> None:
 @pass_run
 def whoami(run: Run) -> None:
     """Show whom the cluster takes you for, and your grants."""
-    found = _status(run)
-    grants = [*map(grant_item, found.grants)]
-    item = {"name": found.principal or None, "credential": found.credential or None, "mode": MODES[found.mode]}
+    found = run.reader.auth_status()
+    grants = [*map(item_of, found.grants)]
+    item = {"name": found.principal, "credential": found.credential, "mode": found.mode.replace("_", "-")}
     columns = (Column("Name", "name", lambda name: str(name or "anonymous")), Column("Credential", "credential"))
     run.printer.one(item | {"grants": grants}, (*columns, Column("Mode", "mode")))
-    if not run.printer.for_programs:
-        run.printer.heading("")
-        run.printer.list(grants, GRANT_COLUMNS, "No grants.")
+    run.printer.section(grants, GRANT_COLUMNS, "No grants.")
 
 
 @auth.command(
@@ -115,12 +109,11 @@ def can_i(run: Run, /, permission: str, name: str, **options: Any) -> None:  # n
     """Say whether your grants allow something, whatever the mode. The exit code is 6 if they do not."""
     items = []
     for kind, pattern in resources_of(options):
-        request = admin.GetPermissionRequest(permission=permission, kind=kind, pattern=pattern, name=name)
-        reply = run.read(lambda stubs: stubs.admin.GetPermission, request)
+        reply = run.reader.check_permission(Grant(permission, kind, pattern), name=name)
         items.append({"permission": permission, "kind": kind, "pattern": pattern, "granted": reply.granted})
     run.printer.list(items, (*GRANT_COLUMNS, Column("GRANTED", "granted")), "")
     if not all(item["granted"] for item in items):
-        if reply.mode != admin.AUTH_MODE_ENFORCING:
+        if reply.mode != "enforcing":
             run.printer.say(EFFECTS[reply.mode])
         raise click.exceptions.Exit(Exit.NOT_ALLOWED)
 
@@ -134,17 +127,17 @@ def recover(run: Run, data: Path, name: str) -> None:
 
     Run it on the node's machine, as the owner of the data directory or as root. It needs no credentials.
     """
-    key = NewKey()
+    key = AccessKey.generate()
     request, error = data.expanduser() / RECOVERY_FILE, data.expanduser() / RECOVERY_ERROR_FILE
     try:
         if not request.with_name("node.json").is_file():
             raise Failure(Exit.USAGE, f"{data} is not a node's data directory: it has no node.json.", definite=True)
         error.unlink(missing_ok=True)
-        _write_request(request, recovery_request(name, key.pair[0], digest_of(key.pair[1])))
+        _write_request(request, recovery_request(name, key.key_id, digest_of(key.secret)))
     except OSError as failed:
         hint = "Run this as the owner of the data directory, or as root."
         raise Failure(Exit.FAILURE, f"{data} cannot be written: {failed.strerror}.", hint=hint, definite=True) from None
-    key.print(run, name)
+    print_key(run, name, key)
     until_s = time.monotonic() + run.timeout_ms / 1_000
     while request.exists():
         if time.monotonic() >= until_s:

@@ -178,7 +178,7 @@ def _run_measurement(
     from tallymq.cli.bench_processes import measure
 
     topic = offers[0].topic
-    run.write(lambda stubs: stubs.admin.CreateTopic, admin.CreateTopicRequest(name=topic, queue_count=queues))
+    run.writer.call(admin.CreateTopicRequest(name=topic, queue_count=queues), admin.CreateTopicReply)
     is_left = False
     try:
         run.printer.say(f"Measuring on topic {topic}.")
@@ -200,7 +200,7 @@ def _deleted(run: Run, topic: str) -> bool:
     end = time.monotonic() + CLEAN_UP_S
     while True:
         try:
-            run.write(lambda stubs: stubs.admin.DeleteTopic, admin.DeleteTopicRequest(name=topic))
+            run.writer.call(admin.DeleteTopicRequest(name=topic), admin.DeleteTopicReply)
             return True
         except Failure as failure:
             if failure.name == Error.TOPIC_IN_DOUBT and time.monotonic() < end and _rolled_back(run, topic):
@@ -212,14 +212,12 @@ def _deleted(run: Run, topic: str) -> bool:
 
 def _rolled_back(run: Run, topic: str) -> bool:
     """Roll back this topic's abandoned transactions. Return False if that fails."""
-    wanted = admin.ListTransactionsRequest(in_doubt=True, producer_group=GROUP, limit=1000)
     try:
-        for found in run.read(lambda stubs: stubs.admin.ListTransactions, wanted).transactions:
+        for found in run.reader.list_transactions(in_doubt=True, producer_group=GROUP, limit=1000).transactions:
             if found.topic == topic:
-                request = admin.DecideTransactionRequest(
-                    transaction_id=found.transaction_id, operator="tallymq bench", reason="left by a measurement"
+                run.writer.decide_transaction(
+                    found.transaction_id, commit=False, operator="tallymq bench", reason="left by a measurement"
                 )
-                run.write(lambda stubs: stubs.admin.DecideTransaction, request)
     except Failure as failure:
         # A check decided it meanwhile, which is just as good.
         return failure.name in {Error.ALREADY_COMMITTED, Error.HANDLE_EXPIRED, Error.UNKNOWN_TRANSACTION}

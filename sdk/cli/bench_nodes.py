@@ -6,7 +6,6 @@ from tallymq._cluster.survey import Survey
 from tallymq.cli.command import Run
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Item
-from tallymq.cli.survey import survey
 
 UNKNOWN: Item = {"nodes": None, "replicas": None, "server_cpu_us": None, "busiest_node_cores": None}
 
@@ -14,7 +13,7 @@ UNKNOWN: Item = {"nodes": None, "replicas": None, "server_cpu_us": None, "busies
 def snapshot(run: Run) -> Survey | None:
     """Return every node's report, or None if a node does not tell its CPU time, or not to this user."""
     try:
-        found = survey(run)
+        found = run.reader.survey()
     except Failure:
         return None
     return found if all(answer.report.cpu_ms for answer in found.answers) else None

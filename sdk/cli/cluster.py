@@ -2,56 +2,33 @@
 
 from __future__ import annotations
 
-import time
-from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import click
 
-from tallymq._base.formats import plain_text, time_text
-from tallymq._cluster.health import CHECKS, PROBLEM, Finding, Health, examine
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._base.formats import plain_text
+from tallymq.admin import ClusterHealth, ClusterStatus, ShardStatus
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure
-from tallymq.cli.printer import Column, Item
-from tallymq.cli.survey import ASK_MS_MAX, ASKED_AT_ONCE_MAX, survey
+from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import show_duration
-from tallymq.proto import admin_pb2 as admin
 
 
-def status_item(reply: admin.GetClusterStatusReply) -> Item:
+def status_item(found: ClusterStatus) -> dict[str, Any]:
     """Return the state of a cluster as `-o json` prints it."""
-    return {
-        "cluster": reply.cluster,
-        "node": reply.node,
-        "version": reply.version,
-        "nodes": [
-            {
-                "node": node.node,
-                "client_address": node.client_address or None,
-                "peer_address": node.peer_address or None,
-                "connected": node.connected,
-            }
-            for node in reply.nodes
-        ],
-        "shards": [_shard_item(shard) for shard in sorted(reply.shards, key=lambda shard: shard.shard)],
-    }
+    nodes = [{column.key: getattr(node, column.key) for column in NODE_COLUMNS} for node in found.nodes]
+    return item_of(found, nodes=nodes, shards=[*map(_shard_item, sorted(found.shards, key=lambda each: each.shard))])
 
 
-def _shard_item(shard: admin.ShardStatus) -> Item:
+def _shard_item(shard: ShardStatus) -> Item:
     """Return a shard's item. A node without a replica knows only the leader."""
-    has_replica = shard.last_index > 0
-    return {
-        "shard": shard.shard,
-        "leader": shard.leader or None,
-        "term": shard.term,
-        "majority_index": shard.majority_index if has_replica else None,
-        "applied_index": shard.applied_index if has_replica else None,
-        "last_index": shard.last_index if has_replica else None,
-        "in_doubt": shard.in_doubt if has_replica else None,
-        "health": shard.health if shard.leader or shard.health != "ok" else "no leader",
-    }
+    item = item_of(shard, health=shard.health if shard.leader or shard.health != "ok" else "no leader")
+    item = {key.replace("commit", "majority"): value for key, value in item.items()}
+    return (
+        item
+        if shard.last_index
+        else item | dict.fromkeys(("majority_index", "applied_index", "last_index", "in_doubt"))
+    )
 
 
 STATUS_COLUMNS = (Column("CLUSTER", "cluster"), Column("ANSWERED BY", "node"), Column("VERSION", "version"))
@@ -79,89 +56,15 @@ cluster = Group("cluster", help="The cluster: its nodes and shards.")
 @pass_run
 def status(run: Run) -> None:
     """Show nodes and shards as the answering node sees them."""
-    request = admin.GetClusterStatusRequest()
-    reply = run.read(lambda stubs: stubs.admin.GetClusterStatus, request)
-    item = status_item(reply)
-    if run.printer.for_programs:
-        run.printer.one(item, ())
-        return
-    run.printer.lines(item, STATUS_COLUMNS)
-    for key, columns in (("nodes", NODE_COLUMNS), ("shards", SHARD_COLUMNS)):
-        rows = item[key]
-        run.printer.heading("")
-        if isinstance(rows, list):
-            run.printer.table(rows, columns)
+    item = status_item(run.reader.cluster_status())
+    run.printer.one(item, STATUS_COLUMNS)
+    run.printer.section(item["nodes"], NODE_COLUMNS)
+    run.printer.section(item["shards"], SHARD_COLUMNS)
 
 
-def health_item(cluster_view: Survey, health: Health, now_ms: int) -> Item:
-    """Return the health report as `-o json` prints it."""
-    return {
-        "healthy": health.is_healthy,
-        "may_sleep": health.is_healthy,  # The released name of `healthy`.
-        "cluster": cluster_view.cluster,
-        "time": time_text(now_ms),
-        "nodes": len(cluster_view.answers),
-        "nodes_answering": len(cluster_view.responding),
-        "shards": cluster_view.shard_count,
-        "shards_led": cluster_view.shards_led,
-        "spare_nodes": health.spare_nodes,
-        "tightest_shards": health.tightest_shards,
-        "zones": [
-            {
-                "zone": place.zone,
-                "nodes": place.nodes,
-                "whole_shards": place.whole_shards,
-                "stopped_shards": place.stopped_shards,
-            }
-            for place in health.zones
-        ],
-        "in_doubt": health.in_doubt,
-        "oldest_in_doubt_ms": health.oldest_in_doubt_ms,
-        "checks": {check: _worst(check, health.findings) for check in CHECKS},
-        "findings": [
-            {
-                "check": finding.check,
-                "severity": finding.severity,
-                "subject": finding.subject,
-                "message": finding.message,
-                "action": finding.action,
-            }
-            for finding in health.findings
-        ],
-    }
-
-
-def _worst(check: str, findings: list[Finding]) -> str:
-    found = {finding.severity for finding in findings if finding.check == check}
-    return PROBLEM if PROBLEM in found else next(iter(found), "ok")
-
-
-def count_dead_letters(run: Run, cluster_view: Survey) -> dict[str, int] | None:
-    """Return each group's dead letter count from the shard leaders; None if one of them does not report it."""
-    if cluster_view.shards_led < cluster_view.shard_count:
-        # A leader that does not answer would be missing from the count.
-        return None
-
-    def ask(answer: Answer) -> admin.NodeReport:
-        connection = run.connection_at(answer.address, min(run.timeout_ms, ASK_MS_MAX), answer.node)
-        try:
-            return connection.read(
-                lambda stubs: stubs.admin.GetNode, admin.GetNodeRequest(counts_dead_letters=True)
-            ).report
-        finally:
-            connection.close()
-
-    with ThreadPoolExecutor(min(len(cluster_view.responding), ASKED_AT_ONCE_MAX)) as pool:
-        try:
-            reports = list(pool.map(ask, cluster_view.responding))
-        except Failure:
-            return None
-    if not all(report.HasField("dead_letters") for report in reports):
-        return None
-    by_group = Counter[str]()
-    for report in reports:
-        by_group.update({each.group: each.messages for each in report.dead_letters.groups})
-    return by_group
+def health_item(found: ClusterHealth) -> Item:
+    """Return the health report as `-o json` prints it. `may_sleep` is the released name of `healthy`."""
+    return {"may_sleep": found.healthy, **item_of(found)}
 
 
 HEALTH_COLUMNS = (
@@ -183,10 +86,8 @@ def health(run: Run, ctx: click.Context) -> None:
 
     Exits with 0 if all is well, 1 if there is a problem, and 5 if no node could be reached.
     """
-    cluster_view = survey(run)
-    now_ms = time.time_ns() // 1_000_000
-    found = examine(cluster_view, count_dead_letters(run, cluster_view), now_ms)
-    item = health_item(cluster_view, found, now_ms)
+    found = run.reader.cluster_health()
+    item = health_item(found)
     if run.printer.for_programs:
         run.printer.one(item, ())
     else:
@@ -197,5 +98,5 @@ def health(run: Run, ctx: click.Context) -> None:
             run.printer.heading(
                 ("" if place else "\n") + plain_text(f"{finding.severity}: {finding.message} {finding.action}")
             )
-    if not found.is_healthy:
+    if not found.healthy:
         ctx.exit(Exit.FAILURE)

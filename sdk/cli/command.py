@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cached_property
+from dataclasses import replace
+from functools import cached_property, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 
@@ -14,26 +15,29 @@ from click.core import ParameterSource
 
 from tallymq._base.credential import FILE_VARIABLE, CredentialSource, check_local, credential_source
 from tallymq._base.formats import plain_text
-from tallymq._base.settings import FORWARDING_MODES, TIMEOUT_S_MAX, Forwarding
-from tallymq.cli.connection import Choose, Connection, Reply, Request, TlsSettings
+from tallymq._base.settings import FORWARDING_MODES, TIMEOUT_S_MAX, Forwarding, Settings
+from tallymq.cli.admin import CommandAdmin, Loop
 from tallymq.cli.context_file import read_contexts
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone, usage_errors
 from tallymq.cli.printer import Column, Item, Printer
-from tallymq.cli.values import CLIENT_PORT, cluster, servers, timeout
+from tallymq.cli.values import CLIENT_PORT, cluster, servers, timeout, valid_text
 from tallymq.types import Tls
 
 if TYPE_CHECKING:
     from tallymq.client import Tally
 
+Function = TypeVar("Function", bound=Callable[..., object])
+
 DEFAULT_TIMEOUT_MS = 10_000
+CLIENT = "tallymq-cli"
 
 PAGE = 1000
 """Page size for long lists: the most that a node returns."""
 
 
 class Run:
-    """One invocation of the program: its global options, connection and printer."""
+    """One invocation of the program: its global options, `tally.admin` and printer."""
 
     def __init__(self) -> None:
         self.settings: dict[str, Any] = {}
@@ -43,7 +47,6 @@ class Run:
         self.repeat_hint = ""
         """Set by a command that would take effect again if it were repeated: what to tell after a partial failure."""
         self._warnings = _Warnings(self)
-        self._has_fallen_back = False
 
     @cached_property
     def _options(self) -> dict[str, Any]:
@@ -60,9 +63,21 @@ class Run:
         return Printer(self.settings.get("output", "table"))
 
     @cached_property
-    def connection(self) -> Connection:
-        """The connection to the service. Raises a usage error if the TLS options conflict."""
-        return self.connection_to(self.servers, self.timeout_ms)
+    def reader(self) -> CommandAdmin:
+        """`tally.admin`, for calls that change nothing. Raises a usage error if the TLS options conflict."""
+        return CommandAdmin(self._loop, writes=False)
+
+    @cached_property
+    def writer(self) -> CommandAdmin:
+        """The same for changes: a Failure says whether the change may have happened."""
+        return CommandAdmin(self._loop, writes=True)
+
+    @cached_property
+    def _loop(self) -> Loop:
+        logging.getLogger("tallymq").addHandler(self._warnings)
+        timeout_s, tls = self.timeout_ms / 1000, checked_tls(self._options)
+        settings = Settings(self.servers, "", timeout_s, timeout_s, 0, tls, CLIENT)
+        return Loop(replace(settings, cluster=self.cluster, forwarding=self.forwarding, credential=self.credential))
 
     @property
     def servers(self) -> tuple[str, ...]:
@@ -105,63 +120,34 @@ class Run:
             return ""
         return str(self.credential.file) if self.credential.file else None
 
-    def say_forwarding(self, address: str, reason: str) -> None:
-        """Report the fallback to forwarding, once."""
-        if not self._has_fallen_back:
-            self._has_fallen_back = True
-            self.printer.say(plain_text(f"Forwarding through {address}, because {reason}."))
-
     @property
     def timeout_ms(self) -> int:
         """The total timeout of one request."""
         timeout_ms: int = self.settings.get("timeout", DEFAULT_TIMEOUT_MS)
         return timeout_ms
 
-    def connection_to(self, servers: tuple[str, ...], timeout_ms: int) -> Connection:
-        """Return a connection to these servers, which the caller closes. Raises a usage error like `connection`."""
-        return Connection(
-            servers, self._tls(), timeout_ms, self.cluster, self.forwarding, self.say_forwarding, self.credential
-        )
-
-    def connection_at(self, address: str, timeout_ms: int, node: str = "") -> Connection:
-        """Like `connection_to`, for the node at this address or, with `node`, for that node by way of the address."""
-        connection = Connection((address,), self._tls(), timeout_ms, self.cluster, credential=self.credential)
-        connection.node = node
-        return connection
-
     def require_safe_for_credentials(self) -> None:
         """Raise Failure unless a credential may be sent to the servers."""
-        if self._tls() is None:
+        if tls_of(self._options) is None:
             with usage_errors():
                 check_local(self.servers, "Pass --tls-ca.")
 
     def client(self) -> Tally:
-        """Return an SDK client with the global options, whose warnings go to stderr. Raises like `connection`."""
+        """Return an SDK client with the global options, whose warnings go to stderr. Raises like `reader`."""
         from tallymq.client import Tally
 
-        if tls := self._tls():
-            # Report unusable files as every other command does.
-            tls.credentials()
         logging.getLogger("tallymq").addHandler(self._warnings)
         timeout_s = min(TIMEOUT_S_MAX, self.timeout_ms / 1000)
         return Tally(
             f"tally://{','.join(self.servers)}",
             timeout_s=timeout_s,
             shutdown_timeout_s=timeout_s,
-            tls=Tls(tls.ca, tls.certificate, tls.key) if tls else None,
-            client="tallymq-cli",
+            tls=checked_tls(self._options),
+            client=CLIENT,
             cluster=self.cluster,
             forwarding=self.forwarding,
             credential_file=self.credential_file,
         )
-
-    def read(self, choose: Choose[Request, Reply], request: Request) -> Reply:
-        """Make a read-only call. Raises Failure."""
-        return self.connection.read(choose, request)
-
-    def write(self, choose: Choose[Request, Reply], request: Request) -> Reply:
-        """Make an idempotent call that changes something. Raises Failure."""
-        return self.connection.write(choose, request)
 
     def say_missing(self, shards: Sequence[int]) -> None:
         """Name the shards that a reply leaves out, if any."""
@@ -171,50 +157,66 @@ class Run:
     @property
     def changing(self) -> bool:
         """Whether a change was requested and not yet answered."""
-        return "connection" in self.__dict__ and self.connection.changing
+        return "_loop" in self.__dict__ and self._loop.changing
 
     def close(self) -> None:
         """Close what was opened."""
         logging.getLogger("tallymq").removeHandler(self._warnings)
-        if "connection" in self.__dict__:
-            self.connection.close()
+        if "_loop" in self.__dict__:
+            self._loop.close()
 
     def tls_files(self) -> dict[str, str]:
-        """Return the TLS paths in the form that `tallymq.load` takes. Raises a usage error like `connection`."""
-        tls = self._tls()
+        """Return the TLS paths in the form that `tallymq.load` takes. Raises a usage error like `reader`."""
+        tls = tls_of(self._options)
         files = (tls.ca, tls.certificate, tls.key) if tls else (None, None, None)
         names = ("tls_ca", "tls_certificate", "tls_key")
         return {name: str(path) if path else "" for name, path in zip(names, files, strict=True)}
 
-    def _tls(self) -> TlsSettings | None:
-        return tls_of(self._options)
-
 
 class _Warnings(logging.Handler):
-    """Prints the SDK's warnings as remarks."""
+    """Prints the SDK's warnings as remarks, and the fallback to forwarding only once."""
 
     def __init__(self, run: Run) -> None:
         super().__init__(logging.WARNING)
         self._run = run
+        self._has_fallen_back = False
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._run.printer.say(plain_text(record.getMessage()))
+        is_fallback = record.msg.startswith("Forwarding through")
+        if not (is_fallback and self._has_fallen_back):
+            self._run.printer.say(plain_text(record.getMessage()))
+        self._has_fallen_back |= is_fallback
 
 
-def tls_of(options: Mapping[str, Any]) -> TlsSettings | None:
+def tls_of(options: Mapping[str, Any]) -> Tls | None:
     """Return the TLS files among global options. Raises a usage error if they conflict."""
     ca, certificate, key = (options.get(name) for name in ("tls_ca", "tls_cert", "tls_key"))
     if (certificate is None) != (key is None):
         raise click.UsageError("--tls-cert and --tls-key go together.")
     if certificate is not None and ca is None:
         raise click.UsageError("--tls-cert needs --tls-ca: an unverified server must not be trusted.")
-    return TlsSettings(Path(ca), _path(certificate), _path(key)) if ca is not None else None
+    return Tls(ca, certificate, key) if ca is not None else None
 
 
-def _path(text: str | None) -> Path | None:
-    return Path(text) if text is not None else None
+def checked_tls(options: Mapping[str, Any]) -> Tls | None:
+    """Like `tls_of`, and raise a usage failure that names a file which is not readable PEM."""
+    tls = tls_of(options)
+    for path in (tls.ca, tls.key, tls.certificate) if tls else ():
+        try:
+            if path is not None and b"-----BEGIN " not in Path(path).read_bytes():
+                raise Failure(Exit.USAGE, f"{path} is not a PEM file: it has neither a certificate nor a key.")
+        except OSError as error:
+            raise Failure(Exit.USAGE, f"{path} cannot be read: {error.strerror}.") from error
+    return tls
 
 
+def parameters(*decorators: Callable[[Any], Any]) -> Callable[[Function], Function]:
+    """Return one decorator that adds these arguments and options, in this order."""
+    return lambda function: reduce(lambda command, add: add(command), reversed(decorators), function)
+
+
+yes_option = click.option("--yes", is_flag=True, help="Do not ask.")
+dry_run_option = click.option("--dry-run", is_flag=True, help="Only show what would be done.")
 pass_run = click.make_pass_decorator(Run)
 
 
@@ -400,8 +402,14 @@ def for_each(run: Run, targets: Sequence[str], act: Callable[[str], None]) -> No
     raise PartlyDone(Exit.PARTLY_DONE, f"{done} of {len(targets)} done.")
 
 
-def delete_each(run: Run, names: Sequence[str], remove: Callable[[str], object]) -> None:
-    """Delete by name and print what was deleted, even if others failed. Raises like `for_each`."""
+names_to_delete = parameters(
+    click.argument("names", type=valid_text, nargs=-1, required=True, metavar="NAME..."), yes_option, pass_run
+)
+
+
+def delete_each(run: Run, names: Sequence[str], remove: Callable[[str], object], question: str, *, yes: bool) -> None:
+    """Ask `question` with the names for its braces, delete each, and print what was deleted. Raises like `for_each`."""
+    confirm(question.format(", ".join(names)), yes=yes)
     deleted: list[Item] = []
 
     def act(name: str) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from tallymq._base.credential import credential_source
-from tallymq.cli.command import Group, Run, complete_context, pass_run, tls_of
+from tallymq.cli.command import Group, Run, checked_tls, complete_context, pass_run
 from tallymq.cli.context_file import FILE_OPTIONS, TLS_OPTIONS, Context, context_name, editing_contexts, read_contexts
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, usage_errors
@@ -56,8 +56,7 @@ def add(run: Run, name: str, use: bool, force: bool) -> None:
     flags = run.flags
     if "server" not in flags:
         raise click.UsageError("A context needs --server.")
-    if tls := tls_of(flags):
-        tls.credentials()
+    checked_tls(flags)
     with usage_errors():
         credential = credential_source(file=flags.get("credential_file", ""))
     added = Context(

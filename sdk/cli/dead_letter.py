@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from tallymq._base.compression import plain_body
 from tallymq._base.dead_letters import RATE_MAX, Request, Walk
 from tallymq._transport.attempts import ACTS_AGAIN
-from tallymq.cli.command import PAGE, Group, Run, confirm, pass_run
+from tallymq.admin import DeadLetterPosition
+from tallymq.admin._reading import read
+from tallymq.cli.command import PAGE, Group, Run, confirm, parameters, pass_run, yes_option
 from tallymq.cli.delayed import LISTED_MAX
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
-from tallymq.cli.group import dead_letter_item
-from tallymq.cli.printer import Column, Item
+from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.record import record_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
 from tallymq.exceptions import DecodeError
@@ -25,8 +26,6 @@ from tallymq.proto import admin_pb2 as admin
 
 SHOWN_CHARACTERS = 60
 PROGRESS_S = 5.0
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def _row(item: Item) -> Item:
@@ -63,40 +62,35 @@ def _reason(text: str) -> str:
     return valid_text(text)
 
 
-def _group_and_topic(function: Function) -> Function:
-    return click.argument("group", type=valid_text)(click.argument("topic", type=valid_text)(function))
-
-
+_group_and_topic = parameters(click.argument("group", type=valid_text), click.argument("topic", type=valid_text))
 _by_reason = click.option("--reason", type=_reason, metavar="TEXT", help="Only those whose reason contains this.")
 
 
-def _walk_options(function: Function) -> Function:
-    options = (
-        _group_and_topic,
-        click.option("--id", "ids", type=identity, metavar="ID", multiple=True, help="Only this one; may be repeated."),
-        _by_reason,
-        click.option(
-            "--rate", type=click.IntRange(1, RATE_MAX), help="Messages per second at most.  [default: no limit]"
-        ),
-        click.option("--resume", type=place, default="", metavar="PLACE", help="Continue an interrupted run."),
-        click.option("--dry-run", is_flag=True, help="Only count them."),
-        click.option("--yes", is_flag=True, help="Do not ask."),
-    )
-    for option in reversed(options):
-        function = option(function)
-    return function
+_walk_options = parameters(
+    _group_and_topic,
+    click.option("--id", "ids", type=identity, metavar="ID", multiple=True, help="Only this one; may be repeated."),
+    _by_reason,
+    click.option("--rate", type=click.IntRange(1, RATE_MAX), help="Messages per second at most.  [default: no limit]"),
+    click.option("--resume", type=place, default="", metavar="PLACE", help="Continue an interrupted run."),
+    click.option("--dry-run", is_flag=True, help="Only count them."),
+    yes_option,
+)
 
 
 def letter_item(letter: admin.DeadLetter) -> Item:
     """Return a dead letter with its record as `-o json` prints it."""
-    return {"message_id": letter.message_id.hex(), **dead_letter_item(letter), **record_item(letter.record)}
+    return {
+        "message_id": letter.message_id.hex(),
+        **item_of(read(DeadLetterPosition, letter)),
+        **record_item(letter.record),
+    }
 
 
 def _browse(run: Run, request: admin.BrowseDeadLettersRequest, limit: int) -> Iterator[admin.DeadLetter]:
     """Yield up to `limit` dead letters, and leave the place of the next ones in `request.after`."""
     while limit:
         request.limit = min(limit, PAGE)
-        reply = run.read(lambda stubs: stubs.admin.BrowseDeadLetters, request)
+        reply = run.reader.call(request, admin.BrowseDeadLettersReply)
         request.after, limit = reply.next, limit - len(reply.dead_letters) if reply.next else 0
         yield from reply.dead_letters
 
@@ -216,7 +210,6 @@ class _Removal:
 
     def _walk_all(self, ids: list[bytes], rate: int | None, *, dry_run: bool) -> int:
         self._walks, said_s = [], time.monotonic()
-        method = self._request.DESCRIPTOR.name.removesuffix("Request")
         for message_id in ids:
             request = type(self._request)()
             request.MergeFromString(self._request.SerializeToString())
@@ -224,8 +217,8 @@ class _Removal:
             self._walks.append(walk := Walk(request, rate))
             while not walk.is_done:
                 time.sleep(walk.pause_s)
-                call = self._run.read if request.dry_run else self._run.write
-                walk.answered(call(lambda stubs: getattr(stubs.admin, method), request))
+                caller = self._run.reader if request.dry_run else self._run.writer
+                walk.answered(caller.call(request, admin.HandledDeadLetters))
                 if not dry_run and time.monotonic() - said_s > PROGRESS_S and not self._run.printer.for_programs:
                     said_s = time.monotonic()
                     self._run.printer.say(f"{self._count:,} {self._done} so far.")

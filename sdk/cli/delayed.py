@@ -38,7 +38,7 @@ def list_delayed(run: Run, topic: str, delayed: bool, limit: int, after: bytes) 
     missing: set[int] = set()
     while len(items) < limit:
         request = admin.ListDelayedMessagesRequest(topic=topic, after=after, limit=min(limit - len(items), PAGE))
-        reply = run.read(lambda stubs: stubs.admin.ListDelayedMessages, request)
+        reply = run.reader.call(request, admin.ListDelayedMessagesReply)
         missing.update(reply.missing_shards)
         items += [
             {
@@ -66,7 +66,7 @@ def cancel(run: Run, message_ids: tuple[bytes, ...]) -> None:
 
     def act(message_id: str) -> None:
         request = admin.CancelMessageRequest(message_id=bytes.fromhex(message_id))
-        reply = run.write(lambda stubs: stubs.admin.CancelMessage, request)
+        reply = run.writer.call(request, admin.CancelMessageReply)
         item = {"message_id": message_id, "topic": reply.topic, "delivery_time": time_text(reply.delivery_time_ms)}
         items.append({**item, "already_cancelled": reply.already_cancelled})
 

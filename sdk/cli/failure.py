@@ -4,22 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, replace
 
-from google.protobuf.message import DecodeError
-from google.rpc.error_details_pb2 import ErrorInfo
-from google.rpc.status_pb2 import Status
-
+from tallymq._transport.attempts import ACTS_AGAIN
+from tallymq._transport.channel import status_of
 from tallymq.cli.exits import Exit, exit_of_status
-from tallymq.exceptions import OVERSIZE, ConfigurationError, TallyError
-from tallymq.proto.refusals import BY_NAME, Error
-
-if TYPE_CHECKING:
-    import grpc
-
-STATUS_DETAILS = "grpc-status-details-bin"
-DOMAIN = "tallymq"
+from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
+from tallymq.proto.refusals import BY_NAME
 
 
 @dataclass
@@ -85,74 +76,27 @@ def usage_errors() -> Iterator[None]:
         raise Failure(Exit.USAGE, error.message, hint=error.hint) from None
 
 
-def failure_of_call(error: grpc.RpcError, *, address: str, writes: bool) -> Failure:
-    """Return the failure for a failed call. `writes`: the call requested a change."""
-    status = error.code().name if hasattr(error, "code") else "UNKNOWN"
-    details = (error.details() if hasattr(error, "details") else "") or ""
-    info = error_info(error)
-    if info is None:
-        return _failure_of_status(status, details, address=address, writes=writes)
-    known = BY_NAME.get(info.reason)
-    facts = info.metadata
-    return Failure(
-        exit=exit_of_status(status),
-        message=details or (known.message if known else info.reason),
-        code=facts.get("code", known.code if known else ""),
-        name=info.reason,
-        hint=facts.get("hint", known.hint if known else ""),
-        definite=_flag(facts.get("definite", "")) if writes else None,
-        retryable=_flag(facts.get("retryable", "")),
-        leader_address=facts.get("leader_address", ""),
-    )
-
-
-def error_info(error: grpc.RpcError) -> ErrorInfo | None:
-    """Return the service's error details, or None if the error comes from a proxy or from gRPC itself."""
-    trailers = (error.trailing_metadata() if hasattr(error, "trailing_metadata") else None) or ()
-    encoded = [item.value for item in trailers if item.key == STATUS_DETAILS]
-    try:
-        for detail in Status.FromString(encoded[0]).details if encoded else ():
-            info = ErrorInfo()
-            if detail.Unpack(info) and info.domain == DOMAIN:
-                return info
-    except DecodeError:
-        return None
-    return None
-
-
-def _flag(text: str) -> bool:
-    return text.lower() == "true"
-
-
-_SENTENCES = {
-    "UNAVAILABLE": ("{address} cannot be reached.", "Is a node running there? Compare --server and the TLS options."),
-    "DEADLINE_EXCEEDED": ("{address} did not answer in time.", "Try again, or increase --timeout."),
-    "UNIMPLEMENTED": ("{address} does not know this call.", "Is it a TallyMQ node of this program's version?"),
-    "UNAUTHENTICATED": (
-        "{address} could not authenticate this client.",
-        "Give a client certificate: --tls-cert, --tls-key.",
-    ),
-    "PERMISSION_DENIED": ("{address} does not allow this.", "Use a client certificate that has the permission."),
-    "RESOURCE_EXHAUSTED": ("The answer is larger than allowed.", "Request fewer items."),
+_HINTS = {
+    "UNAVAILABLE": "Is a node running there? Compare --server and the TLS options.",
+    "DEADLINE_EXCEEDED": "Try again, or increase --timeout.",
+    "UNIMPLEMENTED": "Is it a TallyMQ node of this program's version?",
+    "UNAUTHENTICATED": "Give a client certificate: --tls-cert, --tls-key.",
+    "PERMISSION_DENIED": "Use a client certificate that has the permission.",
+    "RESOURCE_EXHAUSTED": "Request fewer items.",
 }
-# Statuses with which gRPC rejects a call before a handler runs.
-_NEVER_RAN = frozenset({"UNIMPLEMENTED", "UNAUTHENTICATED", "PERMISSION_DENIED"})
-# The start of gRPC's details when the call was never sent.
-_NEVER_SENT = "failed to connect to all addresses"
+"""For a gRPC status that comes from a proxy or from gRPC itself."""
 
 
-def _failure_of_status(status: str, details: str, *, address: str, writes: bool) -> Failure:
-    if status == "RESOURCE_EXHAUSTED" and details.startswith(OVERSIZE):
-        return refused_here(
-            Error.BATCH_TOO_LARGE, f"The request is larger than {address} takes ({details}).", writes=writes
-        )
-    message, hint = _SENTENCES.get(status, ("{address} failed.", "See the log of the node."))
-    message = message.format(address=address)
-    return Failure(
-        exit=exit_of_status(status),
-        message=f"{message} ({details})" if details else message,
-        name=status,
-        hint=hint,
-        definite=(status in _NEVER_RAN or details.startswith(_NEVER_SENT)) if writes else None,
-        retryable=status in {"UNAVAILABLE", "DEADLINE_EXCEEDED"},
-    )
+def failure_of_call(error: TallyError, *, writes: bool) -> Failure:
+    """Return the failure for an error of `tally.admin`. `writes`: the call requested a change."""
+    if isinstance(error, ConfigurationError):
+        return Failure(Exit.USAGE, error.message, hint=error.hint)
+    failure, status = failure_of_error(error), status_of(error)
+    failure.definite = error.definite if writes else None
+    if status is not None and not status.is_refusal:
+        hint = error.hint if ACTS_AGAIN in error.hint else _HINTS.get(status.name, "See the log of the node.")
+        return replace(failure, exit=exit_of_status(status.name), code="", name=status.name, hint=hint)
+    if isinstance(error, Unavailable):
+        hint = "Is a node running there? Compare --server and the TLS options (--tls-ca)."
+        return replace(failure, exit=Exit.UNAVAILABLE, code="", hint=hint)
+    return failure if status is None or error.name in BY_NAME else replace(failure, exit=exit_of_status(status.name))

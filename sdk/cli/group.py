@@ -7,15 +7,25 @@ from typing import Any
 
 import click
 
-from tallymq._base.formats import size_text, time_text
+from tallymq._base.formats import size_text
 from tallymq._cluster.lag import in_seconds, lag_item, with_drain_text
 from tallymq._transport.attempts import ACTS_AGAIN
-from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, every_page, pass_run
+from tallymq.cli.command import (
+    PAGE,
+    Group,
+    Run,
+    confirm,
+    delete_each,
+    every_page,
+    names_to_delete,
+    pass_run,
+    yes_option,
+)
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone
 from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flags, options_item, update_request
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
-from tallymq.cli.printer import Column, Item
+from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import show_duration, valid_text
 from tallymq.proto import admin_pb2 as admin
 
@@ -48,18 +58,6 @@ def group_queue_item(place: admin.GroupQueue) -> Item:
         "waiting": place.waiting,
         "behind": place.behind,
         "dead_letters": place.dead_letters,
-    }
-
-
-def dead_letter_item(letter: admin.DeadLetter) -> Item:
-    """Return a dead letter as `-o json` prints it."""
-    return {
-        "topic": letter.topic,
-        "queue": letter.queue,
-        "offset": letter.offset,
-        "attempts": letter.attempts,
-        "reason": letter.reason,
-        "time": time_text(letter.time_ms),
     }
 
 
@@ -162,12 +160,11 @@ def resume(run: Run, name: str, topic: str | None) -> None:
 
 
 def _update(run: Run, request: admin.UpdateGroupRequest) -> None:
-    reply = run.write(lambda stubs: stubs.admin.UpdateGroup, request)
+    reply = run.writer.call(request, admin.UpdateGroupReply)
     if reply.missing_shards:
         run.printer.say(f"Shard {', '.join(map(str, reply.missing_shards))} gets the change once it has a leader.")
     run.printer.one({**group_item(reply.group), **_options_items(reply.group)}, (*GROUP_COLUMNS, *OPTION_COLUMNS))
-    if not run.printer.for_programs:
-        _print_topic_options(run, reply.group)
+    _print_topic_options(run, reply.group)
 
 
 def _options_items(found: admin.Group) -> Item:
@@ -179,10 +176,8 @@ def _topic_options(found: admin.Group) -> list[Item]:
 
 
 def _print_topic_options(run: Run, found: admin.Group) -> None:
-    if found.topic_options:
-        columns = [column for column in OPTION_COLUMNS if column.key != "expires_after_ms"]
-        run.printer.heading("")
-        run.printer.table(_topic_options(found), (Column("OPTIONS FOR", "topic"), *columns, *FILTER_COLUMNS))
+    columns = [column for column in OPTION_COLUMNS if column.key != "expires_after_ms"]
+    run.printer.section(_topic_options(found), (Column("OPTIONS FOR", "topic"), *columns, *FILTER_COLUMNS))
 
 
 @group.command("list", examples=("tallymq group list",))
@@ -195,7 +190,7 @@ def list_(run: Run) -> None:
 
     def read_page(after: str) -> Sequence[admin.Group]:
         request = admin.ListGroupsRequest(after=after, limit=PAGE)
-        return run.read(lambda stubs: stubs.admin.ListGroups, request).groups
+        return run.reader.call(request, admin.ListGroupsReply).groups
 
     items: list[Item] = [{**group_item(found), **lag_item(found.lags)} for found in every_page(read_page)]
     if not run.printer.for_programs:
@@ -209,7 +204,7 @@ def list_(run: Run) -> None:
 def show(run: Run, name: str) -> None:
     """Show the group NAME, its settings, its lag and its position on each queue."""
     request = admin.GetGroupRequest(name=name)
-    reply = run.read(lambda stubs: stubs.admin.GetGroup, request)
+    reply = run.reader.call(request, admin.GetGroupReply)
     run.say_missing(reply.missing_shards)
     found = reply.group
     item = {**group_item(found), **_options_items(found), "consumers": found.consumers}
@@ -225,35 +220,26 @@ def show(run: Run, name: str) -> None:
         return
     run.printer.lines(item, (*GROUP_COLUMNS, *OPTION_COLUMNS, Column("CONSUMERS HERE", "consumers")))
     _print_topic_options(run, found)
-    if by_topic:
-        run.printer.heading("")
-        run.printer.table([*by_topic, {"topic": "(other topics)", **default}], TOPIC_SETTINGS_COLUMNS)
-    if lags:
-        run.printer.heading("")
-        run.printer.table([*map(with_drain_text, lags)], (Column("LAG ON", "topic"), *LAG_COLUMNS))
-    if queues:
-        run.printer.heading("")
-        run.printer.table(queues, GROUP_QUEUE_COLUMNS)
-    if resets:
-        run.printer.heading("")
-        run.printer.table(resets, RESET_COLUMNS)
+    run.printer.section(by_topic and [*by_topic, {"topic": "(other topics)", **default}], TOPIC_SETTINGS_COLUMNS)
+    run.printer.section([*map(with_drain_text, lags)], (Column("LAG ON", "topic"), *LAG_COLUMNS))
+    run.printer.section(queues, GROUP_QUEUE_COLUMNS)
+    run.printer.section(resets, RESET_COLUMNS)
 
 
 @group.command(examples=("tallymq group delete old-reports",))
-@click.argument("names", type=valid_text, nargs=-1, required=True, metavar="NAME...")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@pass_run
+@names_to_delete
 def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     """Delete groups, with their positions and dead letters.
 
     Messages are kept for a group until it reads them or is deleted. A group with connected consumers cannot be deleted;
     a consumer that connects later creates a new group of that name.
     """
-    confirm(f"Delete {', '.join(names)}, its positions and its dead letters permanently?", yes=yes)
     delete_each(
         run,
         names,
-        lambda name: run.write(lambda stubs: stubs.admin.DeleteGroup, admin.DeleteGroupRequest(name=name)),
+        lambda name: run.writer.call(admin.DeleteGroupRequest(name=name), admin.DeleteGroupReply),
+        "Delete {}, its positions and its dead letters permanently?",
+        yes=yes,
     )
 
 
@@ -262,7 +248,7 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
 @click.argument("topic", type=valid_text)
 @click.option("--limit", type=click.IntRange(1, 1000), help="How many to list at most.  [default: 100]")
 @click.option("--delete", "deletes", is_flag=True, help="Delete them all instead of listing them.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @pass_run
 def dead_letters(run: Run, name: str, topic: str, limit: int | None, deletes: bool, yes: bool) -> None:
     """List the dead letters of the group NAME on TOPIC.
@@ -274,11 +260,9 @@ def dead_letters(run: Run, name: str, topic: str, limit: int | None, deletes: bo
         raise click.UsageError("--delete deletes all dead letters: --limit does not apply.")
     if deletes and delete_dead_letters(run, name, topic, yes=yes):
         return
-    request = admin.ListDeadLettersRequest(group=name, topic=topic, limit=limit or 100)
-    reply = run.read(lambda stubs: stubs.admin.ListDeadLetters, request)
+    reply = run.reader.locate_dead_letters(name, topic, limit=limit or 100)
     run.say_missing(reply.missing_shards)
-    items = [dead_letter_item(letter) for letter in reply.dead_letters]
-    run.printer.list(items, DEAD_LETTER_COLUMNS, "No dead letters.")
+    run.printer.list([*map(item_of, reply.dead_letters)], DEAD_LETTER_COLUMNS, "No dead letters.")
 
 
 def delete_dead_letters(run: Run, name: str, topic: str, *, yes: bool) -> bool:
@@ -286,13 +270,13 @@ def delete_dead_letters(run: Run, name: str, topic: str, *, yes: bool) -> bool:
 
     Raises Failure, which says whether some were deleted.
     """
-    reply = run.read(lambda stubs: stubs.admin.GetGroup, admin.GetGroupRequest(name=name))
+    reply = run.reader.call(admin.GetGroupRequest(name=name), admin.GetGroupReply)
     counted: dict[int, admin.DeleteDeadLettersReply] = {}
     for queue in sorted(place.queue for place in reply.group.queues if place.topic == topic):
         # That node's replicas may be stale, so each shard's leader counts and gives the cutoff time. Dead letters that
         # arrive during the confirmation are later than that, and stay.
         request = admin.DeleteDeadLettersRequest(group=name, topic=topic, queue=queue, until_time_ms=COUNT_ONLY)
-        found = run.read(lambda stubs: stubs.admin.DeleteDeadLetters, request)
+        found = run.reader.call(request, admin.DeleteDeadLettersReply)
         if found.left:
             counted[queue] = found
     if not counted:
@@ -326,6 +310,6 @@ def delete_from_queue(run: Run, request: admin.DeleteDeadLettersRequest) -> Iter
     """Delete the dead letters of one queue in chunks, yielding the running count. Raises Failure."""
     deleted, more = 0, True
     while more:
-        reply = run.write(lambda stubs: stubs.admin.DeleteDeadLetters, request)
+        reply = run.writer.call(request, admin.DeleteDeadLettersReply)
         deleted, more = deleted + reply.deleted, reply.more
         yield {"topic": request.topic, "queue": request.queue, "deleted": deleted, "left": reply.left}

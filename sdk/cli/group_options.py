@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 import click
 
 from tallymq._base.formats import duration_text, show_rate
+from tallymq.cli.command import parameters
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.values import duration, rate, valid_text
 from tallymq.proto import admin_pb2 as admin
@@ -32,7 +33,7 @@ def _duration_flag(flag: str, field: str, kind: Callable[[str], int], text: str)
     return click.option(flag, field, type=kind, metavar="DURATION", help=text)
 
 
-_FLAGS = (
+group_flags = parameters(
     click.option("--topic", type=valid_text, metavar="NAME", help="For this topic only, instead of the whole group."),
     click.option("--attempts", "attempts_max", type=click.IntRange(1, 1000), help="Deliveries before a dead letter."),
     _duration_flag("--lease", "lease_ms", _between(1000, 43_200_000), "The lease of consumers that ask for none."),
@@ -61,13 +62,6 @@ OPTION_COLUMNS = (
     Column("EXPIRES AFTER", "expires_after_ms", lambda ms: duration_text(ms) if ms and isinstance(ms, int) else "-"),
 )
 FILTER_COLUMNS = (Column("TAGS", "tags"), Column("WHERE", "where"))
-
-
-def group_flags(function: Function) -> Function:
-    """Add the flags to a command."""
-    for flag in reversed(_FLAGS):
-        function = flag(function)
-    return function
 
 
 def update_request(name: str, flags: Mapping[str, Any], *, create: bool) -> admin.UpdateGroupRequest:

@@ -11,7 +11,7 @@ import click
 
 from tallymq._base.formats import time_text
 from tallymq._transport.attempts import ACTS_AGAIN
-from tallymq.cli.command import Command, Run, confirm, pass_run
+from tallymq.cli.command import Command, Run, confirm, pass_run, yes_option
 from tallymq.cli.printer import Column, Item, Printer
 from tallymq.cli.values import moment, valid_text
 from tallymq.proto import admin_pb2 as admin
@@ -62,7 +62,7 @@ def reset_item(reset: admin.GroupReset) -> Item:
     "--reapply", is_flag=True, help="Make inboxes apply the replayed messages again, instead of skipping them."
 )
 @click.option("--dry-run", is_flag=True, help="Print the plan and change nothing.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @pass_run
 def reset(run: Run, name: str, topic: str, to: str, queue: int | None, reapply: bool, dry_run: bool, yes: bool) -> None:
     """Move the group NAME to another position on TOPIC. Its consumers may keep running.
@@ -77,14 +77,14 @@ def reset(run: Run, name: str, topic: str, to: str, queue: int | None, reapply: 
         request.queue = queue
     _set_target(request, to)
     if dry_run or not yes:
-        plan = run.read(lambda stubs: stubs.admin.ResetGroup, request)
+        plan = run.reader.call(request, admin.ResetGroupReply)
         _print(run.printer if dry_run else Printer("table", out=run.printer.err), request, plan)
         if dry_run:
             return
         confirm(f"Reset {name} on {topic}?", yes=yes)
     run.repeat_hint = ACTS_AGAIN
     request.dry_run, request.request_id = False, secrets.token_hex(16)
-    _print(run.printer, request, run.write(lambda stubs: stubs.admin.ResetGroup, request))
+    _print(run.printer, request, run.writer.call(request, admin.ResetGroupReply))
 
 
 def _set_target(request: admin.ResetGroupRequest, text: str) -> None:

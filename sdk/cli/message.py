@@ -16,6 +16,8 @@ import click
 from click.core import ParameterSource
 
 from tallymq._base.compression import plain_body
+from tallymq.admin import Transaction
+from tallymq.admin._reading import read
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.consume import Consumption
 from tallymq.cli.delayed import cancel, list_delayed
@@ -174,7 +176,7 @@ def get(run: Run, which: str, queue: int | None, offset: int | None, raw: bool) 
         reply, item = _message_at(run, which, queue, offset)
     else:
         request = admin.GetMessageRequest(message_id=identity(which))
-        reply = run.read(lambda stubs: stubs.admin.GetMessage, request)
+        reply = run.reader.call(request, admin.GetMessageReply)
         item = _message_item(request.message_id, reply)
     if raw:
         if not reply.HasField("record"):
@@ -192,7 +194,7 @@ def get(run: Run, which: str, queue: int | None, offset: int | None, raw: bool) 
 
 def _message_at(run: Run, topic: str, queue: int, offset: int) -> tuple[admin.GetMessageReply, Item]:
     request = admin.BrowseRequest(topic=topic, queue=queue, offset=offset, records_max=1)
-    deliveries = run.read(lambda stubs: stubs.admin.Browse, request).deliveries
+    deliveries = run.reader.call(request, admin.BrowseReply).deliveries
     if not deliveries or deliveries[0].first_offset != offset:
         hint = f"`tallymq topic show {topic}` lists the offsets that are stored."
         raise Failure(Exit.NOT_FOUND, f"{topic}/{queue} has no message at offset {offset}.", hint=hint)
@@ -201,7 +203,7 @@ def _message_at(run: Run, topic: str, queue: int, offset: int) -> tuple[admin.Ge
 
 
 def _message_item(identity: bytes, reply: admin.GetMessageReply) -> Item:
-    transaction = transaction_item(reply.transaction) if reply.HasField("transaction") else None
+    transaction = transaction_item(read(Transaction, reply.transaction)) if reply.HasField("transaction") else None
     return {
         "message_id": identity.hex(),
         "state": transaction["state"] if transaction else "published",

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 
 from tallymq._base.credential import credential_source
 from tallymq._base.formats import duration_text
-from tallymq.cli.command import Group, Run, confirm, delete_each, pass_run
+from tallymq.admin import Mirror
+from tallymq.cli.command import Group, Run, delete_each, names_to_delete, pass_run
 from tallymq.cli.failure import usage_errors
-from tallymq.cli.printer import Column, Item
+from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import servers, valid_text
-from tallymq.proto import admin_pb2 as admin
 
 PEM_BYTES_MAX = 32 << 10
 _COUNTS = ("copied", "missed", "lag_messages")
@@ -35,24 +36,16 @@ TOPIC_COLUMNS = (
 )
 
 
-def mirror_item(found: admin.Mirror) -> Item:
+def mirror_item(found: Mirror) -> Item:
     """Return a mirror as `-o json` prints it."""
+    progress = [*map(item_of, found.topics)]
     return {
-        "name": found.name,
-        "source": found.source,
-        "servers": [*found.servers],
-        "tls": found.tls,
-        "topics": [each.topic for each in found.topics],
-        "groups": [*found.groups],
+        **item_of(found, topics=[each.topic for each in found.topics]),
         "state": "retrying" if any(each.error for each in found.topics) else "running",
-        **{key: sum(getattr(each, key) for each in found.topics) for key in _COUNTS},
-        "lag_ms": max((each.lag_ms for each in found.topics), default=0),
-        "progress": [_topic_item(each) for each in found.topics],
+        **{key: sum(each[key] for each in progress) for key in _COUNTS},
+        "lag_ms": max((each["lag_ms"] for each in progress), default=0),
+        "progress": progress,
     }
-
-
-def _topic_item(found: admin.MirroredTopic) -> Item:
-    return {**{key: getattr(found, key) for key in ("topic", *_COUNTS, "lag_ms")}, "error": found.error or None}
 
 
 def _pem(path: str) -> str:
@@ -85,9 +78,9 @@ mirror = Group("mirror", help="Mirrors: copy topics from the cluster of another 
 @click.option(
     "--group", "groups", type=valid_text, metavar="NAME,...", multiple=True, help="Groups whose positions to follow."
 )
-@click.option("--from-tls-ca", "ca", type=_pem, metavar="FILE", help="CA of the source; turns TLS on.")
-@click.option("--from-tls-cert", "certificate", type=_pem, metavar="FILE", help="Client certificate for it.")
-@click.option("--from-tls-key", "key", type=_pem, metavar="FILE", help="Key of the client certificate.")
+@click.option("--from-tls-ca", "tls_ca", type=_pem, metavar="FILE", help="CA of the source; turns TLS on.")
+@click.option("--from-tls-cert", "tls_certificate", type=_pem, metavar="FILE", help="Client certificate for it.")
+@click.option("--from-tls-key", "tls_key", type=_pem, metavar="FILE", help="Key of the client certificate.")
 @click.option("--from-credential-file", "secret_file", metavar="FILE", help="File with an access key of the source.")
 @pass_run
 def create(
@@ -98,7 +91,7 @@ def create(
     topics: tuple[str, ...],
     groups: tuple[str, ...],
     secret_file: str | None,
-    **pem: str | None,
+    **pem: Any,  # noqa: ANN401 - from click
 ) -> None:
     """Make this cluster copy topics from another, and create them here if they are missing.
 
@@ -108,28 +101,19 @@ def create(
     with usage_errors():
         stored = credential_source(file=secret_file or "")
         credential = stored.read() if stored else ""
-    request = admin.CreateMirrorRequest(
-        name=name,
-        servers=source,
-        topics=_names(topics),
-        groups=_names(groups),
-        credential=credential,
-        tls_ca=pem["ca"],
-        tls_certificate=pem["certificate"],
-        tls_key=pem["key"],
-    )
-    if request.credential or request.tls_key:
+    if credential or pem["tls_key"]:
         run.require_safe_for_credentials()
-        run.connection.sends_secrets = True
-    run.printer.one(mirror_item(run.write(lambda stubs: stubs.admin.CreateMirror, request).mirror), COLUMNS)
+    found = run.writer.create_mirror(
+        name, servers=source, topics=_names(topics), groups=_names(groups), credential=credential, **pem
+    )
+    run.printer.one(mirror_item(found), COLUMNS)
 
 
 @mirror.command("list", examples=("tallymq mirror list",))
 @pass_run
 def list_(run: Run) -> None:
     """List the mirrors that copy to this cluster, with their lag."""
-    found = run.read(lambda stubs: stubs.admin.ListMirrors, admin.ListMirrorsRequest()).mirrors
-    run.printer.list([mirror_item(each) for each in found], LIST_COLUMNS, "No mirrors.")
+    run.printer.list([*map(mirror_item, run.reader.list_mirrors())], LIST_COLUMNS, "No mirrors.")
 
 
 @mirror.command(examples=("tallymq mirror show from-paris",))
@@ -137,22 +121,13 @@ def list_(run: Run) -> None:
 @pass_run
 def show(run: Run, name: str) -> None:
     """Show the mirror NAME, with the lag and the last error of each topic."""
-    found = run.read(lambda stubs: stubs.admin.GetMirror, admin.GetMirrorRequest(name=name)).mirror
+    found = run.reader.describe_mirror(name)
     run.printer.one(mirror_item(found), COLUMNS)
-    if not run.printer.for_programs:
-        run.printer.heading("")
-        run.printer.table([_topic_item(each) for each in found.topics], TOPIC_COLUMNS)
+    run.printer.section([*map(item_of, found.topics)], TOPIC_COLUMNS)
 
 
 @mirror.command(examples=("tallymq mirror delete from-paris --yes",))
-@click.argument("names", type=valid_text, nargs=-1, required=True, metavar="NAME...")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@pass_run
+@names_to_delete
 def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     """Stop mirrors. The copies stay, and a new mirror from the same cluster continues after them."""
-    confirm(f"Delete {', '.join(names)}?", yes=yes)
-    delete_each(
-        run,
-        names,
-        lambda name: run.write(lambda stubs: stubs.admin.DeleteMirror, admin.DeleteMirrorRequest(name=name)),
-    )
+    delete_each(run, names, lambda name: run.writer.delete_mirror(name), "Delete {}?", yes=yes)

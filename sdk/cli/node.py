@@ -7,9 +7,10 @@ import click
 from tallymq._base.formats import size_text, time_text
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.cli.command import Group, Run, pass_run
+from tallymq.cli.failure import failure_of_error
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.survey import one_node, survey
 from tallymq.cli.values import show_duration, valid_text
+from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as admin
 
 STAGES = {
@@ -137,15 +138,13 @@ node = Group("node", help="Nodes: list, inspect, add, remove, replace and drain 
 @pass_run
 def list_(run: Run, only_gateways: bool) -> None:
     """List all nodes, including those that do not answer, and the gateways."""
-    cluster_view = survey(run)
+    cluster_view = run.reader.survey()
     gateways = gateway_items(cluster_view)
     if only_gateways:
         run.printer.list(gateways, GATEWAY_COLUMNS, "No gateways.")
     else:
         run.printer.list([node_item(answer, cluster_view) for answer in cluster_view.answers], LIST_COLUMNS, "")
-        if gateways and not run.printer.for_programs:
-            run.printer.heading("")
-            run.printer.table(gateways, GATEWAY_COLUMNS)
+        run.printer.section(gateways, GATEWAY_COLUMNS)
     for answer in cluster_view.answers:
         if answer.silent:
             run.printer.say(f"{answer.node} does not answer: {answer.silent}.")
@@ -156,5 +155,9 @@ def list_(run: Run, only_gateways: bool) -> None:
 @pass_run
 def show(run: Run, name: str) -> None:
     """Show the node NAME: its disk space, clock, certificates and connections."""
-    cluster_view, answer = one_node(run, name)
+    cluster_view = run.reader.survey()
+    try:
+        answer = cluster_view.node(name)
+    except TallyError as error:
+        raise failure_of_error(error) from None
     run.printer.one(node_item(answer, cluster_view), SHOW_COLUMNS if not answer.silent else SHOW_COLUMNS[:8])

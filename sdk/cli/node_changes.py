@@ -3,32 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import click
 
-from tallymq._cluster.joining import PLACE, admitting, join_command
-from tallymq._cluster.progress import UNENDED
-from tallymq._cluster.survey import Survey
-from tallymq._transport.attempts import ACTS_AGAIN
-from tallymq.cli.command import Run, confirm, pass_run
-from tallymq.cli.connection import Choose
-from tallymq.cli.failure import refused_here
+from tallymq._cluster.joining import PLACE
+from tallymq.admin import Admin, NodeChange
+from tallymq.cli.command import Run, confirm, dry_run_option, parameters, pass_run, yes_option
+from tallymq.cli.failure import Failure
 from tallymq.cli.node import node
-from tallymq.cli.operation import SHOW_COLUMNS, operation_item
-from tallymq.cli.plan import print_plan, say_plan, step_items
-from tallymq.cli.printer import Item
-from tallymq.cli.progress import come_back, ended_well, follow
-from tallymq.cli.survey import survey
-from tallymq.cli.values import duration, valid_text
-from tallymq.exceptions import Refused
-from tallymq.proto import admin_pb2 as admin
+from tallymq.cli.operation import SHOW_COLUMNS, come_back, ended_well, follow
+from tallymq.cli.plan import print_plan, say_plan
+from tallymq.cli.printer import item_of
+from tallymq.cli.values import duration, length, valid_text
+from tallymq.proto.refusals import Error
 
 LIFETIME_MS_MIN, LIFETIME_MS_MAX = 1_000, 604_800_000
-
-Function = TypeVar("Function", bound=Callable[..., object])
-Request = TypeVar("Request", admin.AddNodeRequest, admin.ReplaceNodeRequest)
-Reply = TypeVar("Reply", admin.AddNodeReply, admin.ReplaceNodeReply)
 
 
 def token_lifetime(text: str) -> int:
@@ -39,32 +28,22 @@ def token_lifetime(text: str) -> int:
     return lifetime_ms
 
 
-def change_options(function: Function) -> Function:
-    """Add the options that all membership changes take."""
-    for option in (
-        click.option("--wait/--no-wait", "waits", default=True, help="Wait for the end.  [default: wait]"),
-        click.option("--yes", is_flag=True, help="Do not ask."),
-        click.option("--dry-run", is_flag=True, help="Only show what would be done."),
-    ):
-        function = option(function)
-    return function
-
-
-def token_options(function: Function) -> Function:
-    """Add the options of the changes that admit a new machine."""
-    for option in (
-        click.option(
-            "--token-lifetime",
-            type=token_lifetime,
-            default="1h",
-            show_default=True,
-            metavar="DURATION",
-            help="How long the token is valid, 1s to 7d.",
-        ),
-        click.option("--zone", type=valid_text, default="", metavar="ZONE", help="The node's failure domain."),
-    ):
-        function = option(function)
-    return function
+change_options = parameters(
+    dry_run_option,
+    yes_option,
+    click.option("--wait/--no-wait", "waits", default=True, help="Wait for the end.  [default: wait]"),
+)
+token_options = parameters(
+    click.option("--zone", type=valid_text, default="", metavar="ZONE", help="The node's failure domain."),
+    click.option(
+        "--token-lifetime",
+        type=token_lifetime,
+        default="1h",
+        show_default=True,
+        metavar="DURATION",
+        help="How long the token is valid, 1s to 7d.",
+    ),
+)
 
 
 @node.command(
@@ -83,8 +62,11 @@ def add(run: Run, name: str, zone: str, token_lifetime: int, dry_run: bool, yes:
 
     Prints the command to run on the new machine, and a single-use token that expires and is shown only once.
     """
-    request = admin.AddNodeRequest(node=name, zone=zone, token_lifetime_ms=token_lifetime)
-    _admit(run, lambda stubs: stubs.admin.AddNode, request, f"Add {name}?", dry_run=dry_run, yes=yes, waits=waits)
+
+    def change(admin: Admin, dry_run: bool) -> NodeChange:
+        return admin.add_node(name, zone=zone, token_lifetime=length(token_lifetime), dry_run=dry_run)
+
+    _admit(run, change, f"Add {name}?", dry_run=dry_run, yes=yes, waits=waits)
 
 
 @node.command(
@@ -107,9 +89,11 @@ def replace(
     OLD keeps its replicas until NEW has joined. Give the same name twice for a node that lost its disk; its old
     replicas are then removed at once.
     """
-    request = admin.ReplaceNodeRequest(node=old, by=new, zone=zone, token_lifetime_ms=token_lifetime)
-    question = f"Replace {old} by {new}?"
-    _admit(run, lambda stubs: stubs.admin.ReplaceNode, request, question, dry_run=dry_run, yes=yes, waits=waits)
+
+    def change(admin: Admin, dry_run: bool) -> NodeChange:
+        return admin.replace_node(old, new, zone=zone, token_lifetime=length(token_lifetime), dry_run=dry_run)
+
+    _admit(run, change, f"Replace {old} by {new}?", dry_run=dry_run, yes=yes, waits=waits)
 
 
 @node.command(examples=("tallymq node remove node-4 --dry-run", "tallymq node remove node-4 --yes"))
@@ -121,84 +105,59 @@ def remove(run: Run, name: str, dry_run: bool, yes: bool, waits: bool) -> None:
 
     Rejected if a shard would lose its quorum or its last replica. Stop the node afterwards.
     """
-    request = admin.RemoveNodeRequest(node=name, dry_run=True)
-    planned = run.read(lambda stubs: stubs.admin.RemoveNode, request)
+    planned = run.reader.remove_node(name, dry_run=True)
     if dry_run:
         print_plan(run.printer, {"operation": None}, planned.steps)
         return
-    cluster_view = survey(run)
+    # Learn the other nodes' addresses, since the one that leaves may be the only server.
+    run.reader.survey()
     say_plan(run, planned.steps)
     confirm(f"Remove all replicas from {name}?", yes=yes)
-    request.dry_run = False
-    begun = run.write(lambda stubs: stubs.admin.RemoveNode, request)
+    begun = run.writer.remove_node(name)
     if run.printer.for_programs:
-        run.printer.one({"operation": operation_item(begun.operation), "steps": step_items(begun.steps)}, ())
-    _wait_for_end(run, begun.operation, cluster_view, waits=waits)
+        run.printer.one({key: item_of(begun)[key] for key in ("operation", "steps")}, ())
+    _wait_for_end(run, begun, waits=waits)
     if waits:
         run.printer.say(f"{name} is no longer a member: stop it. The other nodes hold all its data.")
 
 
-def _item(operation: admin.Operation | None, token: str, command: str) -> Item:
-    return {
-        "operation": operation_item(operation) if operation is not None else None,
-        "token": token or None,
-        "join_command": command or None,
-    }
-
-
 def _admit(
-    run: Run,
-    choose: Choose[Request, Reply],
-    request: Request,
-    question: str,
-    *,
-    dry_run: bool,
-    yes: bool,
-    waits: bool,
+    run: Run, change: Callable[[Admin, bool], NodeChange], question: str, *, dry_run: bool, yes: bool, waits: bool
 ) -> None:
     """Show the plan, ask for confirmation, start the operation, and print how the new machine joins."""
-    cluster_view = survey(run)
     try:
-        join_addresses = admitting(cluster_view)
-    except Refused as error:
-        raise refused_here(error.name, error.message) from None
-    request.dry_run = True
-    planned = run.read(choose, request)
+        planned = change(run.reader, True)
+    except Failure as failure:
+        failure.definite = True if failure.name == Error.NO_AUTHORITY else failure.definite
+        raise
     if dry_run:
-        print_plan(run.printer, _item(None, "", ""), planned.steps)
+        print_plan(run.printer, item_of(planned), planned.steps)
         return
     say_plan(run, planned.steps)
     confirm(question, yes=yes)
-    request.dry_run, run.repeat_hint = False, ACTS_AGAIN
-    begun = run.write(choose, request)
-    _print_joining(run, begun, join_addresses)
-    _wait_for_end(run, begun.operation, cluster_view, waits=waits)
-
-
-def _print_joining(run: Run, begun: admin.AddNodeReply | admin.ReplaceNodeReply, addresses: str) -> None:
-    """Print the join command and token before waiting: the token is stored nowhere else."""
-    command = join_command(addresses)
+    begun = change(run.writer, False)
+    # Before waiting: the token is stored nowhere else.
     if run.printer.for_programs:
-        item = _item(begun.operation, begun.token, command)
-        run.printer.one({**item, "steps": step_items(begun.steps)}, ())
+        run.printer.one(item_of(begun), ())
     else:
         run.printer.say(
             f"Run this on the new machine, {PLACE} being where the other nodes reach it, and give it the token,"
         )
         run.printer.say("shown this once, as its first line:")
-        run.printer.heading(command)
-        run.printer.heading(begun.token)
+        run.printer.heading(f"{begun.join_command}\n{begun.token}")
     run.printer.flush()
+    _wait_for_end(run, begun, waits=waits)
 
 
-def _wait_for_end(run: Run, begun: admin.Operation, cluster_view: Survey, *, waits: bool) -> None:
+def _wait_for_end(run: Run, change: NodeChange, *, waits: bool) -> None:
     """Follow the operation unless --no-wait was given. The JSON output has already been printed."""
+    assert change.operation is not None
     if not waits:
-        run.printer.say(come_back(begun.operation))
+        run.printer.say(come_back(change.operation.operation))
         return
-    ended = follow(run, begun.operation, cluster_view) if begun.stage in UNENDED else begun
+    ended = change.operation if change.operation.has_ended else follow(run, change.operation.operation)
     if not run.printer.for_programs:
-        run.printer.one(operation_item(ended), SHOW_COLUMNS)
+        run.printer.one(item_of(ended), SHOW_COLUMNS)
     ended_well(ended)
 
 

@@ -4,46 +4,14 @@ from __future__ import annotations
 
 import click
 
-from tallymq._base.formats import time_text
-from tallymq._cluster.progress import UNENDED
-from tallymq.cli.command import Group, Run, confirm, pass_run
-from tallymq.cli.plan import print_plan, say_plan, step_items
-from tallymq.cli.printer import Column, Item
-from tallymq.cli.progress import ended_well, follow
-from tallymq.proto import admin_pb2 as admin
+from tallymq.admin import NodeOperation
+from tallymq.cli.command import Group, Run, confirm, dry_run_option, pass_run, yes_option
+from tallymq.cli.exits import Exit
+from tallymq.cli.failure import Failure
+from tallymq.cli.plan import print_plan, say_plan
+from tallymq.cli.printer import Column, item_of
 
-KINDS = {
-    admin.OPERATION_KIND_ADD: "add",
-    admin.OPERATION_KIND_REMOVE: "remove",
-    admin.OPERATION_KIND_REPLACE: "replace",
-}
-STAGES = {
-    admin.OPERATION_STAGE_RUNNING: "running",
-    admin.OPERATION_STAGE_DONE: "done",
-    admin.OPERATION_STAGE_CANCELLED: "cancelled",
-    admin.OPERATION_STAGE_FAILED: "failed",
-    admin.OPERATION_STAGE_CANCELLING: "cancelling",
-}
 NUMBER = click.IntRange(1, 2**63 - 1)
-
-
-def operation_item(operation: admin.Operation) -> Item:
-    """Return an operation as `-o json` prints it."""
-    return {
-        "operation": operation.operation,
-        "kind": KINDS.get(operation.kind, "unknown"),
-        "node": operation.node,
-        "by": operation.by or None,
-        "principal": operation.principal or None,
-        "begun_time": time_text(operation.begun_time_ms),
-        "stage": STAGES.get(operation.stage, "unknown"),
-        "ended_time": time_text(operation.ended_time_ms),
-        "text": operation.text or None,
-        "wants": operation.wants or None,
-        "unwanted": operation.unwanted or None,
-        "waits_for": operation.waits_for or None,
-        "token_end_time": time_text(operation.token_end_time_ms),
-    }
 
 
 LIST_COLUMNS = (
@@ -68,14 +36,38 @@ SHOW_COLUMNS = (
 operation = Group("operation", help="Membership operations, which the cluster completes by itself.")
 
 
+def come_back(number: int) -> str:
+    """Return the hint on how to resume following an operation."""
+    return f"Operation {number} continues in the background; `tallymq operation wait {number}` follows it again."
+
+
+def follow(run: Run, number: int) -> NodeOperation:
+    """Follow an operation to its end. Ctrl-C leaves it running and says how to come back."""
+    try:
+        return run.reader.wait_for_operation(number, progress=run.printer.say)
+    except Failure as failure:
+        if failure.exit is Exit.UNAVAILABLE:
+            failure.hint = come_back(number)
+        raise
+    except KeyboardInterrupt:
+        run.printer.say(come_back(number))
+        raise
+
+
+def ended_well(ended: NodeOperation) -> None:
+    """Raise Failure unless the operation completed."""
+    if ended.stage != "done":
+        message = f"Operation {ended.operation} did not complete: {ended.text or 'no reason was given'}."
+        hint = "Look at it with `tallymq operation show`, and at the nodes with `tallymq cluster health`."
+        raise Failure(Exit.FAILURE, message, hint=hint)
+
+
 @operation.command("list", examples=("tallymq operation list", "tallymq operation list --limit 5 -o json"))
 @click.option("--limit", type=click.IntRange(1, 1_000), default=100, show_default=True, help="How many at most.")
 @pass_run
 def list_(run: Run, limit: int) -> None:
     """List operations, the newest first."""
-    request = admin.ListOperationsRequest(limit=limit)
-    found = run.read(lambda stubs: stubs.admin.ListOperations, request).operations
-    run.printer.list([operation_item(each) for each in found], LIST_COLUMNS, "No operations.")
+    run.printer.list([*map(item_of, run.reader.list_operations(limit=limit))], LIST_COLUMNS, "No operations.")
 
 
 @operation.command(examples=("tallymq operation show 4711",))
@@ -83,9 +75,7 @@ def list_(run: Run, limit: int) -> None:
 @pass_run
 def show(run: Run, number: int) -> None:
     """Show the operation ID: its desired state, and how it ended."""
-    request = admin.GetOperationRequest(operation=number)
-    found = run.read(lambda stubs: stubs.admin.GetOperation, request).operation
-    run.printer.one(operation_item(found), SHOW_COLUMNS)
+    run.printer.one(item_of(run.reader.describe_operation(number)), SHOW_COLUMNS)
 
 
 @operation.command(examples=("tallymq operation wait 4711",))
@@ -97,14 +87,14 @@ def wait(run: Run, number: int) -> None:
     Exits with 0 if it completed, and with 1 if it was cancelled or its token expired.
     """
     ended = follow(run, number)
-    run.printer.one(operation_item(ended), SHOW_COLUMNS)
+    run.printer.one(item_of(ended), SHOW_COLUMNS)
     ended_well(ended)
 
 
 @operation.command(examples=("tallymq operation cancel 4711 --dry-run", "tallymq operation cancel 4711 --yes"))
 @click.argument("number", type=NUMBER, metavar="ID")
-@click.option("--dry-run", is_flag=True, help="Only show what would be done.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@dry_run_option
+@yes_option
 @click.option("--wait/--no-wait", "waits", default=True, help="Wait until it is undone.  [default: wait]")
 @pass_run
 def cancel(run: Run, number: int, dry_run: bool, yes: bool, waits: bool) -> None:
@@ -112,19 +102,15 @@ def cancel(run: Run, number: int, dry_run: bool, yes: bool, waits: bool) -> None
 
     A node that has joined is removed again, and a node that was to leave stays. The token becomes invalid.
     """
-    request = admin.CancelOperationRequest(operation=number, dry_run=True)
-    planned = run.read(lambda stubs: stubs.admin.CancelOperation, request)
+    planned = run.reader.cancel_operation(number, dry_run=True)
     if dry_run:
-        print_plan(run.printer, {"operation": operation_item(planned.operation)}, planned.steps)
+        print_plan(run.printer, {"operation": item_of(planned)["operation"]}, planned.steps)
         return
     say_plan(run, planned.steps)
     confirm(f"Cancel operation {number}?", yes=yes)
-    request.dry_run = False
-    begun = run.write(lambda stubs: stubs.admin.CancelOperation, request)
-    ended = begun.operation
-    if waits and ended.stage in UNENDED:
-        ended = follow(run, number)
-    if run.printer.for_programs:
-        run.printer.one({"operation": operation_item(ended), "steps": step_items(begun.steps)}, ())
-    else:
-        run.printer.one(operation_item(ended), SHOW_COLUMNS)
+    begun = run.writer.cancel_operation(number)
+    assert begun.operation is not None
+    item = item_of(follow(run, number) if waits and not begun.operation.has_ended else begun.operation)
+    run.printer.one(
+        {"operation": item, "steps": item_of(begun)["steps"]} if run.printer.for_programs else item, SHOW_COLUMNS
+    )

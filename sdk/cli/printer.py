@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, TextIO
+from dataclasses import dataclass, fields, is_dataclass
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, TextIO
 
-from tallymq._base.formats import plain_text
+from tallymq._base.formats import plain_text, time_text
 from tallymq.cli.failure import Failure
 from tallymq.proto.json_numbers import with_string_forms
 
@@ -20,6 +21,24 @@ ROWS_WITH_LINES_MAX = 1_000
 
 Item = Mapping[str, object]
 """One thing to print, in the stable shape of `-o json`: snake_case names, values that JSON knows."""
+
+
+def item_of(result: Any, **changes: object) -> dict[str, Any]:  # noqa: ANN401 - a dataclass
+    """Return a result of `tally.admin` as an item: times as text, and durations in milliseconds under NAME_ms."""
+    return {
+        each.name + ("_ms" if "timedelta" in str(each.type) else ""): _plain(getattr(result, each.name))
+        for each in fields(result)
+    } | changes
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, tuple):
+        return [*map(_plain, value)]
+    if isinstance(value, datetime):
+        return time_text(round(value.timestamp() * 1_000))
+    if isinstance(value, timedelta):
+        return value // timedelta(milliseconds=1)
+    return item_of(value) if is_dataclass(value) else value
 
 
 def show(value: object) -> str:
@@ -104,6 +123,12 @@ class Printer:
             self._rich_table(console, rows, columns)
         else:
             self._plain_table(rows, columns, widths)
+
+    def section(self, items: Sequence[Item], columns: Sequence[Column], empty_text: str = "") -> None:
+        """Print a further table after a blank line, for people only. Without items, only `empty_text` is said."""
+        if not self.for_programs and (items or empty_text):
+            self._write("")
+            self.list(items, columns, empty_text)
 
     def heading(self, text: str) -> None:
         """Print a line between tables; for people only."""

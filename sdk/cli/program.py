@@ -15,7 +15,7 @@ from click.shell_completion import shell_complete
 from tallymq.cli.acl import acl
 from tallymq.cli.audit import audit
 from tallymq.cli.auth import auth
-from tallymq.cli.backup.command import backup
+from tallymq.cli.backup import backup
 from tallymq.cli.bench import bench
 from tallymq.cli.capacity.command import plan
 from tallymq.cli.certs import certs

@@ -57,12 +57,12 @@ class Publisher:
         self._queue_count = 0
         """0 lets the service choose the queue."""
         run.repeat_hint = "" if request_id else STORES_AGAIN
-        run.connection.timeout_ms = min(run.connection.timeout_ms, STORED_ONCE_MS)
+        self._timeout_s = min(run.timeout_ms, STORED_ONCE_MS) / 1000
 
     def choose_queue(self) -> None:
         """Fix the queue: that of the request id or the key, or else a random one. Raises Failure."""
         request = messaging.RouteRequest(topics=[self.topic])
-        reply = self._run.read(lambda stubs: stubs.messaging.Route, request)
+        reply = self._run.reader.call(request, messaging.RouteReply)
         found = next((each for each in reply.topics if each.topic == self.topic and each.queue_shards), None)
         if found is None:
             raise refused_here(Error.UNKNOWN_TOPIC)
@@ -98,7 +98,7 @@ class Publisher:
             reply = self._send_once(identity, batch)
         else:
             request = messaging.PublishRequest(identity=identity, batches=[batch])
-            reply = self._run.write(lambda stubs: stubs.messaging.Publish, request)
+            reply = self._run.writer.call(request, messaging.PublishReply, timeout_s=self._timeout_s)
         stored = reply.batches[0]
         return {
             "message_id": message_id(reply.identity.instance, reply.identity.sequence, 0),
@@ -113,7 +113,7 @@ class Publisher:
         once = messaging.IdempotentBatch(request_id=self._request_id, fingerprint=content, batch=batch)
         request = messaging.PublishRequest(identity=identity, idempotent=once)
         try:
-            return self._run.write(lambda stubs: stubs.messaging.Publish, request)
+            return self._run.writer.call(request, messaging.PublishReply, timeout_s=self._timeout_s)
         except Failure as failure:
             if failure.name == Error.WRONG_BATCH_COUNT:
                 raise refused_here(Error.UPGRADE_UNFINISHED) from failure

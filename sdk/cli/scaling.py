@@ -7,14 +7,14 @@ from collections.abc import Sequence
 
 import click
 
-from tallymq.cli.command import Run, confirm, pass_run
+from tallymq.admin import ClusterSize
+from tallymq.cli.command import Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.node import node
 from tallymq.cli.node_changes import change_options
-from tallymq.cli.plan import print_plan, say_plan, step_items
-from tallymq.cli.printer import Column, Item
+from tallymq.cli.plan import print_plan, say_plan
+from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.shard import shard
 from tallymq.cli.values import valid_text
-from tallymq.proto import admin_pb2 as admin
 
 POLL_S = 0.5
 SIZE_COLUMNS = (Column("SHARDS", "shards"), Column("REPLICATION FACTOR", "replication_factor"))
@@ -31,10 +31,10 @@ def add(run: Run, count: int, total: bool, dry_run: bool, yes: bool, waits: bool
 
     New topics and queues go to the shards with the fewest queues. Existing queues stay where they are.
     """
-    present = _present(run).shard_count
-    request = admin.ResizeClusterRequest(shard_count=count if total else present + count)
-    question = f"Grow from {present} to {request.shard_count} shards? Shards cannot be removed again."
-    _resize(run, request, question, dry_run=dry_run, yes=yes, waits=waits)
+    present = run.reader.resize_cluster(dry_run=True).shard_count
+    wanted = count if total else present + count
+    question = f"Grow from {present} to {wanted} shards? Shards cannot be removed again."
+    _resize(run, question, dry_run=dry_run, yes=yes, waits=waits, shard_count=wanted)
 
 
 @shard.command("set-replication-factor", examples=("tallymq shard set-replication-factor 3 --dry-run",))
@@ -46,8 +46,8 @@ def set_replication_factor(run: Run, factor: int, dry_run: bool, yes: bool, wait
 
     Nodes beyond that number add capacity.
     """
-    request = admin.ResizeClusterRequest(replication_factor=factor)
-    _resize(run, request, f"Keep {factor} replicas of each shard?", dry_run=dry_run, yes=yes, waits=waits)
+    question = f"Keep {factor} replicas of each shard?"
+    _resize(run, question, dry_run=dry_run, yes=yes, waits=waits, replication_factor=factor)
 
 
 @shard.command(examples=("tallymq shard moves", "tallymq shard moves --wait"))
@@ -55,30 +55,28 @@ def set_replication_factor(run: Run, factor: int, dry_run: bool, yes: bool, wait
 @pass_run
 def moves(run: Run, waits: bool) -> None:
     """Show the shard count, the replication factor and the replicas that have yet to move."""
-    _print_size(run, _present(run), waits=waits)
+    _print_size(run, run.reader.resize_cluster(dry_run=True), waits=waits)
 
 
 @node.command(examples=("tallymq node drain node-2 --dry-run", "tallymq node drain node-2 --yes"))
 @click.argument("name", type=valid_text)
-@click.option("--dry-run", is_flag=True, help="Only show what would be done.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@dry_run_option
+@yes_option
 @pass_run
 def drain(run: Run, name: str, dry_run: bool, yes: bool) -> None:
     """Prepare the node NAME for maintenance: it keeps its replicas, but leads nothing.
 
     Rejected if stopping it would leave a shard without a quorum. The node stays drained when it restarts.
     """
-    request = admin.DrainNodeRequest(node=name, dry_run=True)
-    steps = run.read(lambda stubs: stubs.admin.DrainNode, request).steps
+    steps = run.reader.drain_node(name, dry_run=True)
     if dry_run:
         print_plan(run.printer, {"node": name, "drained": False}, steps)
         return
     if steps:
         say_plan(run, steps)
     confirm(f"Drain {name}?", yes=yes)
-    request.dry_run = False
-    steps = run.write(lambda stubs: stubs.admin.DrainNode, request).steps
-    run.printer.one({"node": name, "drained": True, "steps": step_items(steps)}, DRAIN_COLUMNS)
+    steps = run.writer.drain_node(name)
+    run.printer.one({"node": name, "drained": True, "steps": [*map(item_of, steps)]}, DRAIN_COLUMNS)
     run.printer.say(f"{name} can be stopped. Afterwards run `tallymq node undrain {name}`.")
 
 
@@ -87,30 +85,22 @@ def drain(run: Run, name: str, dry_run: bool, yes: bool) -> None:
 @pass_run
 def undrain(run: Run, name: str) -> None:
     """Let the drained node NAME lead shards again."""
-    run.write(lambda stubs: stubs.admin.UndrainNode, admin.UndrainNodeRequest(node=name))
+    run.writer.undrain_node(name)
     run.printer.one({"node": name, "drained": False, "steps": []}, DRAIN_COLUMNS)
 
 
-def _present(run: Run) -> admin.ResizeClusterReply:
-    return run.read(lambda stubs: stubs.admin.ResizeCluster, admin.ResizeClusterRequest(dry_run=True))
-
-
-def _resize(
-    run: Run, request: admin.ResizeClusterRequest, question: str, *, dry_run: bool, yes: bool, waits: bool
-) -> None:
-    request.dry_run = True
-    planned = run.read(lambda stubs: stubs.admin.ResizeCluster, request)
+def _resize(run: Run, question: str, *, dry_run: bool, yes: bool, waits: bool, **size: int) -> None:
+    planned = run.reader.resize_cluster(dry_run=True, **size)
     if dry_run:
         _print_size(run, planned, waits=False)
         return
     if planned.steps:
         say_plan(run, planned.steps)
     confirm(question, yes=yes)
-    request.dry_run = False
-    _print_size(run, run.write(lambda stubs: stubs.admin.ResizeCluster, request), waits=waits)
+    _print_size(run, run.writer.resize_cluster(dry_run=False, **size), waits=waits)
 
 
-def _print_size(run: Run, size: admin.ResizeClusterReply, *, waits: bool) -> None:
+def _print_size(run: Run, size: ClusterSize, *, waits: bool) -> None:
     """Print the cluster's size and its remaining moves, if `waits` only once there are none."""
     said = ""
     while waits and size.steps:
@@ -119,7 +109,7 @@ def _print_size(run: Run, size: admin.ResizeClusterReply, *, waits: bool) -> Non
         if said != (progress := f"Moving replicas of {len(shards)} of {size.shard_count} shards, on {nodes}."):
             run.printer.say(said := progress)
         time.sleep(POLL_S)
-        size = _present(run)
+        size = run.reader.resize_cluster(dry_run=True)
     item: Item = {"shards": size.shard_count, "replication_factor": size.replication_factor}
     if not run.printer.for_programs:
         run.printer.one(item, SIZE_COLUMNS)

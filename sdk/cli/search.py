@@ -21,7 +21,7 @@ def scan(run: Run, topic: str, next_offsets: dict[int, int], key: str, since_ms:
         # The end is that of the first reply, so that the scan of a busy queue ends too.
         end = 1 << 63
         while request.offset < end:
-            reply = run.read(lambda stubs: stubs.admin.FindMessages, request)
+            reply = run.reader.call(request, admin.FindMessagesReply)
             next_offsets[queue] = request.offset = reply.next_offset
             end = min(end, reply.end_offset)
             for delivery in reply.deliveries:

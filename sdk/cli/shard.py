@@ -6,11 +6,10 @@ import click
 
 from tallymq._base.formats import time_text
 from tallymq._cluster.survey import Survey
-from tallymq.cli.command import Group, Run, confirm, pass_run
+from tallymq.cli.command import Group, Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.failure import refused_here
-from tallymq.cli.plan import print_plan, say_plan, step_items
-from tallymq.cli.printer import Column, Item
-from tallymq.cli.survey import survey
+from tallymq.cli.plan import print_plan, say_plan
+from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import valid_text
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import Error
@@ -19,10 +18,7 @@ from tallymq.proto.refusals import Error
 def shard_item(number: int, cluster_view: Survey) -> Item:
     """Return a shard as `-o json` prints it, from its leader or else its most advanced replica."""
     leader = cluster_view.leader(number)
-    best = leader or max(
-        cluster_view.replicas(number), key=lambda pair: (pair[1].status.term, pair[1].status.majority_index)
-    )
-    report = best[1]
+    report = cluster_view.foremost(number)[1]
     behind = [_behind(peer) for peer in report.peers]
     known = [entries for entries in behind if entries is not None]
     unhealthy = sorted({replica.status.health for _, replica in cluster_view.replicas(number)} - {"ok"})
@@ -121,7 +117,7 @@ shard = Group("shard", help="Shards and their replicas: list, inspect and add th
 @pass_run
 def list_(run: Run) -> None:
     """List all shards with their leader, their voters and the lag of the slowest replica."""
-    cluster_view = survey(run)
+    cluster_view = run.reader.survey()
     run.printer.list([shard_item(number, cluster_view) for number in cluster_view.shard_numbers], LIST_COLUMNS, "")
     for answer in cluster_view.answers:
         if answer.silent:
@@ -133,41 +129,34 @@ def list_(run: Run) -> None:
 @pass_run
 def show(run: Run, number: int) -> None:
     """Show one SHARD and its replicas."""
-    cluster_view = survey(run)
+    cluster_view = run.reader.survey()
     if number not in cluster_view.shard_numbers:
         raise refused_here(Error.UNKNOWN_SHARD, f"The cluster has no shard {number}.", writes=False)
     item, replicas = shard_item(number, cluster_view), copy_items(number, cluster_view)
-    if run.printer.for_programs:
-        run.printer.one({**item, "copies": replicas}, ())
-        return
-    run.printer.lines(item, SHOW_COLUMNS)
-    run.printer.heading("")
-    run.printer.table(replicas, COPY_COLUMNS)
+    run.printer.one({**item, "copies": replicas}, SHOW_COLUMNS)
+    run.printer.section(replicas, COPY_COLUMNS)
 
 
 @shard.command(examples=("tallymq shard transfer 0 node-2 --dry-run", "tallymq shard transfer 0 node-2 --yes"))
 @click.argument("number", type=click.IntRange(0, 4_095), metavar="SHARD")
 @click.argument("name", type=valid_text, metavar="NODE")
-@click.option("--dry-run", is_flag=True, help="Only show what would be done.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@dry_run_option
+@yes_option
 @pass_run
 def transfer(run: Run, number: int, name: str, dry_run: bool, yes: bool) -> None:
     """Transfer the leadership of SHARD to NODE, which must be a voter that is up to date.
 
     Unlike an election after a crash, this causes no timeouts.
     """
-    request = admin.TransferShardRequest(shard=number, node=name, dry_run=True)
-    planned = run.read(lambda stubs: stubs.admin.TransferShard, request)
-    item = {"shard": number, "leader": planned.leader or None}
+    planned = run.reader.transfer_shard(number, name, dry_run=True)
+    item = {"shard": number, "leader": planned.leader}
     if dry_run:
         print_plan(run.printer, item, planned.steps)
         return
     if planned.steps:
         say_plan(run, planned.steps)
         confirm(f"Hand shard {number} over to {name}?", yes=yes)
-        request.dry_run = False
-        item["leader"] = run.write(lambda stubs: stubs.admin.TransferShard, request).leader or None
-    if run.printer.for_programs:
-        run.printer.one({**item, "steps": step_items(planned.steps)}, ())
-    else:
-        run.printer.one(item, (Column("SHARD", "shard"), Column("LEADER", "leader")))
+        item["leader"] = run.writer.transfer_shard(number, name).leader
+    run.printer.one(
+        {**item, "steps": [*map(item_of, planned.steps)]}, (Column("SHARD", "shard"), Column("LEADER", "leader"))
+    )

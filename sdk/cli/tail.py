@@ -35,7 +35,7 @@ class Tail:
 
     def _queues(self) -> list[admin.Queue]:
         request = admin.GetTopicRequest(name=self.topic)
-        found = self.run.read(lambda stubs: stubs.admin.GetTopic, request).topic
+        found = self.run.reader.call(request, admin.GetTopicReply).topic
         self._first_count = self._first_count or len(found.queue_shards)
         queues = [place for place in found.queues if self.queue is None or place.queue == self.queue]
         if self.queue is not None and self.queue >= len(found.queue_shards):
@@ -73,8 +73,6 @@ class Tail:
                 if was_answered:
                     self.run.printer.say(f"{failure.message} Retrying.")
                 was_answered = False
-                # gRPC's own reconnection would back off to two minutes.
-                self.run.connection.close()
             threading.Event().wait(FOLLOW_PAUSE_S)
 
     def _print_new(self) -> None:
@@ -108,7 +106,7 @@ class Tail:
         request = admin.BrowseRequest(
             topic=self.topic, queue=queue, offset=offset, from_end=from_end, records_max=min(PAGE, count)
         )
-        reply = self.run.read(lambda stubs: stubs.admin.Browse, request)
+        reply = self.run.reader.call(request, admin.BrowseReply)
         return [item for delivery in reply.deliveries for item in delivery_items(delivery)], reply.next_offset
 
     def _print(self, item: Item) -> None:

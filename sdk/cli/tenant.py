@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
-from typing import NamedTuple, TypeVar
+from collections.abc import Callable
+from typing import NamedTuple, Unpack
 
 import click
 
 from tallymq._base.formats import size_text
-from tallymq.cli.command import Command, Group, Run, confirm, delete_each, pass_run
-from tallymq.cli.printer import Column, Item
+from tallymq.admin import Account, QuotaChanges
+from tallymq.cli.command import Command, Group, Run, delete_each, names_to_delete, parameters, pass_run
+from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import byte_rate, rate, size, valid_text
-from tallymq.proto import admin_pb2 as admin
 
-_Function = TypeVar("_Function", bound=Callable[..., None])
 _OFF = ("off", "none")
 
 
@@ -59,30 +58,29 @@ QUOTA_COLUMNS = (Column("NAME", "name"), *(Column(each.title, each.field, each.s
 USAGE_COLUMNS = (Column("NAME", "name"), *(Column(each.title, each.field, right=True) for each in _QUOTAS))
 
 
-def _quota_options(function: _Function) -> _Function:
-    for each in reversed(_QUOTAS):
-        add = click.option(
-            each.option, each.field, type=each.parse, metavar=each.metavar, help=f"{each.help}, or `off`."
-        )
-        function = add(function)
-    return function
+_quota_options = parameters(
+    *(
+        click.option(each.option, each.field, type=each.parse, metavar=each.metavar, help=f"{each.help}, or `off`.")
+        for each in _QUOTAS
+    )
+)
 
 
-def quota_item(account: admin.Account) -> Item:
+def quota_item(account: Account) -> Item:
     """Return the quotas of a tenant or user as `-o json` prints them."""
     return {"name": account.name, **{each.field: getattr(account.quotas, each.field) or None for each in _QUOTAS}}
 
 
-def usage_item(account: admin.Account) -> Item:
+def usage_item(account: Account) -> Item:
     """Return the usage of a tenant or user as `-o json` prints it."""
     return {
         "name": account.name,
-        "usage": {each.field: getattr(account.usage, each.field) for each in _QUOTAS},
+        "usage": item_of(account.usage),
         "quotas": {each.field: getattr(account.quotas, each.field) or None for each in _QUOTAS},
     }
 
 
-def _usage_row(account: admin.Account) -> Item:
+def _usage_row(account: Account) -> Item:
     row: dict[str, object] = {"name": account.name}
     for each in _QUOTAS:
         used, limit = getattr(account.usage, each.field), getattr(account.quotas, each.field)
@@ -97,14 +95,13 @@ tenant = Group("tenant", help="Tenants: each owns the names under NAME/, and has
 @click.argument("name", type=valid_text)
 @_quota_options
 @pass_run
-def create(run: Run, /, name: str, **quotas: int | None) -> None:
+def create(run: Run, /, name: str, **quotas: Unpack[QuotaChanges]) -> None:
     """Create the tenant NAME. An existing tenant is not changed, so the command can be repeated.
 
     To give it an administrator, run `tallymq user create NAME/admin`, then
     `tallymq acl grant NAME/admin --role admin --tenant NAME`.
     """
-    request = admin.CreateTenantRequest(name=name, quotas=admin.Quotas(**quotas))
-    found = run.write(lambda stubs: stubs.admin.CreateTenant, request).tenant
+    found = run.writer.create_tenant(name, **quotas)
     if any(value is not None and value != getattr(found.quotas, field) for field, value in quotas.items()):
         run.printer.say(f"Tenant {found.name} already exists with other quotas. `tallymq tenant update` changes them.")
     run.printer.one(quota_item(found), QUOTA_COLUMNS)
@@ -114,20 +111,18 @@ def create(run: Run, /, name: str, **quotas: int | None) -> None:
 @click.argument("name", type=valid_text)
 @_quota_options
 @pass_run
-def update(run: Run, /, name: str, **quotas: int | None) -> None:
+def update(run: Run, /, name: str, **quotas: Unpack[QuotaChanges]) -> None:
     """Change the quotas of the tenant NAME that are given, and keep the others. A lower quota deletes nothing."""
-    request = admin.UpdateTenantRequest(name=name, quotas=admin.Quotas(**quotas))
-    if not request.quotas.ListFields():
+    if all(value is None for value in quotas.values()):
         raise click.UsageError("Give a quota to change.")
-    run.printer.one(quota_item(run.write(lambda stubs: stubs.admin.UpdateTenant, request).tenant), QUOTA_COLUMNS)
+    run.printer.one(quota_item(run.writer.update_tenant(name, **quotas)), QUOTA_COLUMNS)
 
 
 @tenant.command("list", examples=("tallymq tenant list",))
 @pass_run
 def list_(run: Run) -> None:
     """List the tenants with their quotas."""
-    tenants = run.read(lambda stubs: stubs.admin.ListTenants, admin.ListTenantsRequest()).tenants
-    run.printer.list([quota_item(each) for each in tenants], QUOTA_COLUMNS, "No tenants.")
+    run.printer.list([*map(quota_item, run.reader.list_tenants())], QUOTA_COLUMNS, "No tenants.")
 
 
 @tenant.command(examples=("tallymq tenant show acme",))
@@ -135,13 +130,11 @@ def list_(run: Run) -> None:
 @pass_run
 def show(run: Run, name: str) -> None:
     """Show the quotas and administrators of the tenant NAME, and its users that have quotas."""
-    reply = run.read(lambda stubs: stubs.admin.GetTenant, admin.GetTenantRequest(name=name))
+    reply = run.reader.describe_tenant(name)
     users = [quota_item(each) for each in reply.users]
     item = {**quota_item(reply.tenant), "administrators": [*reply.administrators], "users": users}
     run.printer.one(item, (*QUOTA_COLUMNS, Column("ADMINISTRATORS", "administrators")))
-    if users and not run.printer.for_programs:
-        run.printer.heading("")
-        run.printer.table(users, QUOTA_COLUMNS)
+    run.printer.section(users, QUOTA_COLUMNS)
 
 
 @tenant.command(examples=("tallymq tenant usage", "tallymq tenant usage acme -o json"))
@@ -149,28 +142,20 @@ def show(run: Run, name: str) -> None:
 @pass_run
 def usage(run: Run, name: str | None) -> None:
     """Show what all tenants use, or the tenant NAME and its users that have quotas. It is about two seconds old."""
-    accounts: Sequence[admin.Account]
     if name is None:
-        accounts = run.read(lambda stubs: stubs.admin.ListTenants, admin.ListTenantsRequest()).tenants
+        accounts = run.reader.list_tenants()
     else:
-        reply = run.read(lambda stubs: stubs.admin.GetTenant, admin.GetTenantRequest(name=name))
+        reply = run.reader.describe_tenant(name)
         accounts = [reply.tenant, *reply.users]
-    item_of = usage_item if run.printer.for_programs else _usage_row
-    run.printer.list([item_of(each) for each in accounts], USAGE_COLUMNS, "No tenants.")
+    row_of = usage_item if run.printer.for_programs else _usage_row
+    run.printer.list([*map(row_of, accounts)], USAGE_COLUMNS, "No tenants.")
 
 
 @tenant.command(examples=("tallymq tenant delete acme --yes",))
-@click.argument("names", type=valid_text, nargs=-1, required=True, metavar="NAME...")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@pass_run
+@names_to_delete
 def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     """Delete tenants and their quotas. Their topics, groups, webhooks, users and grants must be deleted first."""
-    confirm(f"Delete {', '.join(names)}?", yes=yes)
-    delete_each(
-        run,
-        names,
-        lambda name: run.write(lambda stubs: stubs.admin.DeleteTenant, admin.DeleteTenantRequest(name=name)),
-    )
+    delete_each(run, names, lambda name: run.writer.delete_tenant(name), "Delete {}?", yes=yes)
 
 
 @click.command(
@@ -179,14 +164,11 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
 @click.argument("name", type=valid_text)
 @_quota_options
 @pass_run
-def user_quota(run: Run, /, name: str, **quotas: int | None) -> None:
+def user_quota(run: Run, /, name: str, **quotas: Unpack[QuotaChanges]) -> None:
     """Change the quotas of the user NAME that are given, and show its usage. Its tenant's quotas apply too.
 
     With --max-stored or --max-topics, the user is stopped once its tenant has that much.
     """
-    request = admin.UpdateUserQuotasRequest(name=name, quotas=admin.Quotas(**quotas))
-    if request.quotas.ListFields():
-        found = run.write(lambda stubs: stubs.admin.UpdateUserQuotas, request).user
-    else:
-        found = run.read(lambda stubs: stubs.admin.GetUserQuotas, admin.GetUserQuotasRequest(name=name)).user
+    is_change = any(value is not None for value in quotas.values())
+    found = run.writer.update_user_quotas(name, **quotas) if is_change else run.reader.describe_user_quotas(name)
     run.printer.one(usage_item(found) if run.printer.for_programs else _usage_row(found), USAGE_COLUMNS)

@@ -12,7 +12,17 @@ import click
 from tallymq._base.formats import show_rate, size_text
 from tallymq._base.records import PRIORITY_MAX
 from tallymq.admin.results import queue_count_of
-from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, every_page, pass_run
+from tallymq.cli.command import (
+    PAGE,
+    Group,
+    Run,
+    confirm,
+    delete_each,
+    every_page,
+    names_to_delete,
+    pass_run,
+    yes_option,
+)
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
@@ -187,11 +197,11 @@ def create(
     asked["dedup_window_ms"] = dedup_window
     asked["class"] = topic_class
     try:
-        reply = run.write(lambda stubs: stubs.admin.CreateTopic, request)
+        reply = run.writer.call(request, admin.CreateTopicReply)
     except Failure as failure:
         if failure.name == Error.TOPIC_EXISTS:
             with contextlib.suppress(Failure):
-                found = run.read(lambda stubs: stubs.admin.GetTopic, admin.GetTopicRequest(name=name)).topic
+                found = run.reader.call(admin.GetTopicRequest(name=name), admin.GetTopicReply).topic
                 if differences := _differences(
                     found, {**asked, "queue_count": queues or (1 if priority else QUEUES_DEFAULT)}
                 ):
@@ -262,7 +272,7 @@ def _differences(found: admin.Topic, asked: Item) -> str:
 @click.option("--max-rate", type=rate, metavar="N", help="Accept at most N messages per second, or `off`.")
 @click.option("--pause/--resume", "paused", default=None, help="Reject new messages, or accept them again.")
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @pass_run
 def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> None:  # noqa: ANN401 - of the request
     """Change the settings of the topic NAME that are given, and keep the others.
@@ -278,7 +288,7 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
     if "topic_class" in given:
         given["topic_class"] = _class_number(given["topic_class"])
     request = admin.UpdateTopicRequest(name=name, dry_run=True, **given)
-    reply = run.read(lambda stubs: stubs.admin.UpdateTopic, request)
+    reply = run.reader.call(request, admin.UpdateTopicReply)
     before, after = topic_item(reply.previous), topic_item(reply.topic)
     changes = [
         f"{option} from {show_value(before[key])} to {show_value(after[key])}"
@@ -291,7 +301,7 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
         if warning := _warning(reply.previous, reply.topic):
             confirm(f"Change {', '.join(changes)}? {warning}", yes=yes)
         request.dry_run = False
-        reply = run.write(lambda stubs: stubs.admin.UpdateTopic, request)
+        reply = run.writer.call(request, admin.UpdateTopicReply)
     run.printer.one(topic_item(reply.topic), (*_columns(reply.topic), *LIMIT_COLUMNS))
 
 
@@ -311,7 +321,7 @@ def list_(run: Run) -> None:
 
     def read_page(after: str) -> Sequence[admin.Topic]:
         request = admin.ListTopicsRequest(after=after, limit=PAGE)
-        return run.read(lambda stubs: stubs.admin.ListTopics, request).topics
+        return run.reader.call(request, admin.ListTopicsReply).topics
 
     topics = list(every_page(read_page))
     run.printer.list([topic_item(found) for found in topics], _columns(*topics), "No topics.")
@@ -323,7 +333,7 @@ def list_(run: Run) -> None:
 def show(run: Run, name: str) -> None:
     """Show the topic NAME, its queues, and the groups that hold back its retention."""
     request = admin.GetTopicRequest(name=name)
-    reply = run.read(lambda stubs: stubs.admin.GetTopic, request)
+    reply = run.reader.call(request, admin.GetTopicReply)
     run.say_missing(reply.missing_shards)
     found = reply.topic
     item = topic_item(found)
@@ -350,17 +360,16 @@ def show(run: Run, name: str) -> None:
 
 
 @topic.command(examples=("tallymq topic delete transfers", "tallymq topic delete old-1 old-2 --yes"))
-@click.argument("names", type=valid_text, nargs=-1, required=True, metavar="NAME...")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@pass_run
+@names_to_delete
 def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     """Delete topics and their messages, for ever.
 
     Refused while a transaction on the topic is in doubt.
     """
-    confirm(f"Delete {', '.join(names)} and all messages in it permanently?", yes=yes)
     delete_each(
         run,
         names,
-        lambda name: run.write(lambda stubs: stubs.admin.DeleteTopic, admin.DeleteTopicRequest(name=name)),
+        lambda name: run.writer.call(admin.DeleteTopicRequest(name=name), admin.DeleteTopicReply),
+        "Delete {} and all messages in it permanently?",
+        yes=yes,
     )

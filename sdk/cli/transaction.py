@@ -3,52 +3,22 @@
 from __future__ import annotations
 
 import getpass
-from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
+from typing import Any
 
 import click
 
-from tallymq._base.formats import time_text
-from tallymq.cli.command import PAGE, Group, Run, confirm, for_each, pass_run
-from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration, identity, valid_text
-from tallymq.proto import admin_pb2 as admin
+from tallymq.admin import Transaction, TransactionEvent
+from tallymq.cli.command import Group, Run, confirm, for_each, parameters, pass_run, yes_option
+from tallymq.cli.printer import Column, Item, item_of
+from tallymq.cli.values import duration, identity, length, valid_text
 
 REASON_BYTES_MAX = 255
 OPERATOR_BYTES_MAX = 64
 
-Function = TypeVar("Function", bound=Callable[..., object])
 
-STATES = {
-    admin.TRANSACTION_STATE_IN_DOUBT: "in_doubt",
-    admin.TRANSACTION_STATE_COMMITTED: "committed",
-    admin.TRANSACTION_STATE_ROLLED_BACK: "rolled_back",
-}
-
-
-def transaction_item(transaction: admin.Transaction) -> Item:
+def transaction_item(found: Transaction) -> Item:
     """Return a transaction as `-o json` prints it."""
-    handle = transaction.handle
-    return {
-        "transaction_id": transaction.transaction_id.hex(),
-        "state": STATES.get(transaction.state, "unknown"),
-        "topic": transaction.topic,
-        "queue": transaction.queue,
-        "producer_group": transaction.producer_group,
-        "prepared_time": time_text(transaction.prepared_time_ms),
-        "checks": transaction.checks,
-        "next_check_time": time_text(transaction.next_check_time_ms),
-        "decided_by": transaction.decided_by or None,
-        "decided_time": time_text(transaction.decided_time_ms),
-        "handle": {
-            "shard": handle.shard,
-            "index": handle.index,
-            "batch": handle.batch,
-            "record": handle.record,
-            "instance": f"{handle.instance:016x}",
-            "sequence": handle.sequence,
-        },
-    }
+    return item_of(found, handle=item_of(found.handle, instance=f"{found.handle.instance:016x}"))
 
 
 def _show_handle(value: object) -> str:
@@ -75,32 +45,11 @@ SHOW_COLUMNS = (
     Column("HANDLE", "handle", _show_handle),
 )
 
-EVENTS = {
-    admin.TRANSACTION_EVENT_KIND_PREPARED: "prepared",
-    admin.TRANSACTION_EVENT_KIND_CHECKED: "checked",
-    admin.TRANSACTION_EVENT_KIND_LEFT_IN_DOUBT: "left_in_doubt",
-    admin.TRANSACTION_EVENT_KIND_DECIDED: "decided",
-    admin.TRANSACTION_EVENT_KIND_VISIBLE: "visible",
-    admin.TRANSACTION_EVENT_KIND_DELIVERED: "delivered",
-    admin.TRANSACTION_EVENT_KIND_ACKNOWLEDGED: "acknowledged",
-    admin.TRANSACTION_EVENT_KIND_DEAD_LETTER: "dead_letter",
-    admin.TRANSACTION_EVENT_KIND_WAITING: "not_delivered",
-    admin.TRANSACTION_EVENT_KIND_EARLIER_EPOCH: "earlier_epoch",
-}
 
-
-def event_item(event: admin.TransactionEvent) -> Item:
+def event_item(event: TransactionEvent) -> Item:
     """Return a timeline event as `-o json` prints it."""
-    return {
-        "event": EVENTS.get(event.kind, "unknown"),
-        "time": time_text(event.time_ms),
-        "last_time": time_text(event.last_time_ms),
-        "by": event.by or None,
-        "checks": event.checks,
-        "offset": event.offset if event.kind == admin.TRANSACTION_EVENT_KIND_VISIBLE else None,
-        "attempts": event.attempts,
-        "text": event.text or None,
-    }
+    item = item_of(event, offset=event.offset if event.kind == "visible" else None)
+    return {"event": item.pop("kind").replace("waiting", "not_delivered"), **item}
 
 
 def _show_event(item: Item) -> Item:
@@ -146,46 +95,16 @@ transaction = Group("transaction", help="Transactions: what is in doubt, who dec
 )
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="How many at most.")
 @pass_run
-def list_(
-    run: Run, in_doubt: bool, unanswered: bool, earlier_epoch: bool, older: int, producer_group: str, limit: int
-) -> None:
+def list_(run: Run, /, older: int, limit: int, **fields: Any) -> None:  # noqa: ANN401 - from click
     """List transactions, oldest first within a shard."""
-    wanted = admin.ListTransactionsRequest(
-        in_doubt=in_doubt or earlier_epoch,
-        older_ms=older,
-        producer_group=producer_group,
-        unanswered=unanswered,
-        earlier_epoch=earlier_epoch,
-    )
-    items: list[Item] = []
-    more, total, without_answer = False, 0, 0
-    missing: Sequence[int] = ()
-    for reply in _pages(run, wanted, limit):
-        items.extend(transaction_item(found) for found in reply.transactions)
-        more, total, without_answer = bool(reply.next), reply.in_doubt_total, reply.unanswered_total
-        missing = reply.missing_shards
-    run.printer.list(items, LIST_COLUMNS, "No such transactions.")
-    if more:
+    found = run.reader.list_transactions(older=length(older), limit=limit, **fields)
+    run.printer.list([*map(transaction_item, found.transactions)], LIST_COLUMNS, "No such transactions.")
+    if found.next:
         run.printer.say(f"There are more than {limit}; see --limit.")
-    run.say_missing(missing)
-    run.printer.say(f"{total} in doubt in total.")
-    if without_answer:
-        run.printer.say(f"About {without_answer} of these had 15 unanswered checks in a row; see --unanswered.")
-
-
-def _pages(run: Run, wanted: admin.ListTransactionsRequest, limit: int) -> Iterator[admin.ListTransactionsReply]:
-    left = limit
-    after = b""
-    while True:
-        request = admin.ListTransactionsRequest()
-        request.CopyFrom(wanted)
-        request.limit, request.after = min(left, PAGE), after
-        reply = run.read(lambda stubs: stubs.admin.ListTransactions, request)
-        yield reply
-        left -= len(reply.transactions)
-        after = reply.next
-        if left <= 0 or not after:
-            return
+    run.say_missing(found.missing_shards)
+    run.printer.say(f"{found.in_doubt_total} in doubt in total.")
+    if found.unanswered_total:
+        run.printer.say(f"About {found.unanswered_total} of these had 15 unanswered checks in a row; see --unanswered.")
 
 
 @transaction.command(examples=("tallymq transaction show 5fca32b1908d4a7e0000000700000000",))
@@ -193,15 +112,10 @@ def _pages(run: Run, wanted: admin.ListTransactionsRequest, limit: int) -> Itera
 @pass_run
 def show(run: Run, transaction_id: bytes) -> None:
     """Show the transaction ID: its state and its timeline, from prepare through checks and decision to delivery."""
-    request = admin.GetTransactionRequest(transaction_id=transaction_id)
-    reply = run.read(lambda stubs: stubs.admin.GetTransaction, request)
-    item, events = transaction_item(reply.transaction), [event_item(event) for event in reply.events]
-    if run.printer.for_programs:
-        run.printer.one({**item, "events": events}, ())
-        return
-    run.printer.lines(item, SHOW_COLUMNS)
-    run.printer.heading("")
-    run.printer.table([_show_event(event) for event in events], EVENT_COLUMNS)
+    found = run.reader.describe_transaction(transaction_id.hex())
+    events = [*map(event_item, found.events)]
+    run.printer.one({**transaction_item(found.transaction), "events": events}, SHOW_COLUMNS)
+    run.printer.section([*map(_show_event, events)], EVENT_COLUMNS)
 
 
 @transaction.command(examples=("tallymq transaction check 5fca32b1908d4a7e0000000700000000",))
@@ -212,9 +126,7 @@ def check(run: Run, transaction_ids: tuple[bytes, ...]) -> None:
     items: list[Item] = []
 
     def act(text: str) -> None:
-        request = admin.CheckTransactionRequest(transaction_id=bytes.fromhex(text))
-        reply = run.write(lambda stubs: stubs.admin.CheckTransaction, request)
-        items.append({"transaction_id": text, "sessions": reply.sessions})
+        items.append({"transaction_id": text, "sessions": run.writer.check_transaction(text)})
 
     try:
         for_each(run, [transaction_id.hex() for transaction_id in transaction_ids], act)
@@ -241,28 +153,24 @@ def _limited(text: str, bytes_max: int) -> str:
     return text
 
 
-def _decision_options(command: Function) -> Function:
-    parameters = (
-        click.argument("transaction_ids", type=identity, nargs=-1, required=True, metavar="ID..."),
-        click.option(
-            "--reason",
-            type=reason_text,
-            metavar="TEXT",
-            required=True,
-            help="Why; shown with the transaction for an hour, then only in the log of a node. 1 to 255 bytes.",
-        ),
-        click.option(
-            "--operator",
-            type=operator_text,
-            metavar="NAME",
-            envvar="TALLYMQ_OPERATOR",
-            help="Who decides.  [default: your user name]",
-        ),
-        click.option("--yes", is_flag=True, help="Do not ask."),
-    )
-    for parameter in reversed(parameters):
-        command = parameter(command)
-    return command
+_decision_options = parameters(
+    click.argument("transaction_ids", type=identity, nargs=-1, required=True, metavar="ID..."),
+    click.option(
+        "--reason",
+        type=reason_text,
+        metavar="TEXT",
+        required=True,
+        help="Why; shown with the transaction for an hour, then only in the log of a node. 1 to 255 bytes.",
+    ),
+    click.option(
+        "--operator",
+        type=operator_text,
+        metavar="NAME",
+        envvar="TALLYMQ_OPERATOR",
+        help="Who decides.  [default: your user name]",
+    ),
+    yes_option,
+)
 
 
 def _decide(run: Run, ids: tuple[bytes, ...], *, commit: bool, operator: str | None, reason: str, yes: bool) -> None:
@@ -273,11 +181,7 @@ def _decide(run: Run, ids: tuple[bytes, ...], *, commit: bool, operator: str | N
     items: list[Item] = []
 
     def act(text: str) -> None:
-        request = admin.DecideTransactionRequest(
-            transaction_id=bytes.fromhex(text), commit=commit, operator=who, reason=reason
-        )
-        reply = run.write(lambda stubs: stubs.admin.DecideTransaction, request)
-        items.append(transaction_item(reply.transaction))
+        items.append(transaction_item(run.writer.decide_transaction(text, commit=commit, operator=who, reason=reason)))
 
     try:
         for_each(run, texts, act)

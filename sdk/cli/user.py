@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass, field
-from typing import TypedDict
-
 import click
 
-from tallymq._base.formats import time_text
-from tallymq.cli.command import Group, Run, confirm, delete_each, pass_run
-from tallymq.cli.printer import Column, Item
+from tallymq.admin import AccessKey, User
+from tallymq.cli.command import Group, Run, delete_each, names_to_delete, pass_run
+from tallymq.cli.printer import Column, item_of
 from tallymq.cli.values import valid_text
-from tallymq.proto import admin_pb2 as admin
-from tallymq.proto.access_keys import digest_of, generate_key
 
-USERS_PER_PAGE = 100
 NEW_KEY_COLUMNS = (Column("User", "name"), Column("Access key", "access_key"))
 USER_COLUMNS = (Column("NAME", "name"), Column("KEYS", "key_ids"), Column("GRANTS", "grant_count", right=True))
 KEY_COLUMNS = (Column("KEY", "key_id"), Column("CREATED", "created_time"))
@@ -26,64 +19,24 @@ signing_option = click.option(
 )
 
 
-class _KeyFields(TypedDict):
-    key_id: str
-    secret_sha256: str
+def print_key(run: Run, name: str, key: AccessKey) -> None:
+    """Print a user's new key, in the form that clients take."""
+    run.printer.one({"name": name, **item_of(key), "access_key": key.credential}, NEW_KEY_COLUMNS)
+    run.printer.flush()
+    run.printer.say("Store the key now: it cannot be shown again. Clients read it from TALLYMQ_CREDENTIAL.")
 
 
-@dataclass(frozen=True)
-class NewKey:
-    """An access key that this program generates. Unless it is a signing key, only its secret's digest is sent."""
-
-    pair: tuple[str, str] = field(default_factory=generate_key, repr=False)
-
-    @property
-    def fields(self) -> _KeyFields:
-        """The key as fields of a request."""
-        return {"key_id": self.pair[0], "secret_sha256": digest_of(self.pair[1]).hex()}
-
-    def secret_to_send(self, run: Run, signing: bool) -> str:
-        """Return the secret if the key is to sign requests, or else "". Raises Failure without TLS or loopback."""
-        if signing:
-            run.require_safe_for_credentials()
-            run.connection.sends_secrets = True
-        return self.pair[1] if signing else ""
-
-    def print(self, run: Run, name: str) -> None:
-        """Print the key of this user, in the form that clients take."""
-        key_id, secret = self.pair
-        item = {"name": name, "key_id": key_id, "secret": secret, "access_key": f"{key_id}:{secret}"}
-        run.printer.one(item, NEW_KEY_COLUMNS)
-        run.printer.flush()
-        run.printer.say("Store the key now: it cannot be shown again. Clients read it from TALLYMQ_CREDENTIAL.")
+def _new_key(run: Run, signing: bool) -> AccessKey:
+    if signing:
+        run.require_safe_for_credentials()
+    return AccessKey.generate()
 
 
-def grant_item(grant: admin.Grant) -> Item:
-    """Return a grant in the shape of `-o json`."""
-    return {"permission": grant.permission, "kind": grant.kind, "pattern": grant.pattern}
-
-
-def every_user(run: Run) -> Iterator[admin.User]:
-    """Yield the users that the caller may manage."""
-    after = ""
-    while True:
-        page = run.read(lambda stubs: stubs.admin.ListUsers, admin.ListUsersRequest(after=after)).users
-        yield from page
-        if len(page) < USERS_PER_PAGE:
-            return
-        after = page[-1].name
-
-
-def _print_user(run: Run, found: admin.User) -> None:
-    keys = [{"key_id": key.key_id, "created_time": time_text(key.created_time_ms)} for key in found.keys]
-    grants = [*map(grant_item, found.grants)]
-    created = time_text(found.created_time_ms) if found.created_time_ms else None
-    item = {"name": found.name, "created_time": created, "keys": keys, "grants": grants}
+def _print_user(run: Run, found: User) -> None:
+    item = item_of(found)
     run.printer.one(item, (Column("User", "name"), Column("Created", "created_time")))
-    if not run.printer.for_programs:
-        for items, columns, empty_text in ((keys, KEY_COLUMNS, "No keys."), (grants, GRANT_COLUMNS, "No grants.")):
-            run.printer.heading("")
-            run.printer.list(items, columns, empty_text)
+    run.printer.section(item["keys"], KEY_COLUMNS, "No keys.")
+    run.printer.section(item["grants"], GRANT_COLUMNS, "No grants.")
 
 
 @click.group(cls=Group, examples=("tallymq user create billing", "tallymq user add-key billing"))
@@ -97,11 +50,9 @@ def user() -> None:
 @pass_run
 def create(run: Run, name: str, signing: bool) -> None:
     """Create a user, and print its access key once. `tallymq acl grant` then gives it permissions."""
-    key = NewKey()
-    request = admin.CreateUserRequest(name=name, secret=key.secret_to_send(run, signing), **key.fields)
-    reply = run.write(lambda stubs: stubs.admin.CreateUser, request)
-    key.print(run, name)
-    if reply.user.grants:
+    found = run.writer.create_user(name, key := _new_key(run, signing), signing=signing)
+    print_key(run, name, key)
+    if found.grants:
         run.printer.say(f"Grants were made to this name before, and apply to the key: `tallymq acl list {name}`.")
 
 
@@ -111,7 +62,7 @@ def list_users(run: Run) -> None:
     """List the users, and the certificates and token subjects that have grants."""
     items = [
         {"name": each.name, "key_ids": [key.key_id for key in each.keys], "grant_count": len(each.grants)}
-        for each in every_user(run)
+        for each in run.reader.list_users()
     ]
     run.printer.list(items, USER_COLUMNS, "No users that you may manage.")
 
@@ -121,19 +72,14 @@ def list_users(run: Run) -> None:
 @pass_run
 def show(run: Run, name: str) -> None:
     """Show a user's keys and grants."""
-    _print_user(run, run.read(lambda stubs: stubs.admin.GetUser, admin.GetUserRequest(name=name)).user)
+    _print_user(run, run.reader.describe_user(name))
 
 
 @user.command(examples=("tallymq user delete billing --yes",))
-@click.argument("names", type=valid_text, nargs=-1, required=True, metavar="NAME...")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@pass_run
+@names_to_delete
 def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     """Delete users with their keys and grants, and end their streams."""
-    confirm(f"Delete {', '.join(names)} with all keys and grants?", yes=yes)
-    delete_each(
-        run, names, lambda name: run.write(lambda stubs: stubs.admin.DeleteUser, admin.DeleteUserRequest(name=name))
-    )
+    delete_each(run, names, lambda name: run.writer.delete_user(name), "Delete {} with all keys and grants?", yes=yes)
 
 
 @user.command("add-key", examples=("tallymq user add-key billing",))
@@ -142,10 +88,8 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
 @pass_run
 def add_key(run: Run, name: str, signing: bool) -> None:
     """Give a user a second access key, and print it once. Both work until one is deleted."""
-    key = NewKey()
-    request = admin.AddUserKeyRequest(name=name, secret=key.secret_to_send(run, signing), **key.fields)
-    run.write(lambda stubs: stubs.admin.AddUserKey, request)
-    key.print(run, name)
+    run.writer.add_user_key(name, key := _new_key(run, signing), signing=signing)
+    print_key(run, name, key)
 
 
 @user.command("delete-key", examples=("tallymq user delete-key billing TMQ4ZJ6W2XKQ7RB3MNA",))
@@ -154,6 +98,4 @@ def add_key(run: Run, name: str, signing: bool) -> None:
 @pass_run
 def delete_key(run: Run, name: str, key_id: str) -> None:
     """Delete one of a user's access keys, and end the streams that use it."""
-    # A whole key may be pasted here. Its secret is not sent.
-    request = admin.DeleteUserKeyRequest(name=name, key_id=key_id.strip().partition(":")[0])
-    _print_user(run, run.write(lambda stubs: stubs.admin.DeleteUserKey, request).user)
+    _print_user(run, run.writer.delete_user_key(name, key_id))

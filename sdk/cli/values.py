@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Callable
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TypeVar
 
 import click
@@ -99,3 +99,8 @@ def valid_text(text: str) -> str:
 def show_duration(value: object) -> str:
     """Return the duration that a column holds, for people."""
     return duration_text(value) if isinstance(value, int) else "-"
+
+
+def length(duration_ms: int | None) -> timedelta | None:
+    """Return a parsed duration as `tally.admin` takes it."""
+    return None if duration_ms is None else timedelta(milliseconds=duration_ms)

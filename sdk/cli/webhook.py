@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-import base64
 import json
-import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from datetime import datetime
-from typing import BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 import click
 
-from tallymq._base.formats import time_text
-from tallymq.cli.command import Group, Run, confirm, delete_each, pass_run
+from tallymq.admin import Webhook, new_webhook_secret
+from tallymq.cli.command import Group, Run, delete_each, parameters, pass_run, yes_option
 from tallymq.cli.group_options import update_request
-from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration, rate, show_duration, start_position, timeout, valid_text
+from tallymq.cli.printer import Column, item_of
+from tallymq.cli.values import duration, length, rate, show_duration, start_position, timeout, valid_text
 from tallymq.proto import admin_pb2 as admin
 
-_Function = TypeVar("_Function", bound=Callable[..., None])
 SECRET_FILE_BYTES_MAX = 1_024
 
 LIST_COLUMNS = (
@@ -47,7 +44,7 @@ _checks = click.option("--checks", is_flag=True, help="The webhook for a produce
 _secret_file = click.option(
     "--secret-file", type=click.File("rb"), help="Use this file's secret instead of a new one; - for stdin."
 )
-_LIMITS = (
+_limits = parameters(
     click.option("--concurrency", type=click.IntRange(1, 256), help="Requests in flight; 16 at first."),
     click.option(
         "--request-timeout", "timeout_ms", type=timeout, metavar="DURATION", help="100ms to 2m; 15s at first."
@@ -60,23 +57,9 @@ _LIMITS = (
 )
 
 
-def _limits(function: _Function) -> _Function:
-    for option in reversed(_LIMITS):
-        function = option(function)
-    return function
-
-
-def webhook_item(found: admin.Webhook) -> Item:
-    """Return a webhook as `-o json` prints it."""
-    item = {field.name: getattr(found, field.name) for field in found.DESCRIPTOR.fields}
-    for name in ("overlap_end_time", "last_error_time"):
-        item[name] = time_text(item.pop(f"{name}_ms"))
-    return {name: None if value == "" else value for name, value in item.items()}
-
-
 def _secret(file: BinaryIO | None) -> str:
     if file is None:
-        return "whsec_" + base64.b64encode(secrets.token_bytes(32)).decode()
+        return new_webhook_secret()
     content = file.read(SECRET_FILE_BYTES_MAX)
     # PowerShell writes UTF-16, and `base64` breaks long lines.
     secret = "".join(content.decode(json.detect_encoding(content), "replace").split())
@@ -85,12 +68,12 @@ def _secret(file: BinaryIO | None) -> str:
     return secret
 
 
-def _print(run: Run, found: admin.Webhook, new_secret: str = "") -> None:
+def _print(run: Run, found: Webhook, new_secret: str = "") -> None:
     if new_secret:
-        run.printer.one({**webhook_item(found), "secret": new_secret}, (*SETTING_COLUMNS, Column("SECRET", "secret")))
+        run.printer.one({**item_of(found), "secret": new_secret}, (*SETTING_COLUMNS, Column("SECRET", "secret")))
         run.printer.say("Give the secret to the receiver now; it is not shown again.")
     else:
-        run.printer.one(webhook_item(found), SETTING_COLUMNS)
+        run.printer.one(item_of(found), SETTING_COLUMNS)
 
 
 def _changes_group(flags: Mapping[str, object], *, checks: bool) -> bool:
@@ -101,7 +84,7 @@ def _changes_group(flags: Mapping[str, object], *, checks: bool) -> bool:
 
 
 def _update_group(run: Run, name: str, flags: Mapping[str, object]) -> None:
-    run.write(lambda stubs: stubs.admin.UpdateGroup, update_request(name, flags, create=True))
+    run.writer.call(update_request(name, flags, create=True), admin.UpdateGroupReply)
 
 
 webhook = Group("webhook", help="Webhooks: push a group's messages or transaction checks to a URL.")
@@ -143,33 +126,21 @@ def create(
     """
     if checks and (group or start):
         raise click.UsageError("--group and --start-at do not apply to checks.")
-    request = admin.CreateWebhookRequest(
-        name=source if checks else group or f"{source}.webhook",
-        checks=checks,
-        topic="" if checks else source,
-        url=url,
-        secret=_secret(secret_file),
-        concurrency=concurrency,
-        timeout_ms=timeout_ms,
-        start_at_latest=start == "latest",
-        start_at_time_ms=round(start.timestamp() * 1_000) if isinstance(start, datetime) else 0,
-    )
+    name, secret = source if checks else group or f"{source}.webhook", _secret(secret_file)
+    settings: dict[str, Any] = {"secret": secret, "topic": None if checks else source, "checks": checks}
+    settings |= {"concurrency": concurrency, "request_timeout": length(timeout_ms), "start_at": start}
     if _changes_group(group_flags, checks=checks):
         # The group's limits must hold from the first delivery, but must not change if the webhook is rejected.
-        request.dry_run = True
-        run.read(lambda stubs: stubs.admin.CreateWebhook, request)
-        _update_group(run, request.name, group_flags)
-        request.dry_run = False
-    created = run.write(lambda stubs: stubs.admin.CreateWebhook, request).webhook
-    _print(run, created, "" if secret_file else request.secret)
+        run.reader.create_webhook(name, url, dry_run=True, **settings)
+        _update_group(run, name, group_flags)
+    _print(run, run.writer.create_webhook(name, url, **settings), "" if secret_file else secret)
 
 
 @webhook.command("list", examples=("tallymq webhook list",))
 @pass_run
 def list_(run: Run) -> None:
     """List the webhooks with their states."""
-    found = run.read(lambda stubs: stubs.admin.ListWebhooks, admin.ListWebhooksRequest()).webhooks
-    run.printer.list([webhook_item(each) for each in found], LIST_COLUMNS, "No webhooks.")
+    run.printer.list([*map(item_of, run.reader.list_webhooks())], LIST_COLUMNS, "No webhooks.")
 
 
 @webhook.command(examples=("tallymq webhook show billing", "tallymq webhook show --checks shop"))
@@ -178,8 +149,7 @@ def list_(run: Run) -> None:
 @pass_run
 def show(run: Run, name: str, checks: bool) -> None:
     """Show the webhook of GROUP, its server and its last error. `tallymq group show` has its lag and limits."""
-    found = run.read(lambda stubs: stubs.admin.GetWebhook, admin.GetWebhookRequest(name=name, checks=checks)).webhook
-    run.printer.one(webhook_item(found), (*SETTING_COLUMNS, *STATUS_COLUMNS))
+    run.printer.one(item_of(run.reader.describe_webhook(name, checks=checks)), (*SETTING_COLUMNS, *STATUS_COLUMNS))
 
 
 @webhook.command(examples=("tallymq webhook update billing --concurrency 4 --max-rate 50",))
@@ -202,10 +172,9 @@ def update(
     changes_group = _changes_group(group_flags, checks=checks)
     if not (url or concurrency or timeout_ms or changes_group):
         raise click.UsageError("Give a setting to change.")
-    request = admin.UpdateWebhookRequest(
-        name=name, checks=checks, url=url, concurrency=concurrency, timeout_ms=timeout_ms
+    changed = run.writer.update_webhook(
+        name, checks=checks, url=url, concurrency=concurrency, request_timeout=length(timeout_ms)
     )
-    changed = run.write(lambda stubs: stubs.admin.UpdateWebhook, request).webhook
     if changes_group:
         _update_group(run, name, group_flags)
     _print(run, changed)
@@ -221,21 +190,18 @@ def update(
 @pass_run
 def rotate_secret(run: Run, name: str, checks: bool, overlap_ms: int | None, secret_file: BinaryIO | None) -> None:
     """Give the webhook of GROUP a new signing secret, and print it."""
-    request = admin.UpdateWebhookRequest(name=name, checks=checks, secret=_secret(secret_file), overlap_ms=overlap_ms)
-    changed = run.write(lambda stubs: stubs.admin.UpdateWebhook, request).webhook
-    _print(run, changed, "" if secret_file else request.secret)
+    secret = _secret(secret_file)
+    changed = run.writer.update_webhook(name, checks=checks, secret=secret, overlap=length(overlap_ms))
+    _print(run, changed, "" if secret_file else secret)
 
 
 @webhook.command(examples=("tallymq webhook delete billing --yes",))
 @click.argument("names", type=valid_text, nargs=-1, required=True, metavar="GROUP...")
 @_checks
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @pass_run
 def delete(run: Run, names: tuple[str, ...], checks: bool, yes: bool) -> None:
     """Delete webhooks. Their groups keep their positions and dead letters until `tallymq group delete`."""
-
-    def remove(name: str) -> None:
-        run.write(lambda stubs: stubs.admin.DeleteWebhook, admin.DeleteWebhookRequest(name=name, checks=checks))
-
-    confirm(f"Delete the webhook of {', '.join(names)}?", yes=yes)
-    delete_each(run, names, remove)
+    delete_each(
+        run, names, lambda name: run.writer.delete_webhook(name, checks=checks), "Delete the webhook of {}?", yes=yes
+    )

@@ -5,11 +5,12 @@ from functools import partial
 
 import pytest
 
-from tallymq.cli import connection
 from tallymq.cli.context_file import contexts_path
 from tallymq.cli.exits import Exit
+from tests.cli.canned import Refuse, canned_server
 from tests.service.core.identity.support import Users
 from tests.service.running import running
+from tests.support.tcp_proxy import serve_name
 
 KEY = f"TMQ{'A' * 16}:{'5ec2e7' * 10}"
 
@@ -49,14 +50,21 @@ async def test_the_saved_output_of_user_create_is_a_credential_file(bare, tmp_pa
         assert "ann" in (await run("auth", "whoami", "--credential-file", str(tmp_path / "key"))).out
 
 
-def test_a_credential_is_not_sent_to_another_host_in_plaintext(bare, monkeypatch):
-    monkeypatch.setattr(connection, "resolve", lambda address, _timeout_s: [address.partition(":")[0]])
-    monkeypatch.setattr(connection, "check_accepts", lambda *_arguments: pytest.fail("it tried to connect"))
-    monkeypatch.setenv("TALLYMQ_CREDENTIAL", KEY)
-    outcome = bare("--server", "192.0.2.1", "topic", "list")
-    assert (outcome.code, "only over TLS or loopback" in outcome.err) == (Exit.USAGE, True)
-    local = connection.Connection(("localhost:1",), None, 1_000, "", credential=connection.CredentialSource(KEY))
-    assert "loopback" in local.why_unreachable("192.0.2.1:7070")
+@pytest.mark.parametrize("words", [("topic", "list"), ("user", "create", "ann", "--signing")])
+def test_a_secret_is_not_sent_to_another_host_in_plaintext(bare, server, monkeypatch, words):
+    # The other host is played by a second server on loopback, under a name that does not count as local.
+    serve_name(monkeypatch, "nodes.example", lambda _: ["::ffff:127.0.0.1"])
+    monkeypatch.setattr("tallymq._base.credential.is_local", lambda host: host == "127.0.0.1")
+    if "--signing" not in words:
+        monkeypatch.setenv("TALLYMQ_CREDENTIAL", KEY)
+    with canned_server() as other:
+        address = other.address.replace("127.0.0.1", "nodes.example")
+        direct = bare("--server", address, *words)
+        for call in ("ListTopics", "CreateUser"):
+            server.will(call, Refuse("NOT_LEADER", leader_address=address))
+        redirected = bare("--server", server.address, "--timeout", "600ms", *words)
+    assert (direct.code, redirected.code, dict(other.asked)) == (Exit.USAGE, Exit.UNAVAILABLE, {})
+    assert all("only over TLS or loopback" in outcome.err for outcome in (direct, redirected))
 
 
 def test_a_secret_in_place_of_its_file_is_not_repeated(bare):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Callable, Iterator
 
@@ -9,8 +10,9 @@ import pytest
 
 from tallymq._cluster.health import CHECKS, Health, examine
 from tallymq._cluster.survey import Answer, Survey
+from tallymq.admin._nodes import _merge_answers
+from tallymq.admin.cluster import health_of
 from tallymq.cli.cluster import health_item
-from tallymq.cli.survey import _merge_answers
 from tallymq.proto import admin_pb2 as admin
 
 NOW_MS = 1_795_365_296_123
@@ -256,7 +258,7 @@ def test_a_leaderless_shard_tolerates_no_node_loss_however_many_are_healthy() ->
     no_leader(whole)
     health = examine(whole, {}, NOW_MS)
     assert (health.spare_nodes, health.tightest_shards) == (0, [1])
-    assert health_item(whole, health, NOW_MS)["spare_nodes"] == 0
+    assert health_item(health_of(whole, health, NOW_MS))["spare_nodes"] == 0
 
 
 def test_dead_letters_and_mixed_versions_are_only_notices() -> None:
@@ -320,7 +322,7 @@ def test_shards_without_a_reachable_replica_are_counted() -> None:
     whole = well()
     for each in whole.answers:
         each.report.shards = 3
-    item = health_item(whole, examine(whole, {}, NOW_MS), NOW_MS)
+    item = health_item(health_of(whole, examine(whole, {}, NOW_MS), NOW_MS))
     assert (item["shards"], item["shards_led"]) == (3, 2)
 
 
@@ -347,7 +349,7 @@ def test_the_impact_of_losing_one_machine_is_a_notice() -> None:
     assert found(health) == [("zones", "notice", "big")]
     assert health.is_healthy
     assert "All replicas of shards 0, 1 are on one machine" in health.findings[0].message
-    assert health_item(well(), health, NOW_MS)["zones"] == [
+    assert health_item(health_of(well(), health, NOW_MS))["zones"] == [
         {"zone": "big", "nodes": list(NAMES), "whole_shards": [0, 1], "stopped_shards": [0, 1]}
     ]
 
@@ -375,13 +377,15 @@ def test_a_node_that_was_removed_and_still_runs_is_named_and_not_believed() -> N
     stays, gone = answer("n1"), answer("n4")
     gone.report.removed = True
     gone.nodes = gone.nodes[:1]
-    whole = _merge_answers({each.address: each for each in (gone, stays)})
+    whole = asyncio.run(_merge_answers({each.address: each for each in (gone, stays)}))
     assert ([each.node for each in whole.responding], whole.removed) == (["n1"], [gone])
     findings = [finding for finding in examine(whole, {}, NOW_MS).findings if finding.subject == "n4"]
     assert [(finding.severity, finding.action) for finding in findings] == [
         ("notice", "Stop it, and name other nodes with --server.")
     ]
-    assert [each.node for each in _merge_answers({gone.address: gone}).responding] == ["n4"], "no other node answers"
+    assert [each.node for each in asyncio.run(_merge_answers({gone.address: gone})).responding] == ["n4"], (
+        "no other node answers"
+    )
 
 
 def test_no_dns_lookup_is_made_if_all_nodes_are_known_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -389,7 +393,7 @@ def test_no_dns_lookup_is_made_if_all_nodes_are_known_by_name(monkeypatch: pytes
     looked_up: list[object] = []
     monkeypatch.setattr(socket, "getaddrinfo", lambda *asked, **_options: looked_up.append(asked) or [])
     silent = Answer("", "n3:7070", silent="connection refused")
-    whole = _merge_answers({each.address: each for each in (answer("n1"), answer("n2"), silent)})
+    whole = asyncio.run(_merge_answers({each.address: each for each in (answer("n1"), answer("n2"), silent)}))
     assert [(each.node, each.silent) for each in whole.answers] == [
         ("n1", ""),
         ("n2", ""),

@@ -7,8 +7,7 @@ from contextlib import closing
 import pytest
 
 from tallymq._transport.dial import split_address
-from tallymq.cli import connection
-from tallymq.cli.connection import Connection
+from tallymq.cli.command import Run
 from tallymq.proto import admin_pb2 as admin
 from tests.cli.canned import Canned, Refuse, canned_server
 from tests.cli.conftest import Tallymq
@@ -19,29 +18,25 @@ NAME = "nodes.example"
 TOPICS = admin.ListTopicsReply()
 
 
-def list_topics(way: Connection) -> admin.ListTopicsReply:
-    return way.read(lambda stubs: stubs.admin.ListTopics, admin.ListTopicsRequest())
-
-
 @pytest.mark.parametrize("noticed_by", ["idleness", "a ping"])
 def test_a_connection_that_a_proxy_forgot_is_replaced(
     server: Canned, noticed_by: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "IDLE_S", 0.0 if noticed_by == "idleness" else 600.0)
-    ping_ms = 600_000 if noticed_by == "idleness" else 1_000
-    options = [(name, ping_ms if value == connection.PING_MS else value) for name, value in connection._CHANNEL_OPTIONS]
-    monkeypatch.setattr(connection, "_CHANNEL_OPTIONS", options)
+    monkeypatch.setattr("tallymq.cli.admin.IDLE_S", 0.0 if noticed_by == "idleness" else 600.0)
+    for name in ("PING_AFTER_S", "PING_TIMEOUT_S"):
+        monkeypatch.setattr(f"tallymq._transport.keepalive.{name}", 600.0 if noticed_by == "idleness" else 0.5)
     server.will("ListTopics", TOPICS)
-    with TcpProxy(server.address) as proxy, closing(Connection((proxy.address,), None, 30_000, "")) as way:
-        list_topics(way)
+    with TcpProxy(server.address) as proxy, closing(Run()) as run:
+        run.settings |= {"server": (proxy.address,), "timeout": 30_000}
+        run.reader.list_topics()
         proxy.forget()
-        assert list_topics(way) == TOPICS
+        assert run.reader.list_topics() == []
 
 
 def test_a_server_that_accepts_but_stays_silent_is_passed_over(
     bare: Tallymq, server: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "CONNECT_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("tallymq._transport.servers.CONNECT_TIMEOUT_S", 0.2)
     server.will("ListTopics", TOPICS)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         assert bare("--server", f"127.0.0.1:{silent.getsockname()[1]},{server.address}", "topic", "list").code == 0
@@ -74,12 +69,15 @@ def test_an_unreachable_leader_names_the_setting(tallymq: Tallymq, server: Canne
     assert ("`advertise`" in failed.error["hint"], failed.error["definite"]) == (True, True)
 
 
-def test_a_leader_that_advertises_a_wildcard_is_tried_at_the_host_that_answered(server: Canned) -> None:
-    with canned_server() as leader, closing(Connection((server.address,), None, 30_000, "")) as way:
+def test_a_leader_that_advertises_a_wildcard_is_tried_at_the_host_that_answered(
+    tallymq: Tallymq, server: Canned
+) -> None:
+    with canned_server() as leader:
         server.will("ListTopics", Refuse("NOT_LEADER", leader_address=leader.address.replace("127.0.0.1", "0.0.0.0")))
         leader.will("ListTopics", TOPICS)
-        list_topics(way)
-        assert way._last_good == leader.address
+        assert tallymq("topic", "list").code == 0
+    failed = tallymq("topic", "list", "--timeout", "600ms")
+    assert f"cannot be reached at {leader.address}" in failed.err
 
 
 def test_nodes_hidden_by_a_port_mapping_name_the_setting(tallymq: Tallymq, server: Canned) -> None:

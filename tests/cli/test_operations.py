@@ -157,7 +157,7 @@ def test_a_shard_without_a_replica_on_the_new_node_is_not_waited_for(tallymq: Ta
 def test_a_new_non_voter_is_complete_once_it_has_its_replica(
     tallymq: Tallymq, server: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallymq.cli.progress.ROUND_S", 0.0)
+    monkeypatch.setattr("tallymq.admin.membership.POLL_S", 0.0)
     listening = [shard(0, synced_index, votes=False) for synced_index in (250, 500, 1_000)]
     for each in listening:
         each.voters.extend(f"node-{number}" for number in (2, 3, 5, 6))

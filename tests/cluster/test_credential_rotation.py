@@ -10,7 +10,8 @@ import grpc
 import pytest
 
 from tallymq import AsyncTally
-from tallymq.cli.user import NewKey
+from tallymq.admin import AccessKey
+from tallymq.admin.access import key_fields
 from tallymq.proto import FORWARD_KEY, FORWARD_TO_LEADER, admin_pb2, admin_pb2_grpc
 from tests.service.core.identity.support import Issuer, jwks
 from tests.support.credentials import enable_authorization
@@ -78,12 +79,12 @@ async def test_rotations_under_load_fail_no_call(tmp_path, rotations):
                 options = {"metadata": [("authorization", f"Bearer {root}"), (FORWARD_KEY, FORWARD_TO_LEADER)]}
 
                 async def add_key() -> str:
-                    key = NewKey()
+                    key = AccessKey.generate()
                     await admin.AddUserKey(
-                        admin_pb2.AddUserKeyRequest(name="shop", **key.fields), timeout=SECONDS, **options
+                        admin_pb2.AddUserKeyRequest(name="shop", **key_fields(key)), timeout=SECONDS, **options
                     )
-                    replace_file(file, ":".join(key.pair))
-                    return key.pair[0]
+                    replace_file(file, key.credential)
+                    return key.key_id
 
                 def token() -> str:
                     return issuers[-1].token(exp=int(time.time()) + 3)

@@ -1,6 +1,7 @@
 """Turns authorization on in a running cluster."""
 
-from tallymq.cli.user import NewKey
+from tallymq.admin import AccessKey
+from tallymq.admin.access import key_fields
 from tallymq.proto import FORWARD_KEY, FORWARD_TO_LEADER, admin_pb2, admin_pb2_grpc
 from tests.support.nodes import Cluster
 
@@ -9,7 +10,7 @@ SECONDS = 60
 
 def enable_authorization(cluster: Cluster, *names: str) -> str:
     """Let these principals use all topics and groups, enforce the grants, and return the key of an administrator."""
-    root = NewKey()
+    root = AccessKey.generate()
     wanted = (("administer", "topic"), ("administer", "consumer_group"), ("decide", "producer_group"))
     grants = [admin_pb2.Grant(permission=permission, kind=kind, pattern="*") for permission, kind in wanted]
     with cluster.node(cluster.wait_leaders()[0]).channel() as channel:
@@ -18,5 +19,5 @@ def enable_authorization(cluster: Cluster, *names: str) -> str:
         for name in names:
             admin.AddGrants(admin_pb2.AddGrantsRequest(name=name, grants=grants), **options)
         mode = admin_pb2.AUTH_MODE_ENFORCING
-        admin.SetAuthMode(admin_pb2.SetAuthModeRequest(mode=mode, administrator="root", **root.fields), **options)
-    return ":".join(root.pair)
+        admin.SetAuthMode(admin_pb2.SetAuthModeRequest(mode=mode, administrator="root", **key_fields(root)), **options)
+    return root.credential

@@ -18,7 +18,6 @@ from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
-from tallymq.cli.survey import survey
 from tallymq.cli.values import duration, size
 from tallymq.proto.parsing import RATE_MAX
 
@@ -131,7 +130,7 @@ def _reject_workload_options(context: click.Context) -> None:
 def _ask_cluster(run: Run, *, is_optional: bool) -> tuple[sources.Speed, list[Item] | None]:
     """Return the cluster's speed and its nodes' trends. Raises Failure, unless no answer is needed and none comes."""
     try:
-        cluster = survey(run)
+        cluster = run.reader.survey()
     except Failure as failure:
         if failure.exit is not Exit.UNAVAILABLE or not is_optional:
             raise

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from itertools import accumulate
 
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.cli.command import Run
-from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Item
-from tallymq.cli.survey import ASK_MS_MAX, ASKED_AT_ONCE_MAX
 from tallymq.proto import admin_pb2 as admin
 
 TREND_MS_MIN = 15 * 60_000
@@ -23,19 +20,8 @@ CURRENT_SAMPLES = 6
 
 def read_histories(run: Run, cluster: Survey) -> dict[str, Sequence[admin.HistorySample]]:
     """Return the samples of each node that gives them, oldest first."""
-
-    def read(answer: Answer) -> Sequence[admin.HistorySample] | None:
-        connection = run.connection_at(answer.address, min(run.timeout_ms, ASK_MS_MAX), answer.node)
-        try:
-            return connection.read(lambda stubs: stubs.admin.GetHistory, admin.GetHistoryRequest()).samples
-        except Failure:
-            return None
-        finally:
-            connection.close()
-
-    with ThreadPoolExecutor(ASKED_AT_ONCE_MAX) as pool:
-        found = zip(cluster.responding, pool.map(read, cluster.responding), strict=True)
-        return {answer.node: samples for answer, samples in found if samples is not None}
+    replies = run.reader.ask_all(cluster, admin.GetHistoryRequest(), admin.GetHistoryReply)
+    return {node: reply.samples for node, reply in replies.items()}
 
 
 def node_trend(answer: Answer, samples: Sequence[admin.HistorySample] | None) -> Item:

@@ -1,28 +1,20 @@
-"""The commands of `tallymq backup`. What they need is imported on use, so that other commands start no slower."""
+"""The commands of `tallymq backup`."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import click
 
 from tallymq._backup.errors import BackupError
-from tallymq._backup.progress import Progress
-from tallymq._base.formats import size_text, time_text
+from tallymq._base.formats import size_text
+from tallymq.admin import backups
+from tallymq.admin.backups import BYTES_PER_S_MIN, backup_of, open_repository
 from tallymq.cli.command import Group, Run, confirm, for_each, pass_run
 from tallymq.cli.failure import refused_here
-from tallymq.cli.printer import Column, Item
+from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import duration, size
-
-if TYPE_CHECKING:
-    from tallymq._backup.manifest import Manifest
-    from tallymq._backup.repository import Repository
-
-BYTES_PER_S_MIN = 1_000_000
-"""At a lower rate, the nodes of a large cluster would wait so long for their turn that they end the backup."""
 
 
 def _size_column(title: str, key: str) -> Column:
@@ -48,28 +40,11 @@ def backup() -> None:
 
 @contextmanager
 def _as_failure() -> Iterator[None]:
+    """Report the errors of the storage, for the commands that need no server."""
     try:
         yield
     except BackupError as error:
         raise refused_here(error.name, str(error), writes=False) from None
-
-
-def _repository(url: str) -> Repository:
-    from tallymq._backup.repository import Repository
-    from tallymq._backup.storage import open_storage
-
-    return Repository(open_storage(url))
-
-
-def _item(manifest: Manifest) -> Item:
-    return {
-        "id": manifest.id,
-        "time": time_text(manifest.time_ms),
-        "cluster": manifest.cluster,
-        "version": manifest.version,
-        "shards": len(manifest.shards),
-        "size_bytes": manifest.size_bytes,
-    }
 
 
 def _byte_rate(text: str) -> int:
@@ -89,13 +64,10 @@ def _byte_rate(text: str) -> int:
 )
 @click.option("--full", is_flag=True, help="Write every file again, instead of reusing those of earlier backups.")
 @pass_run
-@_as_failure()
 def create(run: Run, url: str, max_rate: int, full: bool) -> None:
     """Back up all shards as of one instant, while the cluster keeps serving."""
-    from tallymq.cli.backup.creating import create_backup
-
-    manifest, copier = create_backup(run, _repository(url), bytes_per_s=max_rate, full=full)
-    item = {**_item(manifest), "read_bytes": copier.read_bytes, "written_bytes": copier.written_bytes}
+    made = run.reader.create_backup(url, bytes_per_s=max_rate, full=full, progress=run.printer.say)
+    item = item_of(made.backup, read_bytes=made.read_bytes, written_bytes=made.written_bytes)
     run.printer.one(item, (*COLUMNS, _size_column("WRITTEN", "written_bytes")))
 
 
@@ -105,12 +77,12 @@ def create(run: Run, url: str, max_rate: int, full: bool) -> None:
 @_as_failure()
 def list_backups(run: Run, url: str) -> None:
     """List the backups, oldest first. Needs no server."""
-    repository, items = _repository(url), list[Item]()
+    repository, items = open_repository(url), list[Item]()
     ids = repository.ids()
 
     @_as_failure()
     def read(backup_id: str) -> None:
-        items.append(_item(repository.read_manifest(backup_id)))
+        items.append(item_of(backup_of(repository.read_manifest(backup_id))))
 
     try:
         for_each(run, ids, read)
@@ -128,18 +100,12 @@ def verify(run: Run, url: str, wanted: str | None, every: bool) -> None:
     """Read every file of a backup and compare its checksum. Needs no server."""
     if every and wanted is not None:
         raise click.UsageError("Give either --backup or --all.")
-    repository, items, intact = _repository(url), list[Item](), set[str]()
+    repository, items, intact = open_repository(url), list[Item](), set[str]()
     found = repository.find("latest" if wanted is None else wanted)
 
     @_as_failure()
     def check(backup_id: str) -> None:
-        manifest = repository.read_manifest(backup_id)
-        chunks = [chunk for chunk in manifest.chunks() if chunk.sha256 not in intact]
-        progress = Progress(run.printer.say, "Verified", sum(chunk.size for chunk in chunks))
-        for chunk, _ in zip(chunks, repository.read_chunks(chunks), strict=True):
-            intact.add(chunk.sha256)
-            progress.add(chunk.size)
-        items.append({**_item(manifest), "intact": True})
+        items.append(item_of(backup_of(repository.verify(backup_id, intact, run.printer.say)), intact=True))
 
     try:
         for_each(run, repository.ids() if every else [found], check)
@@ -165,22 +131,14 @@ def prune(
     run: Run, url: str, keep: int | None, keep_within: int | None, wanted: tuple[str, ...], dry_run: bool, yes: bool
 ) -> None:
     """Delete old backups, and the files that no remaining backup needs. Needs no server."""
-    from tallymq._backup.manifest import id_at
-
     if bool(wanted) == (keep is not None or keep_within is not None):
         raise click.UsageError("Say either what to keep (--keep, --keep-within) or what to delete (--backup).")
-    repository = _repository(url)
-    # Without any manifest, the URL may be a mistake, and its files another program's.
-    repository.find()
-    ids = repository.ids()
-    old = sorted(set(map(repository.find, wanted))) or ids[: -(keep or 1)]
-    if keep_within is not None:
-        old = [each for each in old if each < id_at(max(time.time_ns() // 1_000_000 - keep_within, 0))]
+    repository = open_repository(url)
+    old = repository.select_old(wanted, keep or 1, keep_within)
     if old and not dry_run:
-        confirm(f"Delete {len(old)} of {len(ids)} backups?", yes=yes)
-    freed = sum(repository.unused_chunks(old).values()) if dry_run else repository.prune(old)
+        confirm(f"Delete {len(old)} of {len(repository.ids())} backups?", yes=yes)
     run.printer.one(
-        {"deleted": old, "kept": len(ids) - len(old), "freed_bytes": freed, "dry_run": dry_run},
+        item_of(backups.prune(repository, old, dry_run=dry_run), dry_run=dry_run),
         (Column("DELETED", "deleted"), Column("KEPT", "kept"), _size_column("FREED", "freed_bytes")),
     )
     if dry_run:

@@ -1,0 +1,82 @@
+"""Takes a backup, and starts again if leaders change during the capture or a node fails."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+
+from tallymq._backup.errors import BackupError
+from tallymq._backup.lock import Lock
+from tallymq._backup.manifest import Manifest
+from tallymq._backup.progress import Progress
+from tallymq._backup.repository import Repository
+from tallymq._base.formats import plain_text
+from tallymq._cluster.survey import Survey
+from tallymq.admin._backup.capture import capture
+from tallymq.admin._backup.copying import Copier
+from tallymq.admin._nodes import Nodes
+from tallymq.exceptions import TallyError
+from tallymq.proto.refusals import Error
+
+PAUSES_MS = (250, 500, 1_000, 2_000, 4_000, 4_000)
+"""For each attempt, how long the nodes may pause writes at most. Twice as much time passes before the next one."""
+
+
+async def create_backup(
+    nodes: Nodes,
+    survey: Callable[[], Awaitable[Survey]],
+    repository: Repository,
+    say: Callable[[str], object],
+    *,
+    bytes_per_s: int,
+    full: bool,
+) -> tuple[Manifest, Copier]:
+    """Return the new backup, and the copier with its counts. Raises TallyError or BackupError."""
+    name, lock = (await survey()).cluster, Lock(repository.storage, "create")
+
+    async def copy(pause_ms: int) -> Manifest:
+        cluster = await survey()
+        time_ms = time.time_ns() // 1_000_000
+        async with capture(nodes, cluster, pause_ms) as sessions:
+            return Manifest(cluster.cluster, cluster.responding[0].report.version, time_ms, await copier.copy(sessions))
+
+    await asyncio.to_thread(lock.__enter__)
+    try:
+        previous = await asyncio.to_thread(_latest_readable, say, repository)
+        if previous and previous.cluster != name:
+            message = f"{repository.storage.url} holds backups of cluster {previous.cluster}, not of {name}."
+            raise BackupError(Error.BACKUP_OF_OTHER_CLUSTER, message)
+        stored = {} if full else await asyncio.to_thread(repository.chunk_sizes)
+        copier = Copier(repository, lock, previous, Progress(say, "Read"), bytes_per_s=bytes_per_s, stored=stored)
+        manifest = await _with_retries(say, copy)
+        await asyncio.to_thread(lock.renew, force=True)
+        await asyncio.to_thread(repository.write_manifest, manifest)
+    finally:
+        await asyncio.to_thread(lock.__exit__)
+    if previous and previous.time_ms > manifest.time_ms:
+        say(f"Backup {previous.id} still counts as the latest; check the clock of this machine.")
+    return manifest, copier
+
+
+def _latest_readable(say: Callable[[str], object], repository: Repository) -> Manifest | None:
+    for backup_id in reversed(repository.ids()):
+        try:
+            return repository.read_manifest(backup_id)
+        except BackupError as error:
+            if error.name != Error.BACKUP_DAMAGED:
+                raise
+            say(plain_text(str(error)))
+    return None
+
+
+async def _with_retries(say: Callable[[str], object], copy: Callable[[int], Awaitable[Manifest]]) -> Manifest:
+    for pause_ms in PAUSES_MS[:-1]:
+        try:
+            return await copy(pause_ms)
+        except TallyError as error:
+            if not error.retryable:
+                raise
+            say(plain_text(f"Starting again: {error.message}"))
+        await asyncio.sleep(2 * pause_ms / 1000)
+    return await copy(PAUSES_MS[-1])

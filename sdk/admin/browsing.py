@@ -1,0 +1,115 @@
+"""The methods of `tally.admin` that read stored messages without consuming them, and what they return."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from tallymq._base.compression import plain_body
+from tallymq._base.records import checked_id, readable
+from tallymq._consume.received import message_of
+from tallymq.admin._calls import Caller, check_count, operation
+from tallymq.admin._reading import read
+from tallymq.admin.messages import PAGE_MAX
+from tallymq.admin.transactions import Transaction
+from tallymq.proto import admin_pb2 as pb
+from tallymq.types import Message
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredMessage:
+    """A message in any state.
+
+    Attributes:
+        topic: Its topic.
+        queue: The queue within the topic.
+        transaction: Its transaction, if it is or was a half message.
+        key: Its key. This and the following fields are None if it is in doubt or rolled back.
+        tag: Its tag.
+        keys: Its search keys.
+        headers: Its headers.
+        body: Its body.
+    """
+
+    topic: str
+    queue: int
+    transaction: Transaction | None
+    key: str | None
+    tag: str | None
+    keys: tuple[str, ...] | None
+    headers: dict[str, bytes] | None
+    body: bytes | None
+
+
+class BrowsingOperations(Caller):
+    """The part of `Operations` that reads stored messages."""
+
+    @operation
+    async def browse_messages(
+        self,
+        topic: str,
+        queue: int,
+        *,
+        offset: int = 0,
+        last: int = 0,
+        limit: int = 100,
+        timeout_s: float | None = None,
+    ) -> list[Message]:
+        """Read the messages of a queue, without taking them from any consumer.
+
+        Args:
+            topic: The topic.
+            queue: The queue.
+            offset: Where to begin. Below the oldest retained message, reading begins there.
+            last: Instead of at `offset`, begin this many messages before the end.
+            limit: How many at most, 1 to 1,000. Large messages may make the list shorter.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            Consecutive messages; none at the end of the queue.
+
+        Raises:
+            UnknownTopic: There is no such topic.
+            UnknownQueue: The topic has no such queue.
+
+        Example:
+            latest = tally.admin.browse_messages("transfers", 0, last=10)
+        """
+        check_count("limit", limit, 1, PAGE_MAX)
+        reply = await self._ask(
+            pb.BrowseReply,
+            timeout_s,
+            pb.BrowseRequest,
+            topic=topic,
+            queue=queue,
+            offset=offset,
+            from_end=last,
+            records_max=limit,
+        )
+        return [
+            replace(message_of(delivery, number, record), body=plain_body(record))
+            for delivery in reply.deliveries
+            for number, record in enumerate(delivery.records.records)
+        ]
+
+    @operation
+    async def get_message(self, message_id: str, *, timeout_s: float | None = None) -> StoredMessage:
+        """Find a message by its id, whatever its state.
+
+        Args:
+            message_id: The id from its receipt or its half message.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The message, with its content unless it is in doubt or rolled back.
+
+        Raises:
+            UnknownMessage: There is no such message.
+
+        Example:
+            print(tally.admin.get_message(receipt.id).body)
+        """
+        reply = await self._ask(pb.GetMessageReply, timeout_s, pb.GetMessageRequest, message_id=checked_id(message_id))
+        content = readable(reply.record) | {"body": plain_body(reply.record)} if reply.HasField("record") else {}
+        return read(
+            StoredMessage, reply, **{name: content.get(name) for name in ("key", "tag", "keys", "headers", "body")}
+        )

@@ -1,0 +1,99 @@
+"""`tally.admin` as the commands use it: on their own thread, without waiting for a dead server, raising Failure."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from google.protobuf.message import Message as Protobuf
+
+from tallymq._base.settings import Settings
+from tallymq._cluster.survey import Survey
+from tallymq._produce.engine import Engine
+from tallymq._transport.channel import Reply
+from tallymq._transport.servers import Servers
+from tallymq.admin import Admin
+from tallymq.admin._calls import operation
+from tallymq.admin._nodes import path_of
+from tallymq.cli.failure import failure_of_call
+from tallymq.exceptions import TallyError
+
+IDLE_S = 5.0
+"""Connections that were unused for longer, as during a prompt, are replaced: a proxy may have dropped them silently."""
+
+
+class Loop:
+    """The event loop of one command. It runs only during an operation, which Ctrl-C cancels."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.changing = False
+        """Whether a change was requested and not yet answered. It stays set after Ctrl-C."""
+        self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        self._engine: Engine | None = None
+        self._used_s = time.monotonic()
+
+    def run(self, start: Callable[[Engine], Coroutine[Any, Any, object]], *, writes: bool) -> object:
+        """Run an operation. Raises Failure, which for one that `writes` says whether it may have happened."""
+        results = []
+
+        async def run() -> None:
+            if self._engine is None:
+                self._engine = Engine(self.settings)
+                self._engine.channels.sends_deadlines = True
+                self.servers = Servers(self._engine.channels, self.settings.addresses, self.settings.forwarding)
+            elif time.monotonic() - self._used_s > IDLE_S:
+                await self._engine.channels.disconnect()
+            # Not returned, because the runner would compute its repr.
+            results.append(await start(self._engine))
+
+        self.changing = writes
+        try:
+            self._runner.run(run())
+        except TallyError as error:
+            self.changing = False
+            raise failure_of_call(error, writes=writes) from error
+        self.changing, self._used_s = False, time.monotonic()
+        return results[0]
+
+    def close(self) -> None:
+        """Close the connections and the loop."""
+        with self._runner:
+            if self._engine is not None:
+                self._runner.run(self.servers.close())
+                self._runner.run(self._engine.close())
+
+
+class CommandAdmin(Admin):
+    """The methods of `Admin`. `writes` says whether those called on this object change something."""
+
+    def __init__(self, loop: Loop, *, writes: bool) -> None:
+        self._loop = loop
+        self._writes = writes
+        self._timeout = lambda timeout_s: timeout_s or loop.settings.timeout_s
+
+    @operation
+    async def survey(self) -> Survey:
+        """Return the reports of all nodes, with every field."""
+        return await self._survey(None)
+
+    @operation
+    async def ask_all(self, cluster: Survey, request: Protobuf, reply_type: type[Reply]) -> dict[str, Reply]:
+        """Return the replies of those nodes of a survey that give one."""
+        return await self._nodes(None).ask_all(cluster, request, reply_type)
+
+    def _run(self, start: Callable[[Engine], Coroutine[Any, Any, object]]) -> object:
+        return self._loop.run(start, writes=self._writes)
+
+    async def _call(self, request: Protobuf, reply_type: type[Reply], timeout_s: float | None) -> Reply:
+        servers = self._loop.servers
+        servers.addresses = (*self._loop.settings.addresses, *self._surveyed)
+        try:
+            return await servers.call(path_of(request), request, reply_type, self._timeout(timeout_s))
+        except TallyError as error:
+            if error.retryable:
+                # A command that goes on must not wait for a frozen server again.
+                await self._engine.channels.disconnect()
+            raise

@@ -1,1 +1,0 @@
-"""`tallymq backup`: `capture` fixes one instant on all nodes, and `copying` stores it."""
