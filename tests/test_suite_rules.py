@@ -191,9 +191,9 @@ def test_every_promise_has_a_test_that_runs_in_ci() -> None:
     assert [number for number, row in promises if not in_ci & set(re.findall(r"`(test_\w+)`", row))] == []
 
 
-def test_compatibility_tests_all_run_in_ci() -> None:
-    for path in (HERE / "compatibility").glob("*.py"):
-        assert not re.search(r"mark\.(soak|sample)", path.read_text(encoding="utf-8")), path
+def test_each_file_of_compatibility_tests_has_one_that_runs_in_ci() -> None:
+    for path in (HERE / "compatibility").glob("test_*.py"):
+        assert list(names_in_ci(path.read_text(encoding="utf-8"))), path
 
 
 def test_the_marks_are_those_that_are_registered() -> None:

@@ -54,8 +54,8 @@ def cluster_to_record(folder: Path, environment: Mapping[str, str], node_count: 
     return cluster
 
 
-def pack(cluster: Cluster, settings: dict, notes: dict, archive: Path) -> None:
-    """Write the data directories of a stopped cluster, with `notes` about what they hold."""
+def pack(cluster: Cluster, settings: dict, notes: dict, archive: Path, *more: Path) -> None:
+    """Write the data directories of a stopped cluster and `more` folders, with `notes` about what they hold."""
     folder = cluster.nodes[0].folder.parent
     manifest = {"nodes": len(cluster.nodes), "settings": SETTINGS | settings, "notes": notes}
     (folder / "manifest.json").write_text(json.dumps(manifest, indent=1), encoding="utf-8")
@@ -66,7 +66,7 @@ def pack(cluster: Cluster, settings: dict, notes: dict, archive: Path) -> None:
         return None if _DIAGNOSTICS.search(member.name) else member
 
     with tarfile.open(archive, "w:xz") as tar:
-        for path in (folder / "manifest.json", *(node.data for node in cluster.nodes)):
+        for path in (folder / "manifest.json", *(node.data for node in cluster.nodes), *more):
             tar.add(path, str(path.relative_to(folder)), filter=anonymous)
 
 

@@ -82,6 +82,15 @@ def _counterparts(old: list, new: list) -> Iterator[tuple[list, list | None]]:
             yield parameter, by_name.get(name) if by_name.get(name) is by_position.get(position) else None
 
 
+def recorded_part(found, recorded):
+    """Return `found` without the keys that `recorded` lacks, such as fields added since."""
+    if isinstance(found, dict) and isinstance(recorded, dict):
+        return {name: recorded_part(found[name], value) for name, value in recorded.items() if name in found}
+    if isinstance(found, list) and isinstance(recorded, list) and len(found) == len(recorded):
+        return list(map(recorded_part, found, recorded))
+    return found
+
+
 def bases(kind: type) -> list[str]:
     return [base.__name__ for base in kind.__mro__[1:-1]]
 

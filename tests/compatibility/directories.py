@@ -35,7 +35,7 @@ def record(code: dict[str, str], scratch: Path, output: Path) -> None:
 def _fill(wire: Wire, phase: str) -> dict:
     """Write the scenario and return a lease that is still held."""
     settings = {"retention_ms": archives.CENTURY_MS, "retention_bytes": 1 << 30}
-    wire.call("CreateTopic", name=f"{phase}-plain", queue_count=2, settings=settings)
+    wire.call("CreateTopic", name=f"{phase}-plain", queue_count=2, settings=settings, spread=True)
     wire.call("CreateTopic", name=f"{phase}-work", queue_count=1, settings=settings)
     wire.call("CreateTopic", name=f"{phase}-ordered", queue_count=1, settings=settings | {"order": "TOPIC_ORDER_KEY"})
     wire.call("PutGroup", name=phase, settings=GROUP_SETTINGS)

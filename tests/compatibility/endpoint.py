@@ -1,7 +1,10 @@
 """An HTTP endpoint for webhooks, on a thread, for tests without an event loop."""
 
+import errno
 import json
+import socket
 import threading
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from standardwebhooks import Webhook
@@ -15,8 +18,24 @@ class Endpoint(ThreadingHTTPServer):
 
     def __init__(self, host: str = "127.0.0.1", port: int = 0) -> None:
         super().__init__((host, port), _Handler)
-        self.address = f"{host}:{self.server_port}"
+        self.address = f"{host}:{self.socket.getsockname()[1]}"
         self.requests: list[tuple[str, dict, dict]] = []
+
+    def server_bind(self) -> None:
+        """Wait for the port, so that tests which need the same one take turns."""
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+        def is_bound() -> bool:
+            try:
+                self.socket.bind(self.server_address)
+                self.socket.listen()
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+                return False
+            return True
+
+        wait_for(f"the address {self.server_address}", is_bound, timeout_s=600)
 
     def __enter__(self) -> "Endpoint":
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
@@ -38,7 +57,10 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
         headers = {name.lower(): value for name, value in self.headers.items()}
-        self.server.requests.append((self.path, headers, Webhook(SECRET).verify(body, headers)))
+        # The library's `verify` rejects the time of a server whose clock is set back.
+        sent = datetime.fromtimestamp(int(headers["webhook-timestamp"]), UTC)
+        assert Webhook(SECRET).sign(headers["webhook-id"], sent, body.decode()) in headers["webhook-signature"].split()
+        self.server.requests.append((self.path, headers, json.loads(body)))
         answer = json.dumps({"decision": "commit"}).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(answer)))

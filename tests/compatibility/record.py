@@ -4,7 +4,7 @@ import argparse
 import tempfile
 from pathlib import Path
 
-from tests.compatibility import directories, tables
+from tests.compatibility import directories, features, tables
 from tests.compatibility.releases import RECORDINGS, export, run_python
 
 
@@ -13,7 +13,12 @@ def record_surface(code: dict[str, str], scratch: Path, output: Path) -> None:
     run_python(code, "-m", "tests.compatibility.surface", pyproject, scratch, output / "surface.json.xz")
 
 
-PARTS = {"surface": record_surface, "directories": directories.record, "tables": tables.record}
+PARTS = {
+    "surface": record_surface,
+    "directories": directories.record,
+    "tables": tables.record,
+    "features": features.record,
+}
 
 
 def main() -> None:

@@ -29,9 +29,15 @@ def recording_id(path: Path) -> str:
     return f"{path.parent.name}-{path.name.partition('.')[0]}"
 
 
-def latest_in_ci(paths: list[Path]) -> list:
-    """Return test parameters for recordings, of which all but the last run only in `make soak`."""
-    return [pytest.param(path, id=recording_id(path), marks=[pytest.mark.soak] * (path != paths[-1])) for path in paths]
+def cases(pattern: str, *, in_ci: str) -> list:
+    """Return a test parameter for each recording. Those whose id does not begin with `in_ci` run in `make soak`."""
+    ids = {path: recording_id(path) for path in recordings(pattern)}
+    assert any(id_.startswith(in_ci) for id_ in ids.values()), f"CI would run no case of {pattern}"
+    return [pytest.param(path, id=id_, marks=soak_unless(id_.startswith(in_ci))) for path, id_ in ids.items()]
+
+
+def soak_unless(is_in_ci: bool) -> list[pytest.MarkDecorator]:
+    return [] if is_in_ci else [pytest.mark.soak]
 
 
 def export(commit: str, folder: Path) -> dict[str, str]:

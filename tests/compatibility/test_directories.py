@@ -8,15 +8,13 @@ import pytest
 
 from tallymq import Decision, Tally
 from tests.compatibility import archives
+from tests.compatibility.comparison import recorded_part
 from tests.compatibility.directories import PHASES, lasting_state, momentary_state
-from tests.compatibility.releases import recording_id, recordings
+from tests.compatibility.releases import cases, recording_id, recordings
 from tests.compatibility.wire import Wire, leased_range
+from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
 
-DIRECTORIES = [
-    pytest.param(path, id=recording_id(path), marks=[pytest.mark.long] if "six-nodes" in path.name else [])
-    for path in recordings("*.data.tar.xz")
-]
 # (body, attempt) of everything that each topic's group has still to receive.
 REMAINING = {
     "plain": [
@@ -28,15 +26,6 @@ REMAINING = {
     "work": [("leased", 2), ("retried", 2), ("unread", 1)],
     "ordered": [("leased", 2), ("behind the lease", 1), ("to commit", 1), ("behind the transaction", 1)],
 }  # fmt: skip
-
-
-def recorded_part(found, recorded):
-    """Return `found` without the keys that `recorded` lacks, such as fields added since."""
-    if isinstance(found, dict) and isinstance(recorded, dict):
-        return {name: recorded_part(found[name], value) for name, value in recorded.items() if name in found}
-    if isinstance(found, list) and isinstance(recorded, list) and len(found) == len(recorded):
-        return list(map(recorded_part, found, recorded))
-    return found
 
 
 def check_lasting_state(wire, recorded):
@@ -68,7 +57,7 @@ def consume(wire, group, topic):
     return received
 
 
-@pytest.mark.parametrize("archive", DIRECTORIES)
+@pytest.mark.parametrize("archive", cases("*.data.tar.xz", in_ci=f"{FIRST_RELEASE}-three-nodes"))
 @pytest.mark.long
 def test_years_later_everything_is_there_and_pending_work_completes(archive, tmp_path):
     cluster, notes = archives.unpack(archive, tmp_path)
@@ -98,7 +87,7 @@ def test_years_later_everything_is_there_and_pending_work_completes(archive, tmp
 
 
 @pytest.mark.needs_faketime
-@pytest.mark.parametrize("archive", recordings("one-node.data.tar.xz"), ids=recording_id)
+@pytest.mark.parametrize("archive", cases("one-node.data.tar.xz", in_ci=LATEST_RELEASE))
 def test_an_hour_later_leases_retries_and_delays_still_hold(archive, tmp_path):
     cluster, notes = archives.unpack(archive, tmp_path)
     cluster.nodes[0].environment = archives.clock_at(archives.RECORDED_AT + timedelta(hours=1))

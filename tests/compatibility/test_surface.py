@@ -12,11 +12,11 @@ import msgspec
 import pytest
 
 from tests.compatibility.comparison import breaks
-from tests.compatibility.releases import latest_in_ci, recording_id, recordings, run_python
+from tests.compatibility.releases import cases, recording_id, recordings, run_python
 from tests.compatibility.schemas import schema_facts
 from tests.compatibility.surface_declared import command, python_object
 from tests.compatibility.surface_observed import json_shape, metrics
-from tests.conftest import RELEASES, ROOT
+from tests.conftest import LATEST_RELEASE, RELEASES, ROOT
 from tests.support.nodes import Node
 
 SURFACES = recordings("surface.json*")
@@ -55,7 +55,7 @@ def test_the_output_of_every_command_of_the_latest_release_is_recorded():
     assert unused == ["completion", "worker"], "only these two print no JSON"
 
 
-@pytest.mark.parametrize("recording", latest_in_ci(SURFACES))
+@pytest.mark.parametrize("recording", cases("surface.json*", in_ci=LATEST_RELEASE))
 def test_a_node_starts_with_every_released_variable(recording, tmp_path):
     released = load(recording)
     node = Node("node-1", tmp_path, arguments=[f"--data={tmp_path / 'data'}"])

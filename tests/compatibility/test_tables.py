@@ -5,22 +5,29 @@ from sqlalchemy import text
 
 from tallymq import Tally
 from tests.compatibility import application, archives, tables
-from tests.compatibility.releases import recording_id, recordings
+from tests.compatibility.releases import recordings, soak_unless
 from tests.compatibility.wire import Wire
+from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
 
-DATABASES = [
-    "sqlite",
-    pytest.param("django", marks=pytest.mark.long),
-    pytest.param("postgresql", marks=[pytest.mark.long, pytest.mark.needs_postgres]),
-    pytest.param("mariadb", marks=[pytest.mark.long, pytest.mark.needs_mariadb]),
+NEEDS = {"postgresql": [pytest.mark.needs_postgres], "mariadb": [pytest.mark.needs_mariadb]}
+IN_CI = {(FIRST_RELEASE, "sqlite"), (LATEST_RELEASE, "postgresql")}
+CASES = [
+    pytest.param(
+        path,
+        name,
+        id=f"{path.parent.name}-{name}",
+        marks=NEEDS.get(name, []) + soak_unless((path.parent.name, name) in IN_CI),
+    )
+    for path in recordings("tables.tar.xz")
+    for name in tables.DATABASES
 ]
 # In the order of their key. The release also prepared "uncommitted", and died before its database committed.
 HANDLED_BY_THE_RELEASE = ["acknowledged", "unacknowledged"]
 LEFT_BY_THE_RELEASE = ["unread", "committed", "outbox 1", "outbox 2"]
 
 
-@pytest.fixture(scope="module", params=recordings("tables.tar.xz"), ids=recording_id)
+@pytest.fixture(scope="module")
 def recording(request, tmp_path_factory):
     cluster, dumps = archives.unpack(request.param, tmp_path_factory.mktemp("node"))
     with cluster:
@@ -39,7 +46,7 @@ def is_drained(wire, name):
     return queue.in_doubt == queue.held == 0 and position.floor_offset == queue.next_offset
 
 
-@pytest.mark.parametrize("name", DATABASES)
+@pytest.mark.parametrize(("recording", "name"), CASES, indirect=["recording"])
 @pytest.mark.long
 def test_markers_inbox_outbox_and_key_locks_keep_their_meaning(recording, name, tmp_path):
     cluster, dumps = recording

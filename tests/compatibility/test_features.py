@@ -1,0 +1,116 @@
+"""The optional features continue where a release left them, in its data directory and in its backup."""
+
+import shutil
+from datetime import timedelta
+
+import pytest
+
+from tests.compatibility import archives, features
+from tests.compatibility.cli import Cli
+from tests.compatibility.comparison import recorded_part
+from tests.compatibility.device import Device
+from tests.compatibility.directories import PHASES
+from tests.compatibility.endpoint import Endpoint
+from tests.compatibility.feature_scenario import ENDPOINT_PORT, HOST, SOURCE, lasting_output
+from tests.compatibility.http_client import Api
+from tests.compatibility.releases import recording_id, recordings, run_python
+from tests.support.waiting import wait_for
+
+pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
+ARCHIVES = recordings("features.tar.xz")
+
+
+def bodies(messages):
+    return [each["json"] for each in messages]
+
+
+def refusal(api, line):
+    return api.send(line, {})[1]["name"]
+
+
+def check_grants_and_quotas(address, keys, tenant):
+    publish = f"POST topics/{tenant}/jobs/messages"
+    (other,) = set(PHASES) - {tenant}
+    assert refusal(Api(address, keys["deleted"]), publish) == "UNAUTHENTICATED"
+    assert refusal(Api(address), publish) == "UNAUTHENTICATED"
+    assert refusal(Api(address, keys["reader"]), publish) == "PERMISSION_DENIED"
+    app = Api(address, keys["app"])
+    assert refusal(app, f"POST topics/{other}/jobs/messages") == "PERMISSION_DENIED"
+    app.call(f"PUT topics/{tenant}/fourth", {"queue_count": 1})
+    assert refusal(app, f"PUT topics/{tenant}/fifth") == "QUOTA_EXCEEDED"
+
+
+def check_request_ids_priorities_and_group_options(app, address, keys, tenant):
+    assert Api(address, keys["app"]).call(f"POST topics/{tenant}/jobs/messages?tag=paid&request_id=r", "once")[
+        "duplicate"
+    ]
+    reader = Api(address, keys["reader"])
+    assert reader.call(f"POST topics/{tenant}/jobs/groups/{tenant}/workers/receive")["messages"] == []
+    app.run(f"group resume {tenant}/workers")
+    assert bodies(reader.take(f"{tenant}/jobs", f"{tenant}/workers", 2)) == ["urgent", "once"]
+
+
+def check_mqtt(address, key):
+    with Device(address, "phone", key) as phone:
+        assert phone.is_resumed
+        assert phone.receive(3) == ["missed", "retained", "will"]
+        with Device(address, "newcomer", key) as newcomer:
+            newcomer.subscribe("home/lamp/#")
+            assert newcomer.receive(1) == ["retained"]
+            newcomer.publish("home/door", "new")
+        assert phone.receive(1) == ["new"]
+
+
+def check_webhooks(endpoint, tenant):
+    """The endpoint verifies each signature, and commits the transaction that it is asked about."""
+    wait_for("two events", lambda: len(endpoint.events(f"/{tenant}/messages")) >= 2)
+    assert sorted(event["data"] for event in endpoint.events(f"/{tenant}/messages")) == ["in doubt", "pending"]
+
+
+def check_mirror(api, source, topic):
+    assert bodies(api.take(topic, "readers", 2)) == ["done", "pending"]
+    source.run(f'message publish {topic} "new"')
+    (message,) = api.take(topic, "readers", 1)
+    assert (message["json"], message["origin"]) == ("new", "source")
+
+
+def check_that_every_feature_continues(archive, tmp_path, *, from_backup):
+    # MQTT sessions, request ids and audit records would not last for years.
+    clock = archives.clock_at(archives.RECORDED_AT + timedelta(hours=1))
+    source = features.create_source(tmp_path, clock)
+    cluster, notes = archives.unpack(archive, tmp_path)
+    (node,) = cluster.nodes
+    mqtt, http = features.turn_on_features(node, clock), f"{node.host}:{node.metrics_port}"
+    administrator = Cli(node.client_address, notes["administrator"])
+    administrator.run("backup verify", tmp_path / "backup")
+    if from_backup:
+        shutil.rmtree(node.data)
+        restore = ("restore", tmp_path / "backup", "--config", node.folder / "node.toml")
+        run_python(node.environment, "-m", "tallymq.service", *restore)
+
+    with Endpoint(HOST, ENDPOINT_PORT) as endpoint, source, cluster:
+        for each in (node, *source.nodes):
+            each.start()
+        node.wait_ready()
+        for tenant in PHASES:
+            keys, output = notes[tenant]["keys"], notes[tenant]["output"]
+            assert recorded_part(lasting_output(administrator, tenant), output) == output
+            check_grants_and_quotas(http, keys, tenant)
+            check_request_ids_priorities_and_group_options(Cli(node.client_address, keys["app"]), http, keys, tenant)
+            check_mqtt(mqtt, keys["app"])
+            check_webhooks(endpoint, tenant)
+            check_mirror(Api(http, notes["administrator"]), Cli(SOURCE, notes["source administrator"]), tenant)
+        # A new backup shares files with the recorded one.
+        administrator.run("backup create", tmp_path / "backup")
+        administrator.run("backup verify --all", tmp_path / "backup")
+
+
+@pytest.mark.parametrize("archive", ARCHIVES, ids=recording_id)
+def test_an_hour_later_every_feature_continues(archive, tmp_path):
+    check_that_every_feature_continues(archive, tmp_path, from_backup=False)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("archive", ARCHIVES, ids=recording_id)
+def test_after_restoring_the_backup_every_feature_continues(archive, tmp_path):
+    check_that_every_feature_continues(archive, tmp_path, from_backup=True)
