@@ -1,16 +1,17 @@
-"""Three nodes go from the release to the current code one at a time, while clients of both versions work."""
+"""Three nodes go from a release to the current code one at a time, while clients of both versions work."""
 
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, contextmanager
 
 import pytest
 
 from tallymq.databases.schema import statements
 from tests.compatibility import traffic
+from tests.compatibility.mixed_features import MixedFeatures
 from tests.compatibility.releases import export, python_environment
 from tests.compatibility.wire import Wire
-from tests.conftest import FIRST_RELEASE
+from tests.conftest import LATEST_RELEASE, RELEASES
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -19,6 +20,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 CURRENT = {}
 SETTINGS = {"shards": 3, "segment_bytes": 1 << 20, "ballast_bytes": 0, "free_bytes_min": 0}
 MESSAGES_PER_STEP = 50
+POLL_S = 0.2
 
 
 class Client:
@@ -64,11 +66,13 @@ class Client:
     def wait_for_progress(self):
         """Wait until the client has sent more messages, and has received all that it had sent by then."""
         target = len(self.messages("sent")) + MESSAGES_PER_STEP
-        wait_for(f"the {self.name} client to send", lambda: len(self.messages("sent")) >= target)
+        wait_for(f"the {self.name} client to send", lambda: len(self.messages("sent")) >= target, pause_s=POLL_S)
         self.wait_to_receive(self.messages("sent"))
 
     def wait_to_receive(self, sent):
-        wait_for(f"the {self.name} client to receive", lambda: set(sent) <= set(self.messages("received")))
+        wait_for(
+            f"the {self.name} client to receive", lambda: set(sent) <= set(self.messages("received")), pause_s=POLL_S
+        )
 
 
 def restart(cluster, node, code):
@@ -94,12 +98,26 @@ def spread_leaders(cluster):
         wait_for("each node to lead a shard", is_spread)
 
 
-def test_a_rolling_upgrade_loses_nothing_and_delivers_nothing_rolled_back(tmp_path):
-    released = export(FIRST_RELEASE, tmp_path / "release")
+def check_that_all_arrived_once_and_in_order(cluster, clients):
+    for client in clients:
+        client.stop_sending()
+    sent = sorted((each for client in clients for each in client.messages("sent")), key=lambda message: message[0])
+    with Wire(cluster) as wire:
+        wait_for("the last decisions", lambda: not wire.call("ListTransactions", in_doubt=True).in_doubt_total)
+        queues = wire.call("GetTopic", name=traffic.TOPIC).topic.queues
+    assert sum(queue.next_offset for queue in queues) == len(sent)
+    for client in clients:
+        client.wait_to_receive(sent)
+        client.stop()
+        assert client.messages("received") == sent
+
+
+@contextmanager
+def under_load(cluster, released, folder):
+    """Start the release and load it. Yield a function that restarts a node and waits until both clients continue."""
     with (
-        Cluster.create(tmp_path, 3, SETTINGS) as cluster,
-        Client("released", released, cluster.url, tmp_path) as old,
-        Client("current", CURRENT, cluster.url, tmp_path) as new,
+        Client("released", released, cluster.url, folder) as old,
+        Client("current", CURRENT, cluster.url, folder) as new,
     ):
         for node in cluster.nodes:
             node.environment = released
@@ -108,9 +126,7 @@ def test_a_rolling_upgrade_loses_nothing_and_delivers_nothing_rolled_back(tmp_pa
         old.start()
         old.wait_for_progress()
 
-        first, second, third = cluster.nodes
-        # While one node still runs the release, the others can go back to it.
-        for node, code in ((first, CURRENT), (second, CURRENT), (first, released), (first, CURRENT), (third, CURRENT)):
+        def switch(node, code):
             restart(cluster, node, code)
             # The current client also connects and shuts down against each mix of versions.
             if new.process is not None:
@@ -119,14 +135,31 @@ def test_a_rolling_upgrade_loses_nothing_and_delivers_nothing_rolled_back(tmp_pa
             old.wait_for_progress()
             new.wait_for_progress()
 
-        old.stop_sending()
-        new.stop_sending()
-        sent = sorted(old.messages("sent") + new.messages("sent"), key=lambda message: message[0])
-        with Wire(cluster) as wire:
-            wait_for("the last decisions", lambda: not wire.call("ListTransactions", in_doubt=True).in_doubt_total)
-            queues = wire.call("GetTopic", name=traffic.TOPIC).topic.queues
-        assert sum(queue.next_offset for queue in queues) == len(sent)
-        for client in (old, new):
-            client.wait_to_receive(sent)
-            client.stop()
-            assert client.messages("received") == sent
+        yield switch
+        check_that_all_arrived_once_and_in_order(cluster, (old, new))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_rolling_upgrade_loses_nothing_and_delivers_nothing_rolled_back(release, tmp_path):
+    released = export(release, tmp_path / "release")
+    with Cluster.create(tmp_path, 3, SETTINGS) as cluster, under_load(cluster, released, tmp_path) as switch:
+        first, second, third = cluster.nodes
+        # While one node still runs the release, the others can go back to it.
+        for node, code in ((first, CURRENT), (second, CURRENT), (first, released), (first, CURRENT), (third, CURRENT)):
+            switch(node, code)
+
+
+def test_messages_and_all_features_keep_working_during_an_upgrade_from_the_latest_release(tmp_path):
+    released = export(LATEST_RELEASE, tmp_path / "release")
+    with Cluster.create(tmp_path, 3, SETTINGS) as cluster:
+        features = MixedFeatures(cluster, {"released": released, "current": CURRENT})
+        with under_load(cluster, released, tmp_path) as switch, features.running(tmp_path):
+            leader_of_metadata, second, third = cluster.nodes
+            # Each version serves the metadata to nodes and gateways of both versions.
+            for node in (second, leader_of_metadata):
+                switch(node, CURRENT)
+                (tmp_path / traffic.PAUSE_FILE).touch()
+                features.use()
+                (tmp_path / traffic.PAUSE_FILE).unlink()
+            switch(third, CURRENT)

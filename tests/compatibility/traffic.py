@@ -16,6 +16,8 @@ from tallymq import Message, Retry, Tally
 TOPIC = "orders"
 KEYS = 8
 PAUSE_S = 0.02
+# While FOLDER has this file, the client only consumes.
+PAUSE_FILE = "pause"
 
 
 def connect(folder: Path, name: str, what: str) -> sqlite3.Connection:
@@ -55,6 +57,8 @@ def main(name: str, url: str, folder: Path) -> None:
         for number in itertools.count():
             if select.select([sys.stdin], [], [], PAUSE_S)[0]:
                 break
+            if (folder / PAUSE_FILE).exists():
+                continue
             send_each_kind(tally, db, [f"{name} {(number + each) % KEYS}" for each in range(3)], f"{run} {number}")
         kept.commit()
         dropped.rollback()
