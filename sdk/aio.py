@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
 from tallymq._base.records import outgoing, published, with_request_id
-from tallymq._base.settings import Forwarding, settings_of
+from tallymq._base.settings import Forwarding, Mode, settings_of
 from tallymq._base.tasks import Done
 from tallymq._consume.options import pull_spec, subscribe_spec
 from tallymq._produce.batcher import HalfHandle
@@ -64,6 +64,7 @@ class AsyncTally(Registry):
         check_by: Literal["marker", "pg_xact_status"] = "marker",
         tls: Tls | None = None,
         client: str = "tallymq-python-asyncio",
+        mode: Mode = "half",
         fallback: str = "",
         fallback_after_s: float = 3.0,
         compression: Compression | None = None,
@@ -81,6 +82,7 @@ class AsyncTally(Registry):
             check_after_s=check_after_s,
             tls=tls,
             client=client,
+            mode=mode,
             fallback=fallback,
             fallback_after_s=fallback_after_s,
             compression=compression,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
 from tallymq._base.records import outgoing, published, with_request_id
-from tallymq._base.settings import Forwarding, settings_of
+from tallymq._base.settings import Forwarding, Mode, settings_of
 from tallymq._consume.options import pull_spec, subscribe_spec
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -50,6 +50,9 @@ class Tally(Registry):
             leave a transaction in doubt after a database crash: see docs/guides/psycopg.md.
         tls: The certificate files, for a cluster that uses TLS.
         client: The name under which operators see this client.
+        mode: How a database transaction sends its messages. "half" stores them in the service before COMMIT. "outbox"
+            only inserts them into a table and never waits for the service; a relay in the client ships them after
+            COMMIT, once each and in order per key. See docs/guides/modes.md.
         fallback: With "outbox", database transactions succeed while the service is unavailable. Their messages wait in
             a table of the same database, and are sent later, once each and in order per key.
         fallback_after_s: How long a transaction waits for the service before it uses the outbox.
@@ -86,6 +89,7 @@ class Tally(Registry):
         check_by: Literal["marker", "pg_xact_status"] = "marker",
         tls: Tls | None = None,
         client: str = "tallymq-python",
+        mode: Mode = "half",
         fallback: str = "",
         fallback_after_s: float = 3.0,
         compression: Compression | None = None,
@@ -103,6 +107,7 @@ class Tally(Registry):
             check_after_s=check_after_s,
             tls=tls,
             client=client,
+            mode=mode,
             fallback=fallback,
             fallback_after_s=fallback_after_s,
             compression=compression,
@@ -375,6 +380,8 @@ class Tally(Registry):
         return flows.run(flow, self._on_engine)
 
     def _on_engine(self, call: EngineCall) -> object:
+        if call is flows.OPEN:
+            return self._host.runtime()
         if self.settings.broker is not None:
             # A test must see a SimulatedCrash from any call, and may inspect the broker as soon as it returns.
             return self._host.run_and_send(call.on)

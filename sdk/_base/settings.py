@@ -17,6 +17,7 @@ from tallymq.types import Encoder, Tls
 
 Forwarding = Literal["auto", "always", "never"]
 FORWARDING_MODES: tuple[str, ...] = get_args(Forwarding)
+Mode = Literal["half", "outbox"]
 FORWARDING_VARIABLE = "TALLYMQ_FORWARDING"
 MEMORY = "memory://"
 ADDRESS_HINT = "Write tally://host:port,host:port, or memory://."
@@ -63,6 +64,12 @@ class Settings:
     encoder: Encoder | None = None
     forwarding: Forwarding = "auto"
     credential: CredentialSource | None = None
+    mode: Mode = "half"
+
+    @property
+    def has_relay(self) -> bool:
+        """Whether the client writes to the outbox, always or as a fallback, and so ships it too."""
+        return self.fallback or self.mode == "outbox"
 
 
 def addresses_of(url: str) -> tuple[str, ...]:
@@ -129,6 +136,15 @@ def _credential_of(url: str, tls: Tls | None, credential: object, file: object) 
     return source
 
 
+def _check_outbox(mode: object, fallback: object, fallback_after_s: float) -> None:
+    if mode not in get_args(Mode):
+        raise ConfigurationError(f'mode is "half" or "outbox", not {mode!r}.')
+    if fallback not in FALLBACKS:
+        raise ConfigurationError(f'fallback is "" or "outbox", not {fallback!r}.')
+    if not 0 < fallback_after_s <= TIMEOUT_S_MAX:
+        raise ConfigurationError(f"fallback_after_s is above 0 and at most {TIMEOUT_S_MAX:g}, not {fallback_after_s}.")
+
+
 def settings_of(
     url: str,
     *,
@@ -146,6 +162,7 @@ def settings_of(
     forwarding: Forwarding | None = None,
     credential: object = None,
     credential_file: object = None,
+    mode: Mode = "half",
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     for name, value in (
@@ -169,10 +186,7 @@ def settings_of(
     check_after_ms = round(check_after_s * 1000)
     if check_after_ms and not CHECK_AFTER_MS_MIN <= check_after_ms <= CHECK_AFTER_MS_MAX:
         raise ConfigurationError(f"check_after_s is 1 to 86,400, or 0 for the service's, not {check_after_s}.")
-    if fallback not in FALLBACKS:
-        raise ConfigurationError(f'fallback is "" or "outbox", not {fallback!r}.')
-    if not 0 < fallback_after_s <= TIMEOUT_S_MAX:
-        raise ConfigurationError(f"fallback_after_s is above 0 and at most {TIMEOUT_S_MAX:g}, not {fallback_after_s}.")
+    _check_outbox(mode, fallback, fallback_after_s)
     check_compression(compression)
     check_cluster(cluster)
     _check_encoder(encoder)
@@ -193,4 +207,5 @@ def settings_of(
         encoder,
         _forwarding_of(forwarding),
         _credential_of(url, tls, credential, credential_file),
+        mode,
     )

@@ -12,6 +12,7 @@ from tallymq._base.settings import SETTLE_S_MIN
 from tallymq._base.tasks import end_tasks
 from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
+from tallymq._consume.group_commit import GroupCommit
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
 from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage, RunAlone
 from tallymq._consume.isolation import Isolation, Slot
@@ -46,6 +47,7 @@ class Consumer:
         self._closing = False
         self._slow_warning_time = 0.0
         self._outage = InboxOutage(spec)
+        self._groups = GroupCommit(spec)
         self._busy = 0
         self._none_busy = asyncio.Event()
         self._none_busy.set()
@@ -97,7 +99,7 @@ class Consumer:
     async def _handle_all(self, worker: Worker, works: list[Work]) -> None:
         """Handle several messages together; if that fails, each alone, so that only a bad one fails."""
         works = self._buffer.drop_lost(works)
-        together = len({work.message.id for work in works}) == len(works) > 1
+        together = self._groups.is_allowed and len({work.message.id for work in works}) == len(works) > 1
         if not together or any(map(self._is_suspect, works)) or not await self._handle_batch(worker, works):
             for work in works:
                 try:
@@ -115,8 +117,9 @@ class Consumer:
     async def _handle_batch(self, worker: Worker, works: list[Work]) -> bool:
         await worker.wait_for_thread()
         try:
-            with closing(self._isolation.enter(self, suspect=False)) as slot:
-                await self._call(worker, works, slot)
+            async with self._groups.run(worker, works) as ordered:
+                with closing(self._isolation.enter(self, suspect=False)) as slot:
+                    await self._call(worker, ordered, slot)
         except HandlingCancelled:
             return False
         except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, it is one message's fault

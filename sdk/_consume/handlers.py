@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Literal, TypeVar
 
@@ -52,7 +53,9 @@ class ConsumerSpec:
     from_start: bool
     source: Source | None
     batch: int = 0
-    """The longest list of messages per call; 0 passes single messages."""
+    """The most messages per transaction; 0 passes single messages."""
+    group_commit: bool = False
+    """Whether the handler is called for each message of a batch, and not once with the list."""
     prefetch: int | None = None
     timeout_s: float | None = None
     """How long one call of the handler may take."""
@@ -68,6 +71,11 @@ class ConsumerSpec:
     """If set, `group` is empty."""
     sender: Sender | None = None
     """Set when the consumer starts."""
+
+    @property
+    def takes_lists(self) -> bool:
+        """Whether the handler gets a list of messages."""
+        return self.batch > 0 and not self.group_commit
 
     @property
     def is_async(self) -> bool:
@@ -135,6 +143,11 @@ class Worker:
         """Whether the last `handle` got as far as the handler. An earlier failure is not the message's fault."""
         return self._call.reached_handler
 
+    @property
+    def conflicts(self) -> int:
+        """How many deadlocks and serialization failures its transactions have met."""
+        return 0 if self._inbox is None else self._inbox.conflicts
+
     async def wait_for_thread(self) -> None:
         """Return once few enough threads hang in calls that timed out for another to be risked."""
         if len(self._abandoned) >= ABANDONED_THREADS_MAX:
@@ -149,10 +162,10 @@ class Worker:
         """
         call = self._call = _Call(messages)
         try:
-            if (spans := tracing.active()) is None:
-                return await self._handle(call)
             spec = self._spec
-            with spans.processing(messages, spec.group, is_batch=spec.batch > 0, not_errors=(SplitBatch,)) as span:
+            if (spans := tracing.active()) is None or (spec.group_commit and len(messages) > 1):
+                return await self._handle(call)
+            with spans.processing(messages, spec.group, is_batch=spec.takes_lists, not_errors=(SplitBatch,)) as span:
                 if not (is_new := await self._handle(call)):
                     span.set_attribute("messaging.tallymq.outcome", "Duplicate")
                 return is_new
@@ -219,24 +232,25 @@ class Worker:
         self._thread, self._inbox = self._new_resources()
 
     def _in_thread(self, call: _Call, inbox: Inbox | None, loop: asyncio.AbstractEventLoop) -> bool:
-        def run(*database: object) -> None:
+        def run(messages: Sequence[Message], *database: object) -> None:
             call.begin()
             try:
-                result = self._invoke(call, database)
-                if not inspect.isawaitable(result):
-                    reject_generator(result)
-                elif self._spec.async_client:
-                    call.on_loop = asyncio.run_coroutine_threadsafe(_guarded(finish(result)), loop)
-                    call.on_loop.result()
-                else:
-                    asyncio.run(finish(result))
+                with self._span_in_group(call, messages):
+                    result = self._invoke(call, messages, database)
+                    if not inspect.isawaitable(result):
+                        reject_generator(result)
+                    elif self._spec.async_client:
+                        call.on_loop = asyncio.run_coroutine_threadsafe(_guarded(finish(result)), loop)
+                        call.on_loop.result()
+                    else:
+                        asyncio.run(finish(result))
             finally:
                 call.end()
 
         try:
             if inbox is not None:
-                return inbox.handle(call.messages, run)
-            run()
+                return inbox.handle(call.messages, *self._calls(call, run))
+            run(call.messages)
         except Exception:
             raise
         except BaseException as error:
@@ -244,27 +258,38 @@ class Worker:
         return True
 
     async def _on_loop(self, call: _Call) -> bool:
-        async def run(*database: object) -> None:
-            result = self._invoke(call, database)
-            if not inspect.isawaitable(result):
-                raise TypeError("The handler has an async inbox but returned nothing to await.")
-            try:
-                async with asyncio.timeout(self._spec.timeout_s) as timeout:
-                    await finish(result)
-            except TimeoutError as error:
-                if timeout.expired():
-                    raise self._timed_out() from error
-                raise
+        async def run(messages: Sequence[Message], *database: object) -> None:
+            with self._span_in_group(call, messages):
+                result = self._invoke(call, messages, database)
+                if not inspect.isawaitable(result):
+                    raise TypeError("The handler has an async inbox but returned nothing to await.")
+                try:
+                    async with asyncio.timeout(self._spec.timeout_s) as timeout:
+                        await finish(result)
+                except TimeoutError as error:
+                    if timeout.expired():
+                        raise self._timed_out() from error
+                    raise
 
         if self._inbox is not None:
-            return await _guarded(self._inbox.handle_async(call.messages, run))
-        await _guarded(run())
+            return await _guarded(self._inbox.handle_async(call.messages, *self._calls(call, run)))
+        await _guarded(run(call.messages))
         return True
 
-    def _invoke(self, call: _Call, database: tuple[object, ...]) -> object:
+    def _calls(self, call: _Call, run: Callable[..., Result]) -> list[Callable[[object], Result]]:
+        """Return the calls of the handler in one transaction: one, or with group commit one for each message."""
+        parts = [[each] for each in call.messages] if self._spec.group_commit else [call.messages]
+        return [functools.partial(run, part) for part in parts]
+
+    def _span_in_group(self, call: _Call, messages: Sequence[Message]) -> AbstractContextManager[object]:
+        """Let each message of a group continue its own trace."""
+        spans = tracing.active() if len(messages) < len(call.messages) else None
+        return nullcontext() if spans is None else spans.processing(messages, self._spec.group)
+
+    def _invoke(self, call: _Call, messages: Sequence[Message], database: tuple[object, ...]) -> object:
         """Call the handler: with a list if it takes batches, else with the one message."""
         call.reached_handler = True
-        return self._spec.handler(*self._spec.signature.arguments(call.messages, database, batch=self._spec.batch > 0))
+        return self._spec.handler(*self._spec.signature.arguments(messages, database, batch=self._spec.takes_lists))
 
     async def run_in_thread(self, work: Callable[[], Result]) -> Result:
         """Run slow work in the worker's thread, if it has one."""

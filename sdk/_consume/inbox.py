@@ -17,7 +17,7 @@ from typing import Any, Protocol
 from tallymq._base.backoff import backoff_s
 from tallymq._consume.key_locks import KeyLocks, SplitBatch
 from tallymq.databases import errors, steps
-from tallymq.databases.adapter import Adapter, begin_unmarked, drive, drive_async, was_lost
+from tallymq.databases.adapter import Adapter, begin_unmarked, drive, drive_async, next_call, was_lost
 from tallymq.databases.sources import Source
 from tallymq.databases.steps import Plain
 from tallymq.exceptions import TallyError
@@ -44,6 +44,10 @@ class RolledBack(Exception):
 
 class HandlerTimeout(Exception):
     """A handler call took longer than `handler_timeout_s`."""
+
+
+class EndedByHandler(SplitBatch):
+    """The handler committed in the middle of a group. The rest of the group has not run."""
 
 
 class ConnectionLost(Exception):
@@ -88,37 +92,64 @@ class Inbox:
         self._group = group
         self._kept: tuple[Adapter, Any] | None = None
         self._claimed_ms = 0
+        self._was_ended = False
         self._published: Published | None = None
         """Set once the handler of the current transaction has returned."""
         self.key_locks = KeyLocks(group, topic)
+        self.conflicts = 0
+        """How many deadlocks and serialization failures it has retried."""
 
-    def handle(self, messages: Sequence[Message], handler: Callable[[Any], None]) -> bool:
-        """Claim the messages and call `handler(connection)` in one transaction. Return False if already handled."""
+    def handle(self, messages: Sequence[Message], *calls: Callable[[Any], None]) -> bool:
+        """Claim the messages and run `call(connection)` in one transaction. Return False if already handled.
+
+        There is one call, or one for each message. Raises EndedByHandler if one of several ends the transaction.
+        """
 
         def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            first = drive(adapter, connection, self.claims(adapter.dialect, messages))
-            if first:
-                with self._collect(adapter, connection) as published:
-                    handler(connection)
-                self._published = published
-                drive(adapter, connection, self._still_claimed(adapter.dialect, messages))
-            return first
+            if not drive(adapter, connection, self.claims(adapter.dialect, messages)):
+                return False
+            is_watched = len(calls) > 1 and adapter.in_transaction(connection)
+            with self._collect(adapter, connection) as published:
+                for number, call in enumerate(calls):
+                    if number and is_watched and not next_call(adapter, connection):
+                        drive(adapter, connection, self._unclaim(messages[number:]))
+                        break
+                    call(connection)
+            self._published = published
+            drive(adapter, connection, self._still_claimed(adapter.dialect, messages))
+            return True
 
-        return self._in_transaction(work)
+        return self._result(self._in_transaction(work))
 
-    async def handle_async(self, messages: Sequence[Message], handler: Callable[[Any], Awaitable[None]]) -> bool:
+    async def handle_async(self, messages: Sequence[Message], *calls: Callable[[Any], Awaitable[None]]) -> bool:
         """The async form of `handle`."""
 
         async def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            first = await drive_async(adapter, connection, self.claims(adapter.dialect, messages))
-            if first:
-                with self._collect(adapter, connection) as published:
-                    await handler(connection)
-                self._published = published
-                await drive_async(adapter, connection, self._still_claimed(adapter.dialect, messages))
-            return first
+            if not await drive_async(adapter, connection, self.claims(adapter.dialect, messages)):
+                return False
+            is_watched = len(calls) > 1 and await _value(adapter.in_transaction(connection))
+            with self._collect(adapter, connection) as published:
+                for number, call in enumerate(calls):
+                    if number and is_watched and not await _value(next_call(adapter, connection)):
+                        await drive_async(adapter, connection, self._unclaim(messages[number:]))
+                        break
+                    await call(connection)
+            self._published = published
+            await drive_async(adapter, connection, self._still_claimed(adapter.dialect, messages))
+            return True
 
-        return await self._async_in_transaction(work)
+        return self._result(await self._async_in_transaction(work))
+
+    def _unclaim(self, messages: Sequence[Message]) -> Plain:
+        """Take back the claims of messages that have not run: a commit by the handler has marked them as done."""
+        self._was_ended = True
+        names = [name for each in messages for name in (each.inbox_id, each.outbox_id) if name]
+        return steps.unclaim(self._group, names, self._claimed_ms)
+
+    def _result(self, is_new: bool) -> bool:
+        if self._was_ended:
+            raise EndedByHandler
+        return is_new
 
     def _collect(self, adapter: Adapter, connection: object) -> AbstractContextManager[Published | None]:
         return nullcontext() if self._sender is None else self._sender.collect(adapter, connection)
@@ -165,7 +196,7 @@ class Inbox:
         # The message ID is still claimed, because inbox rows of older consumers have only that.
         named = [(name, each) for each in messages for name in (each.inbox_id, each.outbox_id) if name]
         rows = [(self._group, name, each.topic, each.queue, each.offset) for name, each in named]
-        self._claimed_ms = steps.now_ms()
+        self._claimed_ms, self._was_ended = steps.now_ms(), False
         claimed = yield from steps.claim(dialect, rows, self._claimed_ms)
         first = _all_new(messages, claimed - (len(rows) - len(messages)))
         if first:
@@ -202,6 +233,7 @@ class Inbox:
             except Exception as error:
                 if not _may_retry(error):
                     raise
+            self.conflicts += 1
             time.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
         return self._try_transaction(work)
 
@@ -261,6 +293,7 @@ class Inbox:
             except Exception as error:
                 if not _may_retry(error):
                     raise
+            self.conflicts += 1
             await asyncio.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
         return await self._try_async_transaction(work)
 
@@ -291,10 +324,13 @@ class Inbox:
             return True
         finally:
             try:
-                if inspect.isawaitable(returning := self._source.give_back(adapter, connection)):
-                    await returning
+                await _value(self._source.give_back(adapter, connection))
             except Exception as error:  # noqa: BLE001 - the transaction's own error matters more
                 _log_not_closed(error)
+
+
+async def _value(result: object) -> object:
+    return await result if inspect.isawaitable(result) else result
 
 
 def _may_retry(error: Exception) -> bool:

@@ -21,6 +21,7 @@ from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
 from tallymq._runtime import flows
 from tallymq._runtime.flows import Flow, Work
+from tallymq._runtime.open_transactions import OpenTransactions
 from tallymq._runtime.runtime import Runtime
 from tallymq.databases.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
 from tallymq.databases.savepoints import Savepoints, Stop
@@ -84,7 +85,7 @@ class Owner(Protocol):
     """The client that session classes are bound to."""
 
     settings: Settings
-    by_status: bool
+    _transactions: OpenTransactions
     _bound: list[type[Any]]
 
 
@@ -163,7 +164,7 @@ class Binding:
             return
         self._require_one_database(session)
         timeout_s = min(message.timeout_s for message in pending.messages)
-        work = Work(adapter_for(session), session, timeout_s, self._owner.by_status)
+        work = self._owner._transactions.new(adapter_for(session), session, timeout_s)
         work.outgoing.extend(message.outgoing for message in pending.messages)
         if pending.delivery_path is DeliveryPath.OUTBOX:
             # Earlier messages are in the outbox, uncommitted, so the per-key order check cannot see them. Follow them.

@@ -5,11 +5,12 @@ A flow yields `EngineCall` to run on the engine's loop and `DatabaseCall` to run
 A marker row is reliable because of this order: store the half messages, write the markers as the last statements,
 COMMIT, send the decisions. The check resolves a failure at any step. If the half messages cannot be stored and the
 client has a fallback, outbox rows are written instead of markers. A half message that was stored after all then has no
-marker, and its check rolls it back.
+marker, and its check rolls it back. In outbox mode the rows are all that is written.
 """
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import itertools
 import logging
@@ -65,18 +66,23 @@ class DatabaseCall:
     run: Callable[[], Any]
 
 
+OPEN = EngineCall(lambda _runtime: asyncio.sleep(0))
+"""Only makes sure that the runtime is open. A caller on another thread need not switch to the loop for that."""
+
 Flow = Generator[EngineCall | DatabaseCall, Any, Result]
 
 
 class Work:
     """One database transaction and its messages."""
 
-    def __init__(self, adapter: Adapter, connection: Any, timeout_s: float, by_status: bool = False) -> None:  # noqa: ANN401 - a driver's connection
+    def __init__(self, adapter: Adapter, connection: Any, timeout_s: float, by_status: bool, outbox_group: str) -> None:  # noqa: ANN401 - a driver's
         self.adapter = adapter
         self.connection = connection
         self.timeout_s = timeout_s
         self.by_status = by_status
         """Whether checks use pg_xact_status instead of a marker row."""
+        self.outbox_group = outbox_group
+        """In outbox mode, the producer group; otherwise empty."""
         self.outgoing: list[Outgoing] = []
         self.opened: dict[int, HalfHandle] = {}
         self.delivery_path: DeliveryPath | None = None
@@ -146,6 +152,11 @@ def on_engine(run: Callable[[Runtime], Awaitable[Result]]) -> Flow[Result]:
     """Run one coroutine on the engine's loop."""
     result: Result = yield EngineCall(run)
     return result
+
+
+def open_runtime() -> Flow[None]:
+    """Open the runtime on first use. That checks the tables, and starts the relay."""
+    yield OPEN
 
 
 @tracing.flow("publish")
@@ -243,6 +254,10 @@ def store(work: Work) -> Flow[None]:
         checks_later = has_mark and reads_mark_with_markers(work.adapter, work.connection)
         if not checks_later:
             yield from _require_not_undone(work)
+        if work.outbox_group:
+            yield OPEN
+            yield from defer(work, work.outbox_group, checks_mark=checks_later)
+            return
         if work.by_status:
             yield from _note_status(work)
         try:
@@ -250,18 +265,13 @@ def store(work: Work) -> Flow[None]:
         except Deferred as deferred:
             yield from rolled_back(work)
             work.opened.clear()
-            if checks_later:
-                yield from _require_not_undone(work)
-            yield from defer(work, deferred.group)
+            yield from defer(work, deferred.group, checks_mark=checks_later)
             return
         work.delivery_path = DeliveryPath.SERVICE
         if work.by_status:
             return
         ids = [handle.id for handle in work.handles]
-        if not checks_later:
-            yield from _write(work, steps.write_markers(ids))
-        elif not (yield from _write(work, undone.write_markers_and_read_mark(ids))):
-            yield from _require_not_undone(work)
+        yield from _insert(work, steps.write_markers(ids), checks_mark=checks_later)
     except SimulatedCrash:
         # A crashed process would send no rollback.
         yield from leave_to_check(work)
@@ -271,10 +281,18 @@ def store(work: Work) -> Flow[None]:
         raise
 
 
-def defer(work: Work, group: str) -> Flow[None]:
+def defer(work: Work, group: str, *, checks_mark: bool = False) -> Flow[None]:
     """Write the messages to the outbox table."""
+    yield from _insert(work, outbox.defer(group, [numbered(each) for each in work.outgoing]), checks_mark=checks_mark)
     work.delivery_path = DeliveryPath.OUTBOX
-    yield from _write(work, outbox.defer(group, [numbered(each) for each in work.outgoing]))
+
+
+def _insert(work: Work, inserts: steps.Plain, *, checks_mark: bool) -> Flow[None]:
+    """Run the transaction's last inserts. With `checks_mark`, their round trip also shows that it was not undone."""
+    if not checks_mark:
+        yield from _write(work, inserts)
+    elif not (yield from _write(work, undone.insert_and_read_mark(inserts))):
+        yield from _require_not_undone(work)
 
 
 def _note_status(work: Work) -> Flow[None]:

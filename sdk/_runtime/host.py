@@ -50,10 +50,14 @@ class Host:
         self._closed = False
         _hosts.add(self)
 
+    def runtime(self) -> Runtime:
+        """Return the runtime, opening it on first use. Raises ConfigurationError on the engine's own loop."""
+        self._reject_own_thread()
+        return self._runtime or self._started()
+
     def run(self, work: Callable[[Runtime], Awaitable[Result]]) -> Result:
         """Run a coroutine on the engine's loop and return its result. Raises ConfigurationError on that loop itself."""
-        self._reject_own_thread()
-        runtime = self._runtime or self._started()
+        runtime = self.runtime()
         return self._wait(self._submit(work(runtime)))
 
     def run_and_send(self, work: Callable[[Runtime], Awaitable[Result]]) -> Result:
@@ -68,8 +72,7 @@ class Host:
 
     def post(self, work: Callable[[Runtime], Awaitable[object]]) -> None:
         """Start a coroutine on the engine's loop without waiting, which saves two thread switches. Log its error."""
-        self._reject_own_thread()
-        runtime = self._runtime or self._started()
+        runtime = self.runtime()
         self._submit(work(runtime)).add_done_callback(_log_failure)
 
     def _reject_own_thread(self) -> None:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from tallymq._base.settings import Settings
 from tallymq._runtime import flows
 from tallymq._runtime.flows import EngineCall, Work
 from tallymq._runtime.runtime import Runtime
@@ -15,15 +16,17 @@ from tallymq.databases.adapter import Adapter
 class OpenTransactions:
     """One per client. Any thread may use it, each for its own connections."""
 
-    def __init__(self, timeout_s: float, by_status: bool) -> None:
-        self._timeout_s = timeout_s
+    def __init__(self, settings: Settings, by_status: bool) -> None:
+        self._timeout_s = settings.timeout_s
+        self._outbox_group = settings.group if settings.mode == "outbox" else ""
         self._by_status = by_status
         self._by_connection: dict[int, Work] = {}
         """Keyed by id(), because not every connection can be hashed. The value keeps the connection alive."""
 
     def new(self, adapter: Adapter, connection: object, timeout_s: float | None = None) -> Work:
         """Return a transaction that has not begun."""
-        return Work(adapter, connection, self._timeout_s if timeout_s is None else timeout_s, self._by_status)
+        timeout_s = self._timeout_s if timeout_s is None else timeout_s
+        return Work(adapter, connection, timeout_s, self._by_status, self._outbox_group)
 
     def of(self, connection: object) -> Work | None:
         """Return the transaction that takes messages on this connection."""
@@ -66,6 +69,8 @@ class HandlerSender:
         await flows.run_async(flows.finish(work), self._runtime)
 
     def _from_thread(self, call: EngineCall) -> object:
+        if call is flows.OPEN:
+            return None
         started = call.on(self._runtime)
 
         async def wait() -> object:

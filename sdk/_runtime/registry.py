@@ -48,19 +48,20 @@ class Registry:
         self._asked_to_start = 0
         """The length of `consumers` at the last start()."""
         self._bound: list[type[Any]] = []
-        self._transactions = OpenTransactions(settings.timeout_s, self.by_status)
+        self._transactions = OpenTransactions(settings, self.by_status)
         self._inbox: Source | None = None if inbox is None else source_of(inbox)
         if self.checker is not None:
             self._require_group("checker=")
             if self.checker.gives_sessions:
                 # A session may span several databases, and its listeners may begin transactions.
                 raise ConfigurationError("Checks need connections, not sessions.", hint="Give checker= the engine.")
-        if settings.fallback:
-            self._require_checker('fallback="outbox"')
+        if settings.has_relay:
+            option = 'fallback="outbox"' if settings.fallback else 'mode="outbox"'
+            self._require_checker(option)
             if self.by_status:
                 # A half message stored despite a timeout must roll back, since the outbox has the message too. A
                 # missing marker does that; the PostgreSQL status would commit it.
-                raise ConfigurationError(f'fallback="outbox" does not go together with check_by="{PG_XACT_STATUS}".')
+                raise ConfigurationError(f'{option} does not go together with check_by="{PG_XACT_STATUS}".')
 
     def _timeout(self, timeout_s: float | None) -> float:
         if timeout_s is None:
@@ -158,7 +159,7 @@ class Registry:
         """Return a decorator that registers a transaction check for a topic.
 
         The function takes a `HalfMessage` and returns a `Decision`. It is needed only when no marker row records the
-        outcome. It decides all of the topic's half messages, except those of a client with `fallback="outbox"`.
+        outcome. It decides all of the topic's half messages, except those of a client that uses the outbox.
 
         Args:
             topic: The topic whose half messages the function decides.
@@ -193,6 +194,7 @@ class Registry:
         concurrency: int = 8,
         inbox: object = None,
         batch: int = 0,
+        group_commit: int = 0,
         handler_timeout_s: float | None = None,
         decode: bool | None = None,
         **options: Unpack[SubscribeOptions],
@@ -213,6 +215,9 @@ class Registry:
                 for it, and a duplicate message is acknowledged without a call.
             batch: Pass the handler lists of up to this many messages (1 to 1,000), in one transaction. If a call fails,
                 its messages are retried in lists of one.
+            group_commit: Let up to this many messages (1 to 1,000) that have already arrived share one database
+                transaction. The handler still takes `(message, db)`. If one fails, all are rolled back and run again
+                singly, so whatever the handler does outside `db` may happen twice.
             handler_timeout_s: Fail an attempt that takes longer. An async handler is cancelled; a blocking one goes on
                 in its thread, but its `db` is rolled back.
             decode: Whether the handler gets a model. By default it does if it asks for one and has no decorator, which
@@ -232,7 +237,7 @@ class Registry:
                 print(message.id, transfer.amount)
         """
         subscribed = subscribe_spec(topic, group, **options)
-        _check_handler_options(concurrency, batch, handler_timeout_s)
+        _check_handler_options(concurrency, batch, group_commit, handler_timeout_s)
         source = self._inbox if inbox is None else source_of(inbox)
 
         def register(handler: AnyHandler) -> AnyHandler:
@@ -245,7 +250,8 @@ class Registry:
                 concurrency=concurrency,
                 signature=signature,
                 source=self._source_for(signature, source),
-                batch=batch,
+                batch=batch or group_commit,
+                group_commit=group_commit > 0,
                 timeout_s=handler_timeout_s,
             )
             self._add(spec)
@@ -256,6 +262,8 @@ class Registry:
     def _add(self, spec: ConsumerSpec) -> None:
         if spec.is_async and not self._takes_async:
             raise ConfigurationError("A Tally runs blocking handlers.", hint="Use def, or AsyncTally.")
+        if spec.group_commit and spec.source is None:
+            raise ConfigurationError("group_commit is for a handler of (message, db).", hint="Leave it out.")
         if spec.broadcast and spec.source is not None:
             raise ConfigurationError("A broadcast handler has no inbox.", hint="Leave out its db parameter.")
         for other in self.consumers:
@@ -287,11 +295,15 @@ def _with_broker(settings: Settings) -> Settings:
     return replace(settings, addresses=(broker.url,), broker=broker)
 
 
-def _check_handler_options(concurrency: int, batch: int, handler_timeout_s: float | None) -> None:
+def _check_handler_options(concurrency: int, batch: int, group_commit: int, handler_timeout_s: float | None) -> None:
     if not 1 <= concurrency <= CONCURRENCY_MAX:
         raise ConfigurationError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}.")
     if not 0 <= batch <= BATCH_MAX:
         raise ConfigurationError(f"batch is 1 to {BATCH_MAX:,}, or 0 for one message at a time, not {batch}.")
+    if type(group_commit) is not int or not 0 <= group_commit <= BATCH_MAX:
+        raise ConfigurationError(f"group_commit is a number of messages, at most {BATCH_MAX:,}, not {group_commit!r}.")
+    if batch and group_commit:
+        raise ConfigurationError("A batch is one transaction already.", hint="Leave out batch= or group_commit=.")
     if handler_timeout_s is not None:
         check_seconds("handler_timeout_s", handler_timeout_s)
         if not handler_timeout_s > 0:

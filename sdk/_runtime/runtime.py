@@ -94,10 +94,12 @@ class Runtime:
         self._reader: Checker | None = None
         self._outbox: Outbox | None = None
         self._relay: Relay | None = None
-        if source is not None and self._checker is not None and registry.settings.fallback:
+        if source is not None and self._checker is not None and registry.settings.has_relay:
             self._reader = Checker(source.unpooled, self._reading, keeps_connection=True)
             self._outbox = Outbox(registry.settings.group, self._reader, self._wake_relay)
-            self._relay = Relay(self.engine, self._checker, self._outbox, self, self._cleaner)
+            # In outbox mode no transaction waits for the kept connection, and the relay is always at work.
+            shipper = self._reader if registry.settings.mode == "outbox" else self._checker
+            self._relay = Relay(self.engine, shipper, self._outbox, self, self._cleaner)
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
         self._started: dict[int, Consumer] = {}
@@ -272,6 +274,8 @@ class Runtime:
         )
         consuming = all(consumer.is_settled for consumer in self._started.values())
         consuming = consuming and all(puller.is_settled for puller in self._pullers)
+        if self._relay is not None and not self._relay.is_settled:
+            return False
         return streams >= expected and consuming and not self.engine.open_ids and self.engine.idle
 
     async def close(self) -> None:
@@ -292,7 +296,8 @@ class Runtime:
         await asyncio.gather(*(puller.close() for puller in self._pullers))
         deadline = max(deadline, self.engine.loop.time() + SETTLE_S_MIN)
         if self._relay is not None:
-            await self._relay.close()
+            await self._relay.close(deadline)
+            deadline = max(deadline, self.engine.loop.time() + SETTLE_S_MIN)
         await self.engine.drain(deadline)
         await self._cleaner.close(deadline)
         if self._sessions is not None:

@@ -6,14 +6,19 @@ the next relay agree on each row's outcome. A lease (`databases/outbox.py`) lets
 
 The rows of one shard form one transaction, with one marker and one decision, and become visible together in order. A
 transaction never spans shards: they learn of a decision at different times, so a later shipment could overtake it.
+
+In outbox mode the relay lingers: after a shipment it keeps the lease and polls quickly for a moment. A shipment then
+costs one database commit, and the rows of other processes are as prompt as its own.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import secrets
 from collections.abc import Awaitable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
 from tallymq._base.records import is_relayed, message_id_bytes, queue_of_key, relayed
@@ -46,7 +51,10 @@ log = logging.getLogger("tallymq")
 PAUSE_S = 1.0
 """The poll interval while rows wait that cannot be shipped yet."""
 IDLE_S_MAX = 30.0
-"""The longest poll interval when idle. Every client polls forever, each time on a new connection."""
+"""The longest poll interval of an idle fallback. Every such client polls forever, each time on a new connection."""
+LINGER_S = 0.25
+"""How long the relay of outbox mode keeps its lease after a shipment."""
+LINGER_POLL_S = 0.01
 STORE_S = 10.0
 """The timeout for storing a half message or a decision."""
 ASK_S = 3.0
@@ -69,6 +77,17 @@ class RelayRuntime(Protocol):
         """Leave these half messages to the check."""
 
 
+@dataclass(frozen=True, slots=True)
+class _KeptLease:
+    """The lease after a complete shipment."""
+
+    token: int
+    confirmed: Sequence[str]
+    """The shipment's transactions. Their rows are still to be deleted."""
+    until: float
+    """When the relay stops lingering, in loop time."""
+
+
 class Relay:
     """The relay of one client. Runs on the engine's loop."""
 
@@ -86,12 +105,21 @@ class Relay:
         """The shipment size. It is halved after a rejection, to isolate the offending row."""
         self._failed = False
         """Whether the last shipment failed at the service, perhaps on only one of its shards."""
+        self._failures = 0
         self._skipped_until: dict[str, float] = {}
         """Skipped topics, each with the loop time at which it is tried again."""
         self._left_until: dict[str, float] = {}
         """Topics with transactions that this client may not decide, each with the loop time until which others may."""
         self._idle_s = 0.0
         """The current poll interval. It doubles while there is nothing to do."""
+        self._is_primary = engine.settings.mode == "outbox"
+        """Whether the outbox carries all messages, and not only those of an outage."""
+        self._linger_s = LINGER_S if self._is_primary else 0.0
+        self._kept: _KeptLease | None = None
+        self._is_held_elsewhere = False
+        self._has_written = False
+        self._is_resting = False
+        """True while it waits after a round that left nothing to ship."""
         self._wake = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -101,56 +129,102 @@ class Relay:
             self._task = asyncio.create_task(self._run())
 
     def wake(self) -> None:
-        """Poll now: there may be new rows."""
+        """Poll now: this client has written rows."""
+        self._has_written = True
         self._wake.set()
 
-    async def close(self) -> None:
-        """Stop and release the lease. The next relay or the check completes an interrupted shipment."""
+    @property
+    def is_settled(self) -> bool:
+        """False while rows of outbox mode are known to wait. Thread-safe."""
+        return not self._is_primary or (self._is_resting and not self._wake.is_set())
+
+    async def close(self, deadline: float) -> None:
+        """Stop and release the lease. The next relay or the check completes an interrupted shipment.
+
+        In outbox mode, first wait until the rows that exist now are shipped, at most until `deadline` (loop time).
+        """
         if self._task is None:
             return
+        self._linger_s = 0.0
+        if self._is_primary and self._has_written and not await self._drain(deadline):
+            log.warning(
+                "Messages of producer group %s wait in tallymq_outbox. They go out once a client of the group with "
+                'mode="outbox", or `tallymq relay`, runs and reaches the service',
+                self._outbox.group,
+            )
         await stop_tasks([self._task])
         try:
             async with asyncio.timeout(RELEASE_S):
+                if self._kept is not None:
+                    await self._delete(self._kept.confirmed)
                 await self._checker.run(lambda _dialect: rows.leave(self._outbox.group, self._owner))
         except Exception as error:  # noqa: BLE001 - the lease also expires by itself
             log.info("The outbox relay's lease could not be released: %s: %s", type(error).__name__, error)
 
+    async def _drain(self, deadline: float) -> bool:
+        """Return True once any relay has shipped the rows that exist now, and False if that fails or takes too long."""
+        self._wake.set()
+        failures = self._failures
+        with contextlib.suppress(Exception):
+            async with asyncio.timeout_at(deadline + RELEASE_S):
+                up_to = await self._checker.run(lambda _dialect: rows.newest())
+                while await self._checker.run(lambda _dialect: rows.has_rows(self._outbox.group, up_to)):
+                    if self._failures > failures or self._engine.loop.time() >= deadline:
+                        return False
+                    await asyncio.sleep(2 * LINGER_POLL_S)
+                return True
+        return False
+
     async def _run(self) -> None:
         while True:
+            self._is_resting = False
             self._wake.clear()
             try:
-                has_more = await self.step()
+                if await self.step():
+                    continue
+                self._is_resting = not self._is_held_elsewhere
             except TallyError as error:
-                log.info("The outbox cannot be shipped now: %s", error)
+                level = logging.WARNING if self._is_primary and not self._failed else logging.INFO
+                log.log(level, "The outbox cannot be shipped now; its messages wait: %s", error)
                 self._failed = True
-                has_more = False
+                self._failures += 1
             except Exception as error:  # noqa: BLE001 - any driver error is retried
                 level = logging.WARNING if is_refusal(error) else logging.INFO
                 log.log(
                     level, "The outbox cannot be shipped from the database now: %s: %s", type(error).__name__, error
                 )
-                has_more = False
-            if not has_more:
-                await self._pause()
+            await self._pause()
 
     async def _pause(self) -> None:
         """Wait for new rows or the next poll.
 
         While a topic is unavailable, every commit adds rows for it, so wake-ups are ignored. Rows of other topics then
-        wait for up to a second too.
+        wait for up to a second too. They are also ignored while another relay lingers, because that one finds the rows.
         """
-        if not self._outbox.is_fully_available:
+        if not self._outbox.is_fully_available or (self._is_primary and self._failed):
             await asyncio.sleep(jitter(PAUSE_S))
-            return
-        try:
-            async with asyncio.timeout(jitter(self._idle_s or PAUSE_S)):
-                await self._wake.wait()
-                self._idle_s = 0.0
-        except TimeoutError:
-            pass
+        elif self._is_primary and self._is_held_elsewhere:
+            await asyncio.sleep(LINGER_S)
+        else:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LINGER_POLL_S if self._kept else jitter(self._idle_s or PAUSE_S)):
+                    await self._wake.wait()
+                    self._idle_s = 0.0
 
     async def step(self) -> bool:
         """Do one round of work and return whether to continue at once. Raises TallyError or a driver error."""
+        kept, self._kept, self._is_held_elsewhere = self._kept, None, False
+        if kept is not None and self._linger_s and self._engine.loop.time() < kept.until:
+            found = await self._checker.run_in_time(lambda dialect: rows.unshipped(dialect, self._outbox.group))
+            if found:
+                return await self._ship(RelayLease(kept.token, (), found, {}), frozenset(), kept.confirmed)
+            self._kept = kept
+            return False
+        if kept is not None:
+            await self._delete(kept.confirmed)
+        return await self._claim_and_ship()
+
+    async def _claim_and_ship(self) -> bool:
         group = self._outbox.group
         must_probe = self._failed or not self._outbox.is_fully_available
         held_back = await self._learn_leaders() if must_probe else frozenset()
@@ -158,7 +232,9 @@ class Relay:
         self._skipped_until = {topic: until for topic, until in self._skipped_until.items() if until > now}
         skipped = held_back | self._skipped_until.keys()
         lease = await self._checker.run_in_time(lambda dialect: rows.claim(dialect, group, self._owner, skipped))
-        self._idle_s = min(IDLE_S_MAX, max(PAUSE_S, 2 * self._idle_s)) if lease is None else 0.0
+        is_idle = lease is None and not self._is_primary
+        self._idle_s = min(IDLE_S_MAX, max(PAUSE_S, 2 * self._idle_s)) if is_idle else 0.0
+        self._is_held_elsewhere = lease is rows.HELD_ELSEWHERE
         if lease is not None and lease.shipped:
             return await self._settle(lease)
         if not self._skipped_until:
@@ -192,7 +268,7 @@ class Relay:
                 known.learn_leader(shard, address)
         return frozenset(topic for topic, shards in known.topics.items() if not asked.leaders.keys() >= set(shards))
 
-    async def _ship(self, lease: RelayLease, held_back: frozenset[str]) -> bool:
+    async def _ship(self, lease: RelayLease, held_back: frozenset[str], confirmed: Sequence[str] = ()) -> bool:
         chosen = lease.rows[: self._rows_max]
         stored: dict[int, HalfHandle] = {}
         try:
@@ -223,10 +299,15 @@ class Relay:
         identities = [(row.number, stored[row.number].id) for row in chosen]
         try:
             shipped = await self._checker.run_in_time(
-                lambda dialect: rows.ship(dialect, self._outbox.group, self._owner, lease.token, identities)
+                lambda dialect: rows.ship(dialect, self._outbox.group, self._owner, lease.token, identities, confirmed)
             )
             if shipped:
-                return await self._confirm(stored)
+                # Rows of topics that were left out need the full claim.
+                linger_s = 0.0 if held_back or self._skipped_until else self._linger_s
+                self._kept = _KeptLease(
+                    lease.token + 1, await self._confirm(stored), self._engine.loop.time() + linger_s
+                )
+                return True
         finally:
             # Until now checks were answered UNKNOWN, since they would commit in arbitrary order. If only the reply to
             # COMMIT was lost, the next round finds the transaction ids in the rows.
@@ -283,8 +364,8 @@ class Relay:
         await self._set_aside([chosen[0].number], error)
         return True
 
-    async def _confirm(self, stored: dict[int, HalfHandle]) -> bool:
-        """Send the commits, in stored order within each queue, and delete the rows of the committed transactions."""
+    async def _confirm(self, stored: dict[int, HalfHandle]) -> list[str]:
+        """Send the commits, in stored order within each queue, and return the ids of the committed transactions."""
         decided: list[str] = []
 
         async def decide(batches: Sequence[Sequence[HalfHandle]]) -> None:
@@ -294,9 +375,10 @@ class Relay:
 
         try:
             await _all([decide(batches) for batches in _by_queue(_distinct(stored))])
-        finally:
+        except BaseException:
             await self._delete(decided)
-        return True
+            raise
+        return decided
 
     async def _decide(self, handle: HalfHandle) -> None:
         try:

@@ -95,6 +95,11 @@ def has_savepoints(adapter: object) -> TypeGuard[HasSavepoints]:
     return hasattr(adapter, "savepoint")
 
 
+def next_call(adapter: Adapter, connection: object) -> Any:  # noqa: ANN401 - a bool or an awaitable of one
+    """Prepare for another handler call in the same transaction. Return False if the last call ended it."""
+    return getattr(adapter, "next_call", adapter.in_transaction)(connection)
+
+
 def was_lost(adapter: Adapter, connection: object) -> bool:
     """After a `rollback` that did not raise, return whether the connection broke during the transaction.
 

@@ -1,4 +1,4 @@
-"""The SQL of the outbox table, where messages wait while the service is unavailable, and of the relay lease.
+"""The SQL of the outbox table, where messages wait for the relay, and of the relay lease.
 
 Invariants:
     - A row is written in the application's transaction, so it exists if and only if that committed.
@@ -20,7 +20,7 @@ import xxhash
 
 from tallymq._base.records import Outgoing
 from tallymq.databases import schema
-from tallymq.databases.steps import Plain, Rows, Statement, begin, now_ms, text, write_markers
+from tallymq.databases.steps import Plain, Rows, Statement, begin, committed, now_ms, text, write_markers
 
 Value = TypeVar("Value", int, str)
 
@@ -28,8 +28,12 @@ ROWS_MAX = 2_000
 """The most rows per shipment. They share its fixed cost, which is mostly round trips."""
 BYTES_MAX = 4 * 1024 * 1024
 """The most record bytes per shipment. A single larger row is still shipped."""
-LEASE_MS = 30_000
+LEASE_MS = 5_000
 """The lease duration, by the database's clock. An early takeover wastes a shipment but loses no message."""
+LEASE_MS_MAX = 60_000
+"""A lease that lasts longer came from a wrong clock, and is ignored. Released clients take 30 s."""
+INSERT_BYTES_MAX = 1024 * 1024
+"""The most record bytes in an insert of several rows. MySQL limits the size of a statement."""
 
 _NUMBER_MAX = 2**63 - 1
 _ANYTHING = tuple(
@@ -46,10 +50,11 @@ _WAITING = "WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND row
 _NEXT_TOPIC = (
     "SELECT topic FROM tallymq_outbox WHERE producer_group = ? AND txn_id = '' AND topic > ? ORDER BY topic LIMIT 1"
 )
-_FIRST_AND_LAST_GROUP = (
-    "SELECT (SELECT MIN(producer_group) FROM tallymq_outbox), (SELECT MAX(producer_group) FROM tallymq_outbox)"
+_ENDS = (
+    "SELECT (SELECT MIN(producer_group) FROM tallymq_outbox), (SELECT MAX(producer_group) FROM tallymq_outbox), "
+    "(SELECT MAX(row_id) FROM tallymq_outbox)"
 )
-"""Reads both ends of an index, which is a cheap test for rows of other groups."""
+"""Reads the ends of indexes: a cheap test for rows of other groups, and the newest row."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,12 +88,25 @@ def key_hash(outgoing: Outgoing) -> int:
 
 
 def defer(group: str, messages: Sequence[Outgoing]) -> Plain:
-    """Insert messages into the outbox, in the application's transaction."""
+    """Insert messages into the outbox, in the application's transaction: with one statement, unless they are many."""
     # Set `txn_id` explicitly: in older tables it has no default, and queries would miss a NULL.
     columns = "producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, created_ms"
-    for each in messages:
-        values = [group, each.topic, key_hash(each), each.key, each.record, each.delivery_time_ms, now_ms()]
-        yield Statement(f"INSERT INTO tallymq_outbox ({columns}) VALUES (?, ?, ?, '', ?, ?, ?, ?)", values)  # noqa: S608 - only "?"
+    for chunk in _statement_sized(messages):
+        rows = [(group, each.topic, key_hash(each), each.key, each.record, each.delivery_time_ms) for each in chunk]
+        marks = ", ".join(["(?, ?, ?, '', ?, ?, ?, ?)"] * len(rows))
+        values = [value for row in rows for value in (*row, now_ms())]
+        yield Statement(f"INSERT INTO tallymq_outbox ({columns}) VALUES {marks}", values)  # noqa: S608 - only "?"
+
+
+def _statement_sized(messages: Sequence[Outgoing]) -> Iterator[Sequence[Outgoing]]:
+    start = size = 0
+    for at, each in enumerate(messages):
+        size += len(each.record)
+        if at > start and (size > INSERT_BYTES_MAX or at - start == schema.IDS_MAX // 4):
+            yield messages[start:at]
+            start, size = at, len(each.record)
+    if messages:
+        yield messages[start:]
 
 
 def is_waiting(hashes: Sequence[int]) -> Generator[Statement, Rows, bool]:
@@ -108,13 +126,18 @@ def claim(
 
     Return HELD_ELSEWHERE if another relay has the lease, and None if the group has no rows.
     """
-    for sql in _ANYTHING:
-        if (yield Statement(sql, [group])).rows:
-            break
-    else:
-        # Release the lease, so that the next client to write a row can ship it at once.
+    holding = f"SELECT owner FROM tallymq_relay WHERE producer_group = ? AND {_is_leased(dialect)}"  # noqa: S608 - constants
+    look = Statement(f"SELECT ({holding}), COALESCE(({_ANYTHING[0]}), ({_ANYTHING[1]}))", [group] * 3)
+    holder, any_row = (yield look).rows[0]
+    if any_row is None and holder is not None and text(holder).strip() == owner:
+        # Release the lease, so that the next client to write a row can ship it at once. Then look again: a client that
+        # has just found the lease taken relies on this relay.
         yield from leave(group, owner)
+        holder, any_row = (yield look).rows[0]
+    if any_row is None:
         return None
+    if holder is not None and text(holder).strip() != owner:
+        return HELD_ELSEWHERE
     yield from begin(dialect)
     claimed = yield _claiming(dialect, group, owner)
     if claimed.count != 1 and not (yield Statement(_RELAY, [group])).rows:
@@ -155,13 +178,42 @@ def leave(group: str, owner: str) -> Plain:
 
 
 def _claiming(dialect: str, group: str, owner: str) -> Statement:
-    """Return the statement that takes the lease. An impossibly long lease came from a wrong clock and is ignored."""
+    """Return the statement that takes the lease."""
     now = schema.CLOCK_MS[dialect]
     sql = (
         f"UPDATE tallymq_relay SET owner = ?, token = token + 1, until_ms = {now} + {LEASE_MS} "  # noqa: S608 - constants
-        f"WHERE producer_group = ? AND (owner = ? OR until_ms < {now} OR until_ms > {now} + {2 * LEASE_MS})"
+        f"WHERE producer_group = ? AND (owner = ? OR NOT {_is_leased(dialect)})"
     )
     return Statement(sql, [owner, group, owner])
+
+
+def _is_leased(dialect: str) -> str:
+    now = schema.CLOCK_MS[dialect]
+    return f"(until_ms BETWEEN {now} AND {now} + {LEASE_MS_MAX})"
+
+
+def unshipped(dialect: str, group: str) -> Generator[Statement, Rows, Sequence[Row]]:
+    """Return the next rows for a relay that still has the lease of its last shipment. `ship` verifies that."""
+    if not (yield Statement(_ANYTHING[0], [group])).rows:
+        return ()
+    if dialect != "mysql":
+        return (yield from _oldest(dialect, group, ()))
+    # The server's default isolation level may show uncommitted rows.
+    yield from begin(dialect)
+    found = yield from _oldest(dialect, group, ())
+    yield Statement("COMMIT")
+    return found
+
+
+def newest() -> Generator[Statement, Rows, int]:
+    """Return an id that no committed row exceeds."""
+    return _integer((yield Statement(_ENDS)).rows[0][2] or 0)
+
+
+def has_rows(group: str, up_to: int) -> Generator[Statement, Rows, bool]:
+    """Return whether a row with an id of at most `up_to` still waits for the service's confirmation."""
+    sql = "SELECT row_id FROM tallymq_outbox WHERE producer_group = ? AND refusal IS NULL AND row_id <= ? LIMIT 1"
+    return bool((yield Statement(sql, [group, up_to])).rows)
 
 
 def _page(
@@ -206,14 +258,15 @@ def _first_of_others(group: str, hashes: Sequence[int], before: int) -> Generato
 
 def _sizes(dialect: str, group: str, held_back: Collection[str]) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
     """Return id, size and key hash of the oldest rows that no other group's row of the same key precedes."""
-    groups = yield Statement(_FIRST_AND_LAST_GROUP)
-    is_alone = all(each is None or text(each) == group for each in groups.rows[0])
+    *groups, last_id = (yield Statement(_ENDS)).rows[0]
+    is_alone = all(each is None or text(each) == group for each in groups)
     free: list[Sequence[Any]] = []
     first: dict[int, int] = {}
     last = 0
     while True:
         found = yield from _page(dialect, group, held_back, last, list(first)[: schema.IDS_MAX])
-        page = [[_integer(value) for value in row] for row in found]
+        # A newer row may follow one of its key that committed after an earlier page was read.
+        page = [[_integer(value) for value in row] for row in found if _integer(row[0]) <= _integer(last_id or 0)]
         if page and not is_alone:
             last = _integer(page[-1][0])
             unknown = {_integer(key) for _number, _size, key in page if key} - first.keys()
@@ -247,19 +300,30 @@ def _oldest(dialect: str, group: str, held_back: Collection[str]) -> Generator[S
 
 
 def ship(
-    dialect: str, group: str, owner: str, token: int, identities: Sequence[tuple[int, str]]
+    dialect: str,
+    group: str,
+    owner: str,
+    token: int,
+    identities: Sequence[tuple[int, str]],
+    confirmed: Sequence[str] = (),
 ) -> Generator[Statement, Rows, bool]:
-    """Record each row's transaction and write the markers. Return False, with no change, if the lease was lost."""
+    """Record each row's transaction and write the markers. Return False, with no change, if the lease was lost.
+
+    It raises the lease's token by one, and deletes the rows of earlier transactions that are `confirmed`. It may be
+    repeated after the reply to its COMMIT was lost.
+    """
     yield from begin(dialect)
     sql = (
         f"UPDATE tallymq_relay SET token = token + 1, until_ms = {schema.CLOCK_MS[dialect]} + {LEASE_MS} "  # noqa: S608 - constants
         "WHERE producer_group = ? AND owner = ? AND token = ?"
     )
     kept = yield Statement(sql, [group, owner, token])
-    if kept.count != 1:
-        yield Statement("ROLLBACK")
-        return False
     transactions = by_transaction(identities)
+    if kept.count != 1:
+        is_repeated = yield from committed(dialect, list(transactions)[:1], locking=True)
+        yield Statement("ROLLBACK")
+        return bool(is_repeated)
+    yield from _delete(dialect, group, confirmed)
     for identity, numbers in transactions.items():
         for chunk, marks in _chunks(numbers):
             yield Statement(f"UPDATE tallymq_outbox SET txn_id = ? WHERE row_id IN ({marks})", [identity, *chunk])  # noqa: S608 - only "?"
@@ -278,16 +342,20 @@ def by_transaction(identities: Sequence[tuple[int, str]]) -> dict[str, list[int]
 
 def delete(dialect: str, group: str, identities: Sequence[str]) -> Plain:
     """Delete the rows of transactions that the service has confirmed."""
+    # Use a READ COMMITTED transaction. Otherwise MySQL takes gap locks, which block the application's inserts.
+    yield from begin(dialect)
+    yield from _delete(dialect, group, identities)
+    yield Statement("COMMIT")
+
+
+def _delete(dialect: str, group: str, identities: Sequence[str]) -> Plain:
     delete_from = "DELETE FROM tallymq_outbox"
     if dialect == "mysql":
         # Without the hint, MySQL scans the table and waits for each row of an open application transaction.
         delete_from = "DELETE gone FROM tallymq_outbox AS gone FORCE INDEX (tallymq_outbox_group)"
-    # Use a READ COMMITTED transaction. Otherwise MySQL takes gap locks, which block the application's inserts.
-    yield from begin(dialect)
     for chunk, marks in _chunks(identities):
         where = f"producer_group = ? AND refusal IS NULL AND txn_id IN ({marks})"
         yield Statement(f"{delete_from} WHERE {where}", [group, *chunk])
-    yield Statement("COMMIT")
 
 
 def set_aside(dialect: str, numbers: Sequence[int], reason: str, identity: str = "") -> Plain:

@@ -226,6 +226,15 @@ class SqlAlchemyAdapter:
         """See HasSavepoints."""
         return follow(savepoints, connection, self._opened or connection)
 
+    def next_call(self, connection: Connection | Session) -> bool:
+        """See `adapter.next_call`. The next call sees the last one's changes, as it would in a session of its own."""
+        if connection.get_transaction() is not self._begun:
+            return False
+        if isinstance(connection, Session):
+            connection.flush()
+            connection.expire_all()
+        return True
+
     def was_lost(self, _connection: object) -> bool:
         """See `adapter.was_lost`."""
         return self._was_lost
@@ -297,6 +306,10 @@ class AsyncSqlAlchemyAdapter:
     def follow_savepoints(self, connection: AsyncConnection | AsyncSession, savepoints: Savepoints) -> Stop:
         """See HasSavepoints."""
         return self._blocking.follow_savepoints(_blocking(connection), savepoints)
+
+    async def next_call(self, connection: AsyncConnection | AsyncSession) -> bool:
+        """See `adapter.next_call`."""
+        return await connection.run_sync(self._blocking.next_call)
 
     def was_lost(self, connection: object) -> bool:
         """See `adapter.was_lost`."""

@@ -226,6 +226,13 @@ def claim(dialect: str, rows: Sequence[Sequence[object]], claimed_ms: int) -> Ge
     return claimed
 
 
+def unclaim(group: str, message_ids: Sequence[str], claimed_ms: int) -> Plain:
+    """Delete inbox rows of the claim at `claimed_ms`."""
+    for each in message_ids:
+        sql = "DELETE FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
+        yield Statement(sql, [group, each, claimed_ms])
+
+
 def is_in_claiming_transaction(dialect: str, claimed_ms: int) -> Generator[Statement, Rows, bool]:
     """Return whether the transaction of that `claim` is known to be still open. Only PostgreSQL is asked.
 

@@ -11,11 +11,11 @@ client sees each error, which costs no statement.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from contextlib import closing
 from typing import Any
 
-from tallymq.databases.steps import Plain, Rows, Statement, write_markers
+from tallymq.databases.steps import Plain, Rows, Statement
 from tallymq.exceptions import ConfigurationError
 
 POSTGRESQL_MARK = "SET LOCAL tallymq.block = 'open'"
@@ -47,13 +47,13 @@ def need_mark() -> Plain:
         raise
 
 
-def write_markers_and_read_mark(ids: Sequence[str]) -> Generator[Statement, Rows, bool]:
-    """Write commit markers on PostgreSQL. Return whether the same round trip showed that POSTGRESQL_MARK is still set.
+def insert_and_read_mark(inserts: Plain) -> Generator[Statement, Rows, bool]:
+    """Run inserts on PostgreSQL. Return whether the same round trip showed that POSTGRESQL_MARK is still set.
 
     False proves nothing: a trigger that redirects the rows makes the insert return none.
     """
     is_marked = False
-    for statement in write_markers(ids):
+    for statement in inserts:
         inserted = yield Statement(f"{statement.sql} RETURNING {_IS_MARKED}", statement.parameters)
         is_marked = (True,) in inserted.rows
     return is_marked

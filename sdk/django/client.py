@@ -27,6 +27,7 @@ OPTIONS = (
     "SHUTDOWN_TIMEOUT_S",
     "CHECK_AFTER_S",
     "CHECK_BY",
+    "MODE",
     "FALLBACK",
     "FALLBACK_AFTER_S",
     "COMPRESSION",
@@ -47,7 +48,7 @@ def tally() -> Tally:
         URL, GROUP: The address and the producer group.
         DATABASE: The alias that holds the tables and whose transactions carry the messages. "default" if not set.
         TLS: A dict with CA, CERTIFICATE and KEY.
-        TIMEOUT_S, SHUTDOWN_TIMEOUT_S, CHECK_AFTER_S, CHECK_BY, FALLBACK, FALLBACK_AFTER_S, COMPRESSION, CLUSTER,
+        TIMEOUT_S, SHUTDOWN_TIMEOUT_S, CHECK_AFTER_S, CHECK_BY, MODE, FALLBACK, FALLBACK_AFTER_S, COMPRESSION, CLUSTER,
             ENCODER, FORWARDING, CREDENTIAL_FILE: The arguments of `Tally` with these names. ENCODER may be a dotted
             path.
         SECRET: The argument `credential`, under a name that Django's error pages hide.
@@ -129,6 +130,7 @@ def consumer(
     group: str = "",
     concurrency: int = 8,
     batch: int = 0,
+    group_commit: int = 0,
     handler_timeout_s: float | None = None,
     decode: bool | None = None,
     **options: Unpack[SubscribeOptions],
@@ -156,6 +158,7 @@ def consumer(
             group=group,
             concurrency=concurrency,
             batch=batch,
+            group_commit=group_commit,
             handler_timeout_s=handler_timeout_s,
             decode=signature.model is not None,
             **options,

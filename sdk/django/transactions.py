@@ -205,7 +205,7 @@ class Atomic(ContextDecorator):
 
 
 def _work(client: Tally, connection: BaseDatabaseWrapper, timeout_s: float) -> Work:
-    return Work(adapter_of(connection), connection, timeout_s, client.by_status)
+    return client._transactions.new(adapter_of(connection), connection, timeout_s)
 
 
 def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued]) -> None:
@@ -272,8 +272,8 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
 
     Inside `atomic()` the message is validated now and stored just before COMMIT. Inside Django's own
     `transaction.atomic()`, as with ATOMIC_REQUESTS, it is stored as a half message now: a commit makes it visible at
-    once, and the check finds a rollback after `CHECK_AFTER_S`. With `FALLBACK`, a message in either kind of block may
-    go to the outbox; one outside a transaction never does.
+    once, and the check finds a rollback after `CHECK_AFTER_S`. With `MODE` or `FALLBACK`, a message in either kind of
+    block may go to the outbox; one outside a transaction never does.
 
     Args:
         topic: The topic.
@@ -323,6 +323,10 @@ def _require_no_other_block(connection: BaseDatabaseWrapper) -> None:
 
 def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float) -> None:
     work, claim, xact_header = _work(client, connection, timeout_s), Claim(), ""
+    if work.outbox_group:
+        client._drive(flows.open_runtime())
+        _defer(client, connection, sent)
+        return
     if any(isinstance(each, _Written) and each.is_in_outbox for _savepoints, each, *_ in connection.run_on_commit):
         # An earlier message is in the outbox, uncommitted, so the per-key order check cannot see it. Follow it.
         _defer(client, connection, sent)

@@ -25,6 +25,7 @@ DRIVERS = {
     "sqlite_blocking": "sqlite",
     "sqlite_async": "sqlite",
     "batches": "sqlite",
+    "outbox_mode": "sqlite",
     "psycopg_blocking": "postgresql",
     "psycopg_async": "postgresql",
     "asyncpg_pool": "postgresql",

@@ -241,7 +241,9 @@ def test_a_relay_waiting_for_the_lock_inserts_nothing() -> None:
         statement = next(steps_of)
         while True:
             said.append(statement.sql.split()[0])
-            statement = steps_of.send(steps.Rows(0, [(0 if "read_only" in statement.sql else 1,)]))
+            # The lease looks free, and another relay takes it first.
+            row = (None, 1) if "COALESCE" in statement.sql else (0 if "read_only" in statement.sql else 1,)
+            statement = steps_of.send(steps.Rows(0, [row]))
     assert "UPDATE" in said
     assert "INSERT" not in said
 

@@ -1,0 +1,33 @@
+"""The outbox mode and group commit: `outbox_mode.py tally://localhost:7070 sqlite:///bank.db`."""
+
+import contextlib
+import sqlite3
+import sys
+import threading
+
+from tallymq import Message, Tally
+
+
+def main(url: str, database: str) -> None:
+    done = threading.Event()
+    seen: set[str] = set()
+    with Tally(url, group="bank-a", checker=database, inbox=database, mode="outbox") as tally:
+
+        @tally.consumer("transfers", group="bank-b", ordered="key", group_commit=100)
+        def credit(message: Message, db: sqlite3.Connection) -> None:
+            db.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (message.json(), message.key))
+            seen.add(message.id)
+            if len(seen) == 10:
+                done.set()
+
+        tally.start()
+        with contextlib.closing(sqlite3.connect(database.removeprefix("sqlite:///"), timeout=30)) as connection:
+            for _ in range(10):
+                with tally.transaction(connection) as tx:
+                    connection.execute("UPDATE account SET balance = balance - 10 WHERE id = 'lilei'")
+                    tx.publish("transfers", 10, key="hanmeimei")
+        done.wait(60)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,55 @@
+"""Decides how the messages that a worker has taken share a transaction under `group_commit=`.
+
+A group holds the row locks of all its messages, so the groups of two workers can deadlock where single messages would
+not. PostgreSQL takes a second to notice. Groups therefore run in key order, which usually is the order of their rows,
+and after a conflict they run one at a time for a while.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, nullcontext
+
+from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.inbox import EndedByHandler
+from tallymq._consume.received import Work
+
+log = logging.getLogger("tallymq")
+
+SERIAL_S = 60.0
+"""How long groups run one at a time after a conflict."""
+
+
+class GroupCommit:
+    """One per consumer. It changes nothing for a consumer without `group_commit=`."""
+
+    def __init__(self, spec: ConsumerSpec) -> None:
+        self._spec = spec
+        self._turn = asyncio.Lock()
+        self._serial_until = 0.0
+        self.is_allowed = True
+        """False once the handler has shown that it commits by itself."""
+
+    @asynccontextmanager
+    async def run(self, worker: Worker, works: Sequence[Work]) -> AsyncIterator[Sequence[Work]]:
+        """Wait until the group may run, and give its messages in the order to run them. A key keeps its order."""
+        if not self._spec.group_commit:
+            yield works
+            return
+        loop, conflicts = asyncio.get_running_loop(), worker.conflicts
+        try:
+            async with self._turn if loop.time() < self._serial_until else nullcontext():
+                yield works if self._spec.concurrency == 1 else sorted(works, key=lambda work: work.message.key_bytes)
+        except EndedByHandler:
+            self.is_allowed = False
+            log.error(
+                "The handler of %s, group %s, commits by itself, so group_commit is off. Leave that to the client",
+                self._spec.topic,
+                self._spec.group,
+            )
+            raise
+        finally:
+            if worker.conflicts > conflicts:
+                self._serial_until = loop.time() + SERIAL_S

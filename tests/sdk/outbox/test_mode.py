@@ -1,0 +1,183 @@
+"""With mode="outbox" a transaction only inserts its messages, and a relay ships each once, in key order."""
+
+import contextlib
+import sqlite3
+
+import pytest
+from django.db import transaction
+from django.test.utils import override_settings
+
+from tallymq import ConfigurationError, DeliveryPath, Tally
+from tallymq._transactions import relay
+from tallymq.databases import outbox
+from tallymq.databases.adapter import adapter_of, drive
+from tests.sdk import adapters
+from tests.sdk.conftest import ask
+from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401 - a fixture
+from tests.sdk.databases.test_django import World, project  # noqa: F401 - a fixture
+from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, numbers_of, put, spend
+from tests.sdk.outbox.test_shipping import dies  # noqa: F401 - a fixture
+from tests.support.waiting import wait_for
+
+
+def client(broker, path, **options):
+    return Tally(broker.url, group="bank", checker=f"sqlite:///{path}", **{"mode": "outbox", **options})
+
+
+def bodies(place):
+    place.wait_until_idle(WAIT_S)
+    return [message.json() for message in place.messages("transfers")]
+
+
+@pytest.fixture(autouse=True)
+def quick_retries(monkeypatch):
+    monkeypatch.setattr(relay, "PAUSE_S", 0.05)
+
+
+@pytest.mark.sample(8)
+async def test_a_transaction_commits_without_the_broker_and_its_message_follows(kit, place):  # noqa: F811 - a fixture
+    async with Running(kit.client(place.url, group="bank-a", checker=kit.where, mode="outbox"), kit) as tally:
+        with place.unreachable():
+            await kit.transfer(tally)
+            with pytest.raises(KeyError):
+                await kit.transfer(tally, KeyError())
+        await kit.transfer(tally)
+        await place.until_idle(WAIT_S)
+        assert [message.json() for message in place.messages("transfers")] == [100, 100]
+    assert (kit.bank.balance(), kit.bank.ask(ROWS)) == (800, [(0,)])
+
+
+def test_a_blocks_messages_are_one_statement_and_savepoints_and_handlers_work(place, path):
+    statements = []
+    with client(place, path, inbox=f"sqlite:///{path}") as tally, contextlib.closing(sqlite3.connect(path)) as db:
+        tally.consumer("orders", group="shop", group_commit=8)(
+            lambda m, db: tally.publish(db, "transfers", m.json(), key="k")
+        )
+        db.set_trace_callback(statements.append)
+        with tally.transaction(db) as tx:
+            for number in range(3):
+                with contextlib.suppress(KeyError), tx.savepoint():
+                    tx.publish("orders", number, key="k")
+                    adapters.raise_if(KeyError() if number == 1 else None)
+        tally.start()
+        assert sorted(bodies(place)) == [0, 2]
+    assert tx.delivery_path is DeliveryPath.OUTBOX
+    assert sum(each.startswith("INSERT") for each in statements) == 1
+
+
+@pytest.mark.parametrize("size", [10, 400_000])
+def test_a_transaction_too_large_for_one_statement_keeps_its_order(place, path, size):
+    count = 300 if size == 10 else 4
+    with client(place, path) as tally, contextlib.closing(sqlite3.connect(path)) as db:
+        with tally.transaction(db) as tx:
+            for number in range(count):
+                tx.publish("transfers", [number, "x" * size], key="k")
+        assert [number for number, _ in bodies(place)] == list(range(count))
+
+
+def test_both_kinds_of_django_block_use_the_outbox(project, place):  # noqa: F811 - a fixture
+    from tallymq.django import atomic, publish
+
+    with override_settings(TALLYMQ={"URL": place.url, "GROUP": "bank-a", "MODE": "outbox"}):
+        world = World("default", place)
+        world.prepare()
+        with place.unreachable():
+            for number, block in enumerate([atomic(), transaction.atomic()]):
+                with block:
+                    publish("transfers", number, key="k")
+                    with contextlib.suppress(KeyError), transaction.atomic():
+                        publish("transfers", "withdrawn", key="k")
+                        raise KeyError
+        assert bodies(place) == [0, 1]
+
+
+def test_a_key_keeps_its_order_across_clients_of_both_modes(cluster, topic, path, monkeypatch):
+    """No client polls by itself here, so every row is found through a wake-up or by a lingering relay."""
+    monkeypatch.setattr(relay, "PAUSE_S", FOR_EVER_S * 10)
+    monkeypatch.setattr(relay, "LINGER_S", 0.02)
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(client(cluster, path)) for _ in range(2)]
+        seen = stack.enter_context(Seen(cluster, topic))
+        for number in range(40):
+            spend(clients[number % 2], path, topic, ["k", number], "k")
+            seen.wait(number + 1 if number % 5 == 4 else 0)
+        monkeypatch.setattr(relay, "PAUSE_S", 0.05)
+        clients.append(stack.enter_context(client(cluster, path, mode="half", fallback="outbox")))
+        for number in range(40, 70):
+            spend(clients[number % 3], path, topic, ["k", number], "k")
+        assert numbers_of(seen.wait(70)) == {"k": list(range(70))}
+
+
+@pytest.mark.needs_postgres
+def test_a_row_that_commits_after_newer_ones_is_not_skipped(postgres, place):
+    from tallymq._base.records import outgoing
+
+    bank = adapters.postgres_bank(postgres)
+    bank.prepare()
+    with Tally(place.url, group="bank", checker=bank.url(), mode="outbox") as tally, bank.connect() as slow:
+        drive(adapter_of(slow), slow, outbox.defer("bank", [outgoing("transfers", "1")]))
+        with bank.connect() as fast, tally.transaction(fast) as tx:
+            tx.publish("transfers", 2)
+        assert bodies(place) == [2]
+        slow.commit()
+        wait_for("the older row", lambda: sorted(bodies(place)) == [1, 2])
+
+
+@pytest.mark.parametrize("step", ["_store", "_confirm", "_delete"])
+def test_a_relay_that_dies_while_it_lingers_repeats_and_loses_nothing(place, path, dies, monkeypatch, step):  # noqa: F811 - a fixture
+    monkeypatch.setattr(relay, "LINGER_S", 0.0 if step == "_delete" else FOR_EVER_S)
+    monkeypatch.setattr(outbox, "LEASE_MS", 100)
+    with client(place, path, shutdown_timeout_s=0) as first:
+        spend(first, path, "transfers", 0, "k")
+        assert bodies(place) == [0]
+        original, reached = getattr(relay.Relay, step), dies(step)
+        spend(first, path, "transfers", 1, "k")
+        assert reached.wait(WAIT_S)
+        monkeypatch.setattr(relay.Relay, step, original)
+        monkeypatch.setattr(relay, "LINGER_S", 0.01)
+        with client(place, path) as second:
+            spend(second, path, "transfers", 2, "k")
+        assert ([message.json() for message in place.messages("transfers")], ask(path, ROWS)) == ([0, 1, 2], [(0,)])
+
+
+def test_recording_a_shipment_again_after_a_lost_reply_changes_nothing(path):
+    put(path, "bank", ("transfers", 1, "k"))
+    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
+        adapter = adapter_of(db)
+        lease = drive(adapter, db, outbox.claim("sqlite", "bank", "owner"))
+        for identity, is_shipped in [("a" * 32, True), ("a" * 32, True), ("b" * 32, False)]:
+            shipment = outbox.ship("sqlite", "bank", "owner", lease.token, [(lease.rows[0].number, identity)])
+            assert drive(adapter, db, shipment) is is_shipped
+    assert ask(path, "SELECT txn_id FROM tallymq_outbox") == [("a" * 32,)]
+
+
+def test_close_ships_its_rows_or_says_that_they_wait_for_a_later_client(place, path, caplog, monkeypatch):
+    monkeypatch.setattr(relay, "STORE_S", 0.1)
+    with place.unreachable(), client(place, path) as tally:
+        spend(tally, path, "transfers", 1, "k")
+    assert "Messages of producer group bank wait in tallymq_outbox" in caplog.text
+    caplog.clear()
+    monkeypatch.setattr(relay, "STORE_S", WAIT_S)
+    with client(place, path) as tally:
+        spend(tally, path, "transfers", 2, "k")
+    assert (bodies(place), ask(path, ROWS), "wait in" in caplog.text) == ([1, 2], [(0,)], False)
+
+
+def test_a_missing_table_fails_the_first_transaction_before_it_commits(place, path):
+    ask(path, "DROP TABLE tallymq_relay")
+    with client(place, path) as tally, pytest.raises(ConfigurationError, match="tallymq migrate"):
+        spend(tally, path, "transfers", 1)
+    assert ask(path, ROWS) == [(0,)]
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ({"mode": "Outbox"}, "mode is"),
+        ({"mode": "outbox"}, 'mode="outbox" needs checker='),
+        ({"mode": "outbox", "checker": "sqlite:///x.db", "check_by": "pg_xact_status"}, "does not go together"),
+    ],
+)
+def test_wrong_settings_are_rejected(options, error):
+    with pytest.raises(ConfigurationError, match=error):
+        Tally("memory://", group="bank", **options)
