@@ -225,10 +225,14 @@ class Runs:
         return row
 
     def _transfers(self, cluster: Cluster, work: Work) -> Row:
-        """Measure transfers between two databases, each run followed by one through an outbox table."""
+        """Measure transfers between two databases.
+
+        Each run is followed by two through a polled table, whose receiver commits each message, and then groups.
+        """
         row, options, banks = Row(work), self.options, self._open_banks()
-        shape = (work.in_flight, work.is_async, work.batch, options.seconds, options.warm_up_s)
-        outbox = Job(banks.source, banks.target, banks.pid, *shape)
+        measured = Job(banks.source, banks.target, banks.pid, work.shape, options.seconds, options.warm_up_s)
+        polled, grouped = (replace(measured, shape=replace(work.shape, batch=batch)) for batch in (0, 100))
+        in_groups: list[Figures] = []
         metrics_url = f"http://{cluster.nodes[0].host}:{cluster.nodes[0].metrics_port}/metrics"
 
         def run(name: str, job: Job) -> Figures:
@@ -237,8 +241,12 @@ class Runs:
             return run_load(name, sender, cluster.processes(), timeout_s, job.line)
 
         def once() -> Repeat:
-            job = replace(outbox, url=cluster.url, topic=self._topic(cluster, work), metrics_url=metrics_url)
-            return Repeat(run(work.name, job), None if options.no_baseline else run("  outbox table", outbox))
+            job = replace(measured, url=cluster.url, topic=self._topic(cluster, work), metrics_url=metrics_url)
+            if options.no_baseline:
+                return Repeat(run(work.name, job))
+            repeat = Repeat(run(work.name, job), run("  outbox table", polled))
+            in_groups.append(run("  outbox table, grouped", grouped))
+            return repeat
 
         self._repeat(row, once)
         product = medians(row.repeats)
@@ -247,6 +255,9 @@ class Runs:
             bare = medians(row.baseline)
             row.facts["rate / outbox"] = round(product.operations_per_s / bare.operations_per_s, 2)
             row.facts["sender's p50 / outbox"] = round(product.p50_seen_ms / bare.p50_seen_ms, 1)
+            row.facts["outbox, to handler p50 ms"] = bare.details["to handler p50 ms"]
+            row.facts["grouped outbox, transfers/s"] = round(medians(in_groups).operations_per_s)
+            row.facts["grouped outbox, sender's p50 ms"] = round(medians(in_groups).p50_seen_ms, 1)
         return row
 
     def _open_banks(self) -> Banks:

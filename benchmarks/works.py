@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
+from benchmarks.transfers.job import HOT_ACCOUNTS, Shape
+
 SHARDS = 4
 IDLE_SHARDS = 100
 
@@ -17,8 +19,7 @@ class Work:
     `records` is per frame, and `in_flight` counts frames or callers. `rate` is frames per second, or 0 for a closed
     loop. `baseline`: the baseline runs too. `half_of`: offer half the rate of the benchmark with this key. `stored`,
     `in_doubt`: the records to put on the topic first. `light` benchmarks share nodes only with each other, because the
-    rest write gigabytes. `long` ones run only on request. `is_async`, `batch`: how a transfer's applications use the
-    SDK.
+    rest write gigabytes. `long` ones run only on request. `shape`: how a transfer's applications work.
     """
 
     key: str
@@ -37,8 +38,7 @@ class Work:
     shards: int = SHARDS
     light: bool = False
     long: bool = False
-    is_async: bool = False
-    batch: int = 0
+    shape: Shape | None = None
 
     @property
     def is_compared(self) -> bool:
@@ -48,11 +48,25 @@ class Work:
         )
 
 
-def transfers(key: str, callers: int, *, is_async: bool = False, batch: int = 0) -> Work:
-    """Return a workload of transfers between two databases. Its baseline is an outbox table."""
-    name = f"transfers, {callers} {'asyncio task' if is_async else 'thread'}{'s' if callers > 1 else ''}"
-    name += f", handler with batch={batch}" if batch else ""
-    return Work(key, name, "transfers", in_flight=callers, baseline=True, light=True, is_async=is_async, batch=batch)
+def transfers(key: str, shape: Shape) -> Work:
+    """Return a workload of transfers between two databases. Its baselines are polled outbox tables."""
+    parts = {
+        f"{shape.callers} {'asyncio task' if shape.is_async else 'thread'}{'s' if shape.callers > 1 else ''}": True,
+        "outbox mode": shape.mode == "outbox",
+        f"handler with batch={shape.batch}": shape.batch,
+        f"group_commit={shape.group_commit}": shape.group_commit,
+        f"{HOT_ACCOUNTS} hot rows": shape.is_hot,
+        f"{shape.rate:g}/s": shape.rate,
+        "an old snapshot open": shape.has_old_snapshot,
+    }
+    name = ", ".join(["transfers", *(text for text, applies in parts.items() if applies)])
+    return Work(key, name, "transfers", in_flight=shape.callers, baseline=True, light=True, shape=shape)
+
+
+def three_ways(key: str, shape: Shape) -> tuple[Work, ...]:
+    """Return a workload of transfers with many callers, with one, and with many on a few rows."""
+    lone, hot = replace(shape, callers=1), replace(shape, is_hot=True)
+    return transfers(key, shape), transfers(f"{key}-1", lone), transfers(f"{key}-hot", hot)
 
 
 SMALL = Work("small", "transactions, 256 B, frames of 1,024", "transactions", 1024, 256, 6, baseline=True)
@@ -61,13 +75,18 @@ ONE = Work("one", "transactions, 1 KiB, one in flight", "transactions", baseline
 MILLION = 1_000_000
 
 WORKS: Sequence[Work] = (
-    transfers("transfers", 16),
-    transfers("transfers-1", 1),
-    transfers("transfers-128", 128),
-    transfers("transfers-async", 16, is_async=True),
-    transfers("transfers-async-1", 1, is_async=True),
-    transfers("transfers-async-128", 128, is_async=True),
-    transfers("transfers-batch", 16, batch=100),
+    *three_ways("transfers", Shape()),
+    transfers("transfers-group", Shape(group_commit=100)),
+    transfers("transfers-128", Shape(128)),
+    transfers("transfers-async", Shape(is_async=True)),
+    transfers("transfers-async-1", Shape(1, is_async=True)),
+    transfers("transfers-async-128", Shape(128, is_async=True)),
+    transfers("transfers-batch", Shape(batch=100)),
+    *three_ways("outbox", Shape(mode="outbox")),
+    *three_ways("outbox-group", Shape(mode="outbox", group_commit=100)),
+    transfers("outbox-group-snapshot", Shape(mode="outbox", group_commit=100, has_old_snapshot=True)),
+    transfers("transfers-rate", Shape(4, rate=100.0)),
+    transfers("outbox-rate", Shape(4, mode="outbox", rate=100.0)),
     SMALL,
     LARGE,
     # Run right after the benchmark that sets its rate, because the machine's speed drifts.

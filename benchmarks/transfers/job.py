@@ -7,8 +7,26 @@ import sys
 from dataclasses import asdict, dataclass
 
 ACCOUNTS = 10_000
+HOT_ACCOUNTS = 4
 DEBIT = "UPDATE account SET balance = balance - 1 WHERE id = %s"
 CREDIT = "UPDATE account SET balance = balance + 1 WHERE id = %s"
+
+
+@dataclass(frozen=True)
+class Shape:
+    """How the two applications work. The polled table's receiver commits in groups if `batch` is set."""
+
+    callers: int = 16
+    is_async: bool = False
+    mode: str = "half"
+    batch: int = 0
+    group_commit: int = 0
+    is_hot: bool = False
+    """Whether all callers debit the same few accounts."""
+    rate: float = 0.0
+    """Transfers per second of all callers together, or 0 for as many as they can."""
+    has_old_snapshot: bool = False
+    """Whether a reader keeps a snapshot of the source open, so that nothing deleted can be vacuumed."""
 
 
 @dataclass(frozen=True)
@@ -18,9 +36,7 @@ class Job:
     source: str
     target: str
     database_pid: int
-    callers: int
-    is_async: bool
-    batch: int
+    shape: Shape
     seconds: float
     warm_up_s: float
     url: str = ""
@@ -35,4 +51,5 @@ class Job:
     @classmethod
     def read(cls) -> Job:
         """Read a job from the first line of stdin."""
-        return cls(**json.loads(sys.stdin.readline()))
+        fields = json.loads(sys.stdin.readline())
+        return cls(**{**fields, "shape": Shape(**fields["shape"])})

@@ -1,12 +1,15 @@
 """The application that debits the source database: a load generator that reads a `Job` from stdin.
 
 It starts the receiver. The measured time ends when the last transfer has been credited, so the rate is that of
-completed transfers. The latencies are those of the sender's database transaction.
+completed transfers. The latencies are those of the sender's database transaction; those from its COMMIT to the
+receiver's handler are among the details.
 """
 
 import asyncio
+import itertools
 import json
 import random
+import statistics
 import subprocess
 import sys
 import time
@@ -18,7 +21,7 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 import psutil
 import psycopg
 
-from benchmarks.transfers.job import ACCOUNTS, DEBIT, Job
+from benchmarks.transfers.job import ACCOUNTS, DEBIT, HOT_ACCOUNTS, Job
 from tallymq import AsyncTally, Tally
 from tallymq.load.latency import Latencies
 
@@ -29,32 +32,51 @@ POLL_S = 0.02
 
 Send = Callable[[float], list[float]]
 """Sends transfers from all callers until a `perf_counter` time, and returns the seconds that each took."""
+numbers = itertools.count()
+commits: dict[int, float] = {}
+"""When each transfer committed, on the clock that the receiver reads too."""
+
+
+def client_options(job: Job) -> dict[str, str]:
+    """Return the client's arguments. Earlier releases have no `mode`."""
+    return {"group": GROUP, "checker": job.source} | ({} if job.shape.mode == "half" else {"mode": job.shape.mode})
+
+
+def transfers(job: Job, until: float, taken: list[float]) -> Iterator[tuple[int, dict[str, int]]]:
+    """Yield one caller's payers and message bodies, and add the time that it takes for each to `taken`."""
+    due = time.perf_counter()
+    while time.perf_counter() < until or not taken:
+        if job.shape.rate:
+            due += random.expovariate(job.shape.rate / job.shape.callers)
+            time.sleep(max(0.0, due - time.perf_counter()))
+        began, account, number = time.perf_counter(), random.randrange(ACCOUNTS), next(numbers)
+        yield account % HOT_ACCOUNTS if job.shape.is_hot else account, {"to": account, "number": number}
+        commits[number] = time.monotonic()
+        taken.append(time.perf_counter() - began)
 
 
 @contextmanager
 def threads(job: Job) -> Iterator[Send]:
     """Run each caller on a thread with its own connection."""
     with ExitStack() as stack:
-        tally = stack.enter_context(Tally(job.url, group=GROUP, checker=job.source)) if job.url else None
-        connections = [stack.enter_context(psycopg.connect(job.source)) for _ in range(job.callers)]
-        pool = stack.enter_context(ThreadPoolExecutor(job.callers))
+        tally = stack.enter_context(Tally(job.url, **client_options(job))) if job.url else None
+        connections = [stack.enter_context(psycopg.connect(job.source)) for _ in range(job.shape.callers)]
+        pool = stack.enter_context(ThreadPoolExecutor(job.shape.callers))
 
         def call(db: psycopg.Connection, until: float) -> list[float]:
             taken: list[float] = []
-            while (began := time.perf_counter()) < until or not taken:
-                account = random.randrange(ACCOUNTS)
+            for payer, body in transfers(job, until, taken):
                 if tally is None:
-                    db.execute(DEBIT, (account,))
-                    db.execute(ENQUEUE, (json.dumps({"to": account}),))
+                    db.execute(DEBIT, (payer,))
+                    db.execute(ENQUEUE, (json.dumps(body),))
                     db.commit()
                 else:
                     with tally.transaction(db) as tx:
-                        db.execute(DEBIT, (account,))
-                        tx.publish(job.topic, {"to": account}, key=str(account))
-                taken.append(time.perf_counter() - began)
+                        db.execute(DEBIT, (payer,))
+                        tx.publish(job.topic, body, key=str(body["to"]))
             return taken
 
-        yield lambda until: [one for each in pool.map(call, connections, [until] * job.callers) for one in each]
+        yield lambda until: [one for each in pool.map(call, connections, [until] * job.shape.callers) for one in each]
 
 
 @contextmanager
@@ -63,25 +85,23 @@ def tasks(job: Job) -> Iterator[Send]:
     stack, connections = AsyncExitStack(), list[psycopg.AsyncConnection]()
 
     async def connect() -> AsyncTally | None:
-        for _ in range(job.callers):
+        for _ in range(job.shape.callers):
             connections.append(await stack.enter_async_context(await psycopg.AsyncConnection.connect(job.source)))
         if not job.url:
             return None
-        return await stack.enter_async_context(AsyncTally(job.url, group=GROUP, checker=job.source))
+        return await stack.enter_async_context(AsyncTally(job.url, **client_options(job)))
 
     async def call(db: psycopg.AsyncConnection, until: float) -> list[float]:
         taken: list[float] = []
-        while (began := time.perf_counter()) < until or not taken:
-            account = random.randrange(ACCOUNTS)
+        for payer, body in transfers(job, until, taken):
             if tally is None:
-                await db.execute(DEBIT, (account,))
-                await db.execute(ENQUEUE, (json.dumps({"to": account}),))
+                await db.execute(DEBIT, (payer,))
+                await db.execute(ENQUEUE, (json.dumps(body),))
                 await db.commit()
             else:
                 async with tally.transaction(db) as tx:
-                    await db.execute(DEBIT, (account,))
-                    tx.publish(job.topic, {"to": account}, key=str(account))
-            taken.append(time.perf_counter() - began)
+                    await db.execute(DEBIT, (payer,))
+                    tx.publish(job.topic, body, key=str(body["to"]))
         return taken
 
     async def send(until: float) -> list[float]:
@@ -133,7 +153,7 @@ def measure(job: Job, send: Send, receiver_pid: int) -> dict[str, object]:
 
     def complete(seconds: float) -> list[float]:
         taken = send(time.perf_counter() + seconds)
-        if not job.is_async:
+        if not job.shape.is_async:
             wait_for_credits(job)
         return taken
 
@@ -143,6 +163,7 @@ def measure(job: Job, send: Send, receiver_pid: int) -> dict[str, object]:
     # The first transfers wait for the receiver to start. A warm-up during that time would only build a backlog.
     complete(0.0)
     complete(job.warm_up_s)
+    commits.clear()
     entries, before = raft_entries(job), cpu()
     print("begin", flush=True)
     began = time.perf_counter()
@@ -164,14 +185,31 @@ def measure(job: Job, send: Send, receiver_pid: int) -> dict[str, object]:
     }
 
 
+@contextmanager
+def old_snapshot(job: Job) -> Iterator[None]:
+    """Keep a snapshot of the source open if the job asks for one."""
+    with psycopg.connect(job.source) as reader:
+        if job.shape.has_old_snapshot:
+            reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            reader.execute("SELECT count(*) FROM account")
+        yield
+
+
+def delivery_ms(arrivals: list[tuple[int, float]]) -> dict[str, float]:
+    """Return the median and the 99th percentile of the time from COMMIT to the receiver."""
+    delays = sorted(1000 * (arrived - commits[number]) for number, arrived in arrivals if number in commits)
+    return {"to handler p50 ms": statistics.median(delays), "to handler p99 ms": delays[len(delays) * 99 // 100]}
+
+
 def main() -> None:
     """Run the job and print its summary as one line of JSON."""
     job = Job.read()
     command = [sys.executable, "-m", "benchmarks.transfers.receiver"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=sys.stderr, text=True) as receiver:
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as receiver:
         print(job.line, file=receiver.stdin, flush=True)
-        with (tasks if job.is_async else threads)(job) as send:
+        with old_snapshot(job), (tasks if job.shape.is_async else threads)(job) as send:
             summary = measure(job, send, receiver.pid)
+        summary["details"] |= delivery_ms(json.loads(receiver.communicate()[0]))
     print(json.dumps(summary), flush=True)
 
 

@@ -61,10 +61,10 @@ def test_the_generator_in_go_is_built_and_offers_unary_calls(tmp_path: Path) -> 
 
 @pytest.mark.needs_postgres
 def test_transfers_are_measured_beside_an_outbox_table(tmp_path: Path) -> None:
-    rows = bench(tmp_path, "--only", "transfers,transfers-async-1,transfers-batch")
-    assert len(rows) == 3
+    rows = bench(tmp_path, "--only", "transfers-async-1,outbox-group-hot")
+    assert len(rows) == 2
     for row in rows:
-        assert min(row["facts"][name] for name in ("rate / outbox", "Raft entries", "receiver CPU us")) > 0
+        assert min(row["facts"][name] for name in ("rate / outbox", "Raft entries", "grouped outbox, transfers/s")) > 0
 
 
 @pytest.mark.needs_release
