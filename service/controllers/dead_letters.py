@@ -9,13 +9,11 @@ import asyncio
 
 import structlog
 
-from tallymq.service.controllers.dead_letter_counts import DeadLetterCounts
 from tallymq.service.core.admin.groups.handlers import DROPPED_AT_ONCE
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import POSITIONS_AT_ONCE
-from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import GroupPosition
 from tallymq.txn.model.commands import DropDeadLetters, machine_version
 from tallymq.txn.model.outcomes import DeadLettersDropped
@@ -28,7 +26,10 @@ log = structlog.get_logger("tallymq.service.controllers.dead_letters")
 
 
 class ShardDeadLetters:
-    """Scans one shard while this node leads it. All shards are due at the same times, so `lock` serializes them."""
+    """Scans one shard while this node leads it. All shards are due at the same times, so `lock` serializes them.
+
+    `kept_ms` counts from when a message became a dead letter; 0 keeps them forever.
+    """
 
     def __init__(self, cluster: Cluster, shard: Shard, kept_ms: int, lock: asyncio.Lock) -> None:
         self._cluster = cluster
@@ -40,6 +41,8 @@ class ShardDeadLetters:
 
     async def _scan(self) -> None:
         """Scan all group positions. After an error the next scan resumes from the same page."""
+        if not self._kept_ms:
+            return
         until_ms = self._shard.clock_ms - self._kept_ms
         after: bytes | None = self._after
         while after is not None and self._shard.is_leader:
@@ -70,26 +73,3 @@ class ShardDeadLetters:
                 return
             await asyncio.sleep(now_s() - began_s)
             began_s = now_s()
-
-
-class DeadLetters:
-    """Scans all led shards. `kept_ms` counts from when a message became a dead letter; 0 keeps them forever."""
-
-    def __init__(self, cluster: Cluster, kept_ms: int, metrics: Metrics) -> None:
-        self.counts = DeadLetterCounts(cluster)
-        metrics.gauge("tallymq_dead_letters", "Dead letters on the shards that this node leads", self.counts.samples)
-        lock = asyncio.Lock()
-        shards = cluster.shards.values() if kept_ms else ()
-        self._shards = [ShardDeadLetters(cluster, shard, kept_ms, lock) for shard in shards]
-
-    def start(self) -> None:
-        """Start scanning."""
-        self.counts.alarm.start()
-        for each in self._shards:
-            each.alarm.start()
-
-    def stop(self) -> None:
-        """Stop scanning."""
-        self.counts.alarm.stop()
-        for each in self._shards:
-            each.alarm.stop()

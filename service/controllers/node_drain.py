@@ -24,10 +24,6 @@ class NodeDrain:
         self._has_ca_key = has_ca_key
         self.alarm = Alarm(cluster.now_ms, self._transfer_all, log.bind(work="draining"))
 
-    def wake(self) -> None:
-        """React to a new layout or a new leadership."""
-        self.alarm.ring()
-
     async def _transfer_all(self) -> None:
         cluster = self._cluster
         if cluster.node not in cluster.layout.drained or not (led := cluster.led()):

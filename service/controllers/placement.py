@@ -15,7 +15,7 @@ from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.membership import Change, ChangeRejection, Demote, Remove
 from tallymq.raftlog.node.placement import DesiredMembers, is_as_desired, next_change
 from tallymq.raftlog.settings import METADATA_SHARD, Member
-from tallymq.service.core.alarm import RETRY_MS, Alarm
+from tallymq.service.core.alarm import RETRY_MS, Alarm, PerShard
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import shards_text
 from tallymq.service.core.host import HEALTHY, Shard
@@ -183,9 +183,7 @@ class PlacementController:
     def __init__(self, cluster: Cluster, absences: Absences) -> None:
         self._cluster = cluster
         self.absences = absences
-        self._shards = {
-            number: ShardPlacement(cluster, shard, self.absences) for number, shard in cluster.shards.items()
-        }
+        self.shards = PerShard(cluster.shards, lambda shard: ShardPlacement(cluster, shard, absences))
         self._ending = Alarm(lambda: cluster.metadata.clock_ms, self._end, log.bind(work="ending operations"))
         self._watching = Alarm(cluster.now_ms, self._watch, log.bind(work="watching leaders"))
         # The operation being cancelled, and since when the node that it restores has lacked disk space.
@@ -193,21 +191,14 @@ class PlacementController:
         self._registry: tuple[Sequence[NodeInfo], OperationInfo | None] = ((), None)
 
     def start(self) -> None:
-        """Start the loops."""
-        for each in self._shards.values():
-            each.alarm.start()
+        """Start the loops that concern all shards."""
         self._ending.start()
         self._watching.start()
 
-    def add_shard(self, shard: Shard) -> None:
-        """Start the loop of a new shard."""
-        added = self._shards[shard.number] = ShardPlacement(self._cluster, shard, self.absences)
-        added.alarm.start()
-
     def stop(self) -> None:
-        """Stop the loops."""
-        for alarm in (self._ending, self._watching, *(each.alarm for each in self._shards.values())):
-            alarm.stop()
+        """Stop those loops."""
+        self._ending.stop()
+        self._watching.stop()
 
     def metadata_changed(self) -> None:
         """Wake all shards if the registry changed. Topic and group changes are far more frequent and are ignored."""
@@ -219,25 +210,21 @@ class PlacementController:
 
     def wake(self) -> None:
         """Wake all shards."""
-        for each in self._shards.values():
+        for each in self.shards.values():
             each.alarm.ring()
         self._ending.ring()
 
     def wake_shard(self, shard: int) -> None:
         """Wake a shard that this node has started to lead, or whose members changed."""
-        self._shards[shard].alarm.ring()
+        self.shards[shard].alarm.ring()
         self._ending.ring()
 
     def peer_connected(self) -> None:
         """Wake all shards, staggered over one poll interval."""
         now_ms = self._cluster.now_ms()
-        for place, each in enumerate(self._shards.values()):
-            each.alarm.set_due(now_ms + POLL_MS * place // len(self._shards))
+        for place, each in enumerate(self.shards.values()):
+            each.alarm.set_due(now_ms + POLL_MS * place // len(self.shards))
         self._ending.ring()
-
-    def peer_disconnected(self, node: str) -> None:
-        """Record when a node disconnected."""
-        self.absences.left(node)
 
     async def _watch(self) -> None:
         self._cluster.leaderless.refresh()

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from functools import partial
 from typing import TypeVar
 
 import structlog
@@ -41,7 +40,6 @@ class ShardRetention:
     """Enforces retention on one shard while this node leads it."""
 
     def __init__(self, cluster: Cluster, shard: Shard, interval_ms: int, batches_max: int) -> None:
-        self.number = shard.number
         self._cluster = cluster
         self._shard = shard
         self._interval_ms = interval_ms
@@ -96,36 +94,3 @@ class ShardRetention:
             first_offset = result.first_offset
             if result.removed < self._batches_max:
                 return max(until - first_offset, 0)
-
-
-class Retention:
-    """Enforces retention by time and by size on all led shards."""
-
-    def __init__(self, cluster: Cluster, interval_ms: int, batches_max: int) -> None:
-        self._build = partial(ShardRetention, cluster, interval_ms=interval_ms, batches_max=batches_max)
-        self._shards = [self._build(shard) for shard in cluster.shards.values()]
-
-    @property
-    def trimmed_batches(self) -> int:
-        """Batches trimmed since the start."""
-        return sum(each.trimmed_batches for each in self._shards)
-
-    @property
-    def held(self) -> dict[int, int]:
-        """For each led shard, the expired messages that a group has not finished."""
-        return {each.number: each.held for each in self._shards if each.held is not None}
-
-    def start(self) -> None:
-        """Start scanning."""
-        for each in self._shards:
-            each.alarm.start()
-
-    def add_shard(self, shard: Shard) -> None:
-        """Start scanning a new shard."""
-        self._shards.append(added := self._build(shard))
-        added.alarm.start()
-
-    def stop(self) -> None:
-        """Stop scanning."""
-        for each in self._shards:
-            each.alarm.stop()

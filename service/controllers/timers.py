@@ -43,34 +43,3 @@ class ShardTimers:
             pause_ms = 0 if result.handled else RETRY_MS
             if result.next_due_ms:
                 self.alarm.set_due(max(result.next_due_ms, self._shard.clock_ms + pause_ms))
-
-
-class Timers:
-    """The timers of every shard of this node."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._shards = {number: ShardTimers(cluster, shard) for number, shard in cluster.shards.items()}
-
-    def start(self) -> None:
-        """Start firing timers."""
-        for shard in self._shards.values():
-            shard.alarm.start()
-
-    def add_shard(self, shard: Shard) -> None:
-        """Start firing the timers of a new shard."""
-        added = self._shards[shard.number] = ShardTimers(self._cluster, shard)
-        added.alarm.start()
-
-    def stop(self) -> None:
-        """Stop firing timers."""
-        for shard in self._shards.values():
-            shard.alarm.stop()
-
-    def due(self, shard: int, due_ms: int) -> None:
-        """Note that a timer of a shard was set for `due_ms`."""
-        self._shards[shard].alarm.set_due(due_ms)
-
-    def began_to_lead(self, shard: int) -> None:
-        """Check the timers of a shard that this node has started to lead."""
-        self._shards[shard].alarm.ring()

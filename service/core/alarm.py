@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Protocol, TypeVar
 
 from structlog.typing import FilteringBoundLogger
 
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
 
 SLEEP_MS_MAX = 3_600_000
 RETRY_MS = 1_000
@@ -85,3 +87,33 @@ class Alarm:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+
+class _HasAlarm(Protocol):
+    alarm: Alarm
+
+
+_Controller = TypeVar("_Controller", bound=_HasAlarm)
+
+
+class PerShard(dict[int, _Controller]):
+    """A component with one controller for each shard, by number, including the shards that are added later."""
+
+    def __init__(self, shards: Mapping[int, Shard], build: Callable[[Shard], _Controller]) -> None:
+        super().__init__({number: build(shard) for number, shard in shards.items()})
+        self._build = build
+
+    def start(self) -> None:
+        """Start those of the current shards."""
+        for each in self.values():
+            each.alarm.start()
+
+    def add_shard(self, shard: Shard) -> None:
+        """Start the controller of a new shard."""
+        self[shard.number] = self._build(shard)
+        self[shard.number].alarm.start()
+
+    def stop(self) -> None:
+        """Stop them all."""
+        for each in self.values():
+            each.alarm.stop()

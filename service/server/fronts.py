@@ -50,8 +50,8 @@ class Front(Protocol):
         """Close the port, and the remaining connections within `grace_s`."""
 
 
-def build_fronts(settings: ServerSettings, pages: Pages) -> tuple[GrpcFront, list[Front]]:
-    """Return the gRPC front, whose address identifies the node to clients, and the list of all fronts."""
+def build_fronts(settings: ServerSettings, pages: Pages) -> tuple[GrpcFront, HttpFront, list[Front]]:
+    """Return the gRPC front, whose address identifies the server to clients, the HTTP front, and all fronts."""
     features = [each for each in FEATURES if each.front_setting and settings.value(each.front_setting)]
     connections, http_files = _share_files(settings, features)
     each = max(connections["connections_max"] // len(grpc_keys(settings)), 1)
@@ -65,7 +65,7 @@ def build_fronts(settings: ServerSettings, pages: Pages) -> tuple[GrpcFront, lis
         feature.load("front.front").build(settings, connections.get(feature.connections_setting), http_front.websockets)
         for feature in features
     ]
-    return grpc_front, [grpc_front, *optional, http_front, *_rocketmq_tls(settings, each)]
+    return grpc_front, http_front, [grpc_front, *optional, http_front, *_rocketmq_tls(settings, each)]
 
 
 def _share_files(settings: ServerSettings, features: Sequence[Feature]) -> tuple[dict[str, int], int]:
@@ -103,11 +103,6 @@ def http_requests_within(settings: ServerSettings, files: int) -> int:
     if requests < settings.http_requests_max:
         log.warning("fewer HTTP requests than http_requests_max: raise the limit of open files", requests=requests)
     return requests
-
-
-def api_url(fronts: Sequence[Front]) -> str:
-    """Return where these fronts serve the HTTP API once they are bound, or "" if they do not."""
-    return next((front.api_url for front in fronts if isinstance(front, HttpFront)), "")
 
 
 def api_line(url: str) -> str:

@@ -77,7 +77,7 @@ class Gateway:
     @property
     def api_url(self) -> str:
         """Where the HTTP API is served once it is bound, or "" if it is not."""
-        return self._serving.api_url
+        return self._serving.http.api_url
 
     @property
     def is_ready(self) -> bool:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
-from typing import Protocol
+from collections.abc import Callable, Mapping
 
+from tallymq.raftlog.node.reclaimer import Reclaimer
+from tallymq.raftlog.node.scrubber import Scrubber
+from tallymq.raftlog.node.snapshots import HostSnapshots
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.controllers.retention import Retention
+from tallymq.service.controllers.retention import ShardRetention
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
@@ -25,7 +27,7 @@ def add_gauges(
     sessions: Sessions,
     consumers: Consumers,
     group_lags: GroupLags,
-    retention: Retention,
+    retention: Mapping[int, ShardRetention],
 ) -> None:
     """Register the gauges of the service's components."""
     _add_shard_gauges(metrics, cluster, sessions, consumers)
@@ -121,48 +123,25 @@ def _add_disk_gauges(metrics: Metrics, cluster: Cluster) -> None:
     metrics.gauge("tallymq_writes_refused", refused, lambda: [({}, float(host.write_error is not None))])
 
 
-def _add_retention_gauges(metrics: Metrics, cluster: Cluster, retention: Retention) -> None:
+def _add_retention_gauges(metrics: Metrics, cluster: Cluster, retention: Mapping[int, ShardRetention]) -> None:
     def oldest() -> Samples:
         for shard in cluster.held():
             needed = lookup.needed_bodies(shard.view, 0, 1)
             yield {"shard": str(shard.number)}, needed[0] if needed else 0
 
     def held() -> Samples:
-        return [({"shard": str(number)}, messages) for number, messages in retention.held.items()]
+        return [({"shard": str(number)}, each.held) for number, each in retention.items() if each.held is not None]
 
     metrics.gauge("tallymq_oldest_needed_index", "Oldest Raft index whose bytes are needed, 0 if none is", oldest)
     metrics.gauge(
         "tallymq_retention_held_messages", "Messages past their retention that a group has not finished", held
     )
     names = "tallymq_retention_trimmed_batches", "tallymq_trimmed_batches"
-    _add_count(metrics, *names, "Batches trimmed since the start", lambda: retention.trimmed_batches)
+    trimmed = "Batches trimmed since the start"
+    _add_count(metrics, *names, trimmed, lambda: sum(each.trimmed_batches for each in retention.values()))
 
 
-class LogFigures(Protocol):
-    """The host's statistics on log space."""
-
-    @property
-    def log_bytes(self) -> int:
-        """Total size of the log files."""
-
-    @property
-    def freed_bytes(self) -> int:
-        """Bytes reclaimed since startup."""
-
-    @property
-    def start_read_bytes(self) -> int:
-        """Bytes replayed at startup."""
-
-    @property
-    def compacted_bytes(self) -> int:
-        """Bytes copied by segment compaction since startup."""
-
-    @property
-    def damaged_segment(self) -> int:
-        """A segment that cannot be reclaimed because live data in it is damaged; 0 if there is none."""
-
-
-def add_log_gauges(metrics: Metrics, figures: LogFigures) -> None:
+def add_log_gauges(metrics: Metrics, figures: Reclaimer) -> None:
     """Register the gauges of log space."""
     metrics.gauge("tallymq_log_bytes", "Disk space used by the log", lambda: [({}, figures.log_bytes)])
     names = "tallymq_log_reclaimed_bytes", "tallymq_log_freed_bytes"
@@ -178,31 +157,7 @@ def add_log_gauges(metrics: Metrics, figures: LogFigures) -> None:
     )
 
 
-class ScrubFigures(Protocol):
-    """The host's statistics on log scrubbing."""
-
-    @property
-    def read_bytes(self) -> int:
-        """Bytes read since the start."""
-
-    @property
-    def damaged_bodies(self) -> int:
-        """Entries found damaged since the start."""
-
-    @property
-    def finished_ms(self) -> int:
-        """When the last pass ended, Unix milliseconds, 0 if there was none."""
-
-
-class RepairFigures(Protocol):
-    """The host's statistics on repairs from other replicas."""
-
-    @property
-    def repaired_bodies(self) -> int:
-        """Bodies repaired since startup."""
-
-
-def add_scrub_gauges(metrics: Metrics, scrub: ScrubFigures, repair: RepairFigures) -> None:
+def add_scrub_gauges(metrics: Metrics, scrub: Scrubber, repair: HostSnapshots) -> None:
     """Register the gauges of scrubbing and repair."""
     _add_count(
         metrics, "tallymq_scrubbed_bytes", "tallymq_scrub_read_bytes", "Log bytes scrubbed", lambda: scrub.read_bytes

@@ -133,7 +133,7 @@ class Node:
 
     async def _bind(self) -> None:
         await self._serving.bind()
-        self.address, self.api_url = self._serving.grpc.address, self._serving.api_url
+        self.address, self.api_url = self._serving.grpc.address, self._serving.http.api_url
 
     async def _open_host(self) -> None:
         self.host = await self._start_host(host_settings(self.settings), self, version("tallymq"))

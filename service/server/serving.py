@@ -14,7 +14,7 @@ from tallymq.service.core.api import Core
 from tallymq.service.fronts.http.pages import Pages
 from tallymq.service.observability.loop_lag import LoopLag
 from tallymq.service.observability.metrics import Metrics
-from tallymq.service.server.fronts import api_url, build_fronts
+from tallymq.service.server.fronts import build_fronts
 
 LAST_S = 0.5
 """Time for the last replies to be sent after the last call has ended."""
@@ -40,12 +40,7 @@ class Serving:
         expiry, rejected = "When a certificate in use expires", "1 while changed TLS files cannot be used"
         metrics.gauge("tallymq_certificate_expiry_timestamp_seconds", expiry, reloader.expiry_samples)
         metrics.gauge("tallymq_certificate_reload_failed", rejected, reloader.rejection_samples)
-        self.grpc, self._fronts = build_fronts(settings, Pages(metrics.page, report))
-
-    @property
-    def api_url(self) -> str:
-        """Where the HTTP API is served after `bind`, or "" if it is not."""
-        return api_url(self._fronts)
+        self.grpc, self.http, self._fronts = build_fronts(settings, Pages(metrics.page, report))
 
     async def bind(self) -> None:
         """Take the ports. Raises StartFailedError or SettingsError."""

@@ -13,7 +13,8 @@ from tallymq.service.auth.authority import Authority
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.access import PolicyKeeper
 from tallymq.service.controllers.balancing import LeaderBalancer
-from tallymq.service.controllers.dead_letters import DeadLetters
+from tallymq.service.controllers.dead_letter_counts import DeadLetterCounts
+from tallymq.service.controllers.dead_letters import ShardDeadLetters
 from tallymq.service.controllers.group_expiry import GroupExpiry
 from tallymq.service.controllers.monitor import Monitor, disk_full_ms
 from tallymq.service.controllers.node_drain import NodeDrain
@@ -22,15 +23,16 @@ from tallymq.service.controllers.quotas import Exchange
 from tallymq.service.controllers.reconcile import Reconciler
 from tallymq.service.controllers.registry import Registry
 from tallymq.service.controllers.resets import Resets
-from tallymq.service.controllers.retention import Retention
+from tallymq.service.controllers.retention import ShardRetention
 from tallymq.service.controllers.stalled_groups import StalledGroups
-from tallymq.service.controllers.timers import Timers
+from tallymq.service.controllers.timers import ShardTimers
 from tallymq.service.core import replica_queries, transaction_queries
 from tallymq.service.core.access import build_authorizer
 from tallymq.service.core.admin.cluster.nodes import Warnings
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.topics import delayed
 from tallymq.service.core.administration import Administration
+from tallymq.service.core.alarm import PerShard
 from tallymq.service.core.api import Core
 from tallymq.service.core.audit.recorder import Recorder
 from tallymq.service.core.broker import Broker
@@ -43,7 +45,6 @@ from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.forwarding.directory import NodeDirectory
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc
-from tallymq.service.core.host import Shard
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.identity.secrets import open_secrets
 from tallymq.service.core.identity.verifier import Verifier, open_tokens
@@ -108,6 +109,10 @@ class Parts:
         add_overload_gauges(metrics, self.admission.policy)
         add_capacity_metrics(metrics, settings, self._traffic)
         add_tenant_gauges(metrics, cluster, self.admin.tenants.accounts.tenants)
+        counts = self.dead_letter_counts.samples
+        metrics.gauge("tallymq_dead_letters", "Dead letters on the shards that this node leads", counts)
+        controllers = self.timers, self.retention, self.dead_letters, self.placing.shards
+        self._per_shard = self.checks.shards, self.resolvers, *controllers
         self.components = Components(
             self.verifier,
             Step(self._connect_peers, self.rpc.close),
@@ -116,12 +121,10 @@ class Parts:
             Step(stop=self.core.forwarding.close),
             self.policy_keeper,
             self.audit,
-            self.checks,
-            self.timers,
-            self.resolvers,
+            Step(stop=self.checks.stop),
+            *self._per_shard,
             self.reconcile,
-            self.retention,
-            self.dead_letters,
+            self.dead_letter_counts.alarm,
             self.group_lags.alarm,
             self.resets.alarm,
             self.quotas,
@@ -204,11 +207,16 @@ class Parts:
     def _build_controllers(self, settings: ServerSettings, random: Random) -> None:
         cluster, admin, lags, traffic = self.cluster, self.admin, self.group_lags, self._traffic
         router, connections = self.core.forwarding.router, self.core.connections.counts
-        self.timers = Timers(cluster)
+        self.timers = PerShard(cluster.shards, partial(ShardTimers, cluster))
         self.resolvers = Resolvers(cluster, self.resolution_rpc, random)
         self.reconcile = Reconciler(cluster)
-        self.retention = Retention(cluster, settings.retention_interval_ms, settings.trim_batches_max)
-        self.dead_letters = DeadLetters(cluster, settings.dead_letters_kept_ms, self.metrics)
+        interval_ms, batches_max = settings.retention_interval_ms, settings.trim_batches_max
+        self.retention = PerShard(
+            cluster.shards, lambda shard: ShardRetention(cluster, shard, interval_ms, batches_max)
+        )
+        kept_ms, lock = settings.dead_letters_kept_ms, asyncio.Lock()
+        self.dead_letters = PerShard(cluster.shards, lambda shard: ShardDeadLetters(cluster, shard, kept_ms, lock))
+        self.dead_letter_counts = DeadLetterCounts(cluster)
         self.registry = Registry(cluster, cluster.nodes, has_members=bool(settings.members))
         self.placing = PlacementController(cluster, self._absences)
         self.balancing = LeaderBalancer(cluster, settings.balance_interval_ms, settings.election_ms_min, random)
@@ -217,7 +225,7 @@ class Parts:
         self.quotas = Exchange(cluster, self._enforcer, admin.tenants.accounts.ledger, connections, self.rpc)
         self.group_expiry = GroupExpiry(cluster, router)
         self.policy_keeper = PolicyKeeper(cluster, self.authorizer, self.rpc)
-        self.monitor = Monitor(cluster, traffic, lags, self.dead_letters.counts, admin.monitoring)
+        self.monitor = Monitor(cluster, traffic, lags, self.dead_letter_counts, admin.monitoring)
         self.stalled_groups = StalledGroups(cluster, self.checks.producers, lags, router, self.metrics, traffic)
         admin.nodes.warnings = lambda: Warnings(
             self.stalled_groups.silent_producers,
@@ -228,6 +236,7 @@ class Parts:
     def _connect_peers(self) -> None:
         for node in self.cluster.host.service_peers():
             self.rpc.connected(node)
+            self.checks.relay.peer_connected(node)
 
     def _resume_reads(self, position: Position) -> None:
         self.delivery.grew(position.topic, position.queue, position.group)
@@ -243,7 +252,7 @@ class Parts:
             elif isinstance(effect, ChecksDue):
                 self.checks.due(shard, (effect.producer_group, effect.principal), effect.due_ms)
             elif isinstance(effect, TimersDue):
-                self.timers.due(shard, effect.due_ms)
+                self.timers[shard].alarm.set_due(effect.due_ms)
             elif isinstance(effect, CrossShardDue):
                 self.resolvers.due(shard, effect.due_ms)
             elif isinstance(effect, GroupChanged):
@@ -274,13 +283,11 @@ class Parts:
             cluster.host.use_partial_replication()
             self.remote_shards.start()
         for number in range(len(cluster.shards), stored.shard_count):
-            self._add_shard(cluster.host.add_shard(layout.first_configuration(view, number)))
+            shard = cluster.host.add_shard(layout.first_configuration(view, number))
+            for each in (self.remote_shards, *self._per_shard):
+                each.add_shard(shard)
         self.placing.wake()
-        self.node_drain.wake()
-
-    def _add_shard(self, shard: Shard) -> None:
-        for part in (self.remote_shards, self.checks, self.timers, self.resolvers, self.retention, self.placing):
-            part.add_shard(shard)
+        self.node_drain.alarm.ring()
 
     def peer_connected(self, node: str) -> None:
         """Handle a new connection to a peer's service."""
@@ -296,7 +303,7 @@ class Parts:
         self.rpc.disconnected(node)
         self.remote_shards.peer_disconnected(node)
         self.resolvers.peer_disconnected(node)
-        self.placing.peer_disconnected(node)
+        self._absences.left(node)
         self.balancing.peer_disconnected(node)
 
     def peer_message(self, node: str, payload: bytes | memoryview) -> None:
@@ -313,15 +320,15 @@ class Parts:
             if shard == METADATA_SHARD:
                 self.admin.groups.filter_claims.began_to_lead()
             self.checks.began_to_lead(shard)
-            self.timers.began_to_lead(shard)
-            self.dead_letters.counts.began_to_lead()
+            self.timers[shard].alarm.ring()
+            self.dead_letter_counts.began_to_lead()
             self.resolvers.began_to_lead(shard)
             self.reconcile.wake()
             self.resets.wake()
             self.group_expiry.wake()
             self.registry.wake()
             self.placing.wake_shard(shard)
-            self.node_drain.wake()
+            self.node_drain.alarm.ring()
 
     def membership_changed(self, shard: int) -> None:
         """Resume the work that waits for a shard's membership to change."""

@@ -146,6 +146,7 @@ class _Node:
             if asked.done():
                 asked.result()
         self.checks.stop()
+        self.checks.shards.stop()
         self.rpc.close()
         self.forwarded.close()
         self.remote_shards.close()

@@ -138,13 +138,13 @@ class HotNode:
         addresses = [NodeAddress(name, f"{name}:7070", f"{name}:7071") for name in NAMES]
         cluster = Cluster(node=self.settings.node, name="hot", host=self.host, nodes=addresses, now_ms=wall_ms)
         self.parts = Parts(cluster, load(None, {}, {}), Metrics(), random.Random(SEED))
-        self.parts.checks.start()
+        self.parts.checks.shards.start()
         self.parts.timers.start()
         self.parts.reconcile.start()
 
     def close(self) -> None:
         if self.parts is not None:
-            for each in (self.parts.reconcile, self.parts.timers, self.parts.checks, self.parts.admission):
+            for each in (self.parts.reconcile, self.parts.timers, self.parts.checks.shards, self.parts.admission):
                 each.stop()
         self.host._halt(host_module.ShardStopped("done"))
         close(self._opened)

@@ -8,15 +8,15 @@ checked with growing backoff until it is decided.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random
 
 import structlog
 
+from tallymq.service.core.alarm import PerShard
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.host import Shard
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.producers import AnySession, CheckQueue, OpenCheck, Producers, describe
@@ -58,41 +58,26 @@ class Checks:
         self._cluster = cluster
         self._metrics = metrics
         self._budget = budget
-        self._build: Callable[[Shard], ShardChecks] = lambda shard: ShardChecks(
-            cluster, shard, producers, metrics, random, grace_ms
+        self.shards = PerShard(
+            cluster.shards, lambda shard: ShardChecks(cluster, shard, producers, metrics, random, grace_ms)
         )
-        self._shards = {number: self._build(shard) for number, shard in cluster.shards.items()}
         producers.on_opened = self._opened
         producers.on_emptied = self._emptied
         producers.on_capacity = self._capacity_freed
         self._tasks = Tasks(lambda error: log.error("check task failed", exc_info=error))
 
-    def start(self) -> None:
-        """Start the schedulers."""
-        for node in self._cluster.host.service_peers():
-            self.relay.peer_connected(node)
-        for shard in self._shards.values():
-            shard.alarm.start()
-
-    def add_shard(self, shard: Shard) -> None:
-        """Start the scheduler of a new shard."""
-        added = self._shards[shard.number] = self._build(shard)
-        added.alarm.start()
-
     def stop(self) -> None:
-        """Stop the schedulers and the relay."""
+        """Stop the relay, and the decisions in progress."""
         self._tasks.cancel()
         self.relay.close()
-        for shard in self._shards.values():
-            shard.alarm.stop()
 
     def due(self, shard: int, check_queue: CheckQueue, due_ms: int) -> None:
         """Note that a check of a shard becomes due at `due_ms`."""
-        self._shards[shard].due(check_queue, due_ms)
+        self.shards[shard].due(check_queue, due_ms)
 
     def began_to_lead(self, shard: int) -> None:
         """Take over a shard whose leader this node has become."""
-        self._shards[shard].began_to_lead()
+        self.shards[shard].began_to_lead()
 
     @contextmanager
     def session(self, principal: str, options: SessionOptions) -> Iterator[Session]:
@@ -114,24 +99,24 @@ class Checks:
             session.close()
 
     def _opened(self, session: AnySession) -> None:
-        for shard in self._shards.values():
+        for shard in self.shards.values():
             shard.opened(session.check_queue, is_poll=session.is_poll)
 
     def _emptied(self, check_queue: CheckQueue) -> None:
-        for shard in self._shards.values():
+        for shard in self.shards.values():
             shard.emptied(check_queue)
 
     def _capacity_freed(self, check_queue: CheckQueue) -> None:
-        for shard in self._shards.values():
+        for shard in self.shards.values():
             shard.capacity_freed(check_queue)
 
     def _ended(self, asked: OpenCheck, is_closed: bool) -> None:
         """Handle a check that timed out or was dismissed, or whose session closed."""
         was_missed = self.producers.done(asked)
         if is_closed:
-            self._shards[asked.shard].left(asked)
+            self.shards[asked.shard].left(asked)
         elif was_missed:
-            self._shards[asked.shard].again(asked)
+            self.shards[asked.shard].again(asked)
 
     def _answered(
         self, session: AnySession, asked: OpenCheck, commit: int, roll_back: int
@@ -139,7 +124,7 @@ class Checks:
         self.producers.done(asked)
         if asked.bits & ~(commit | roll_back):
             self._metrics.checks_answered.labels("unknown").inc()
-            self._shards[asked.shard].unknown(asked)
+            self.shards[asked.shard].unknown(asked)
         if commit | roll_back:
             return self._tasks.start(self._decide(session, asked, commit, roll_back))
         return None
@@ -154,7 +139,7 @@ class Checks:
         except Refused as refused:
             # Debug level: a shard may reject every answer for days, and its scheduler already logs why.
             log.debug("answer to a check was not stored", shard=asked.shard, error=refused.name)
-            self._shards[asked.shard].not_stored(asked)
+            self.shards[asked.shard].not_stored(asked)
             return
         if isinstance(result, Decided) and result.outcomes[0].refusal is not None:
             log.debug("answer to a check was not stored", shard=asked.shard, error=result.outcomes[0].refusal.value)

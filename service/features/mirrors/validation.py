@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
-
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -11,6 +9,7 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.validation import check_items, check_name, check_text
 from tallymq.proto.credentials import ACCESS_KEY, CREDENTIAL_BYTES_MAX, JWT
+from tallymq.service.config.loading import is_loopback
 from tallymq.service.config.settings import Address
 from tallymq.service.config.values import BadValue, read_address
 from tallymq.service.core.errors import Error, Refused
@@ -37,7 +36,7 @@ def checked_mirror(mirror: Mirror, login: Login) -> Mirror:
         check_text(login.credential, 1, CREDENTIAL_BYTES_MAX, "credential")
         if not (ACCESS_KEY.fullmatch(login.credential) or JWT.fullmatch(login.credential)):
             raise _invalid("the credential is neither an access key nor a JWT")
-        if not mirror.tls_ca and not all(map(_is_loopback, addresses)):
+        if not mirror.tls_ca and not all(is_loopback(each.host) for each in addresses):
             raise _invalid("a credential is sent only over TLS or loopback, so the source's CA is needed")
     topics, groups = tuple(sorted(set(mirror.topics))), tuple(sorted(set(mirror.groups)))
     return replace(mirror, servers=tuple(map(str, addresses)), topics=topics, groups=groups)
@@ -48,13 +47,6 @@ def _address(text: str) -> Address:
         return read_address(text)
     except BadValue:
         raise _invalid("a server is not HOST:PORT") from None
-
-
-def _is_loopback(address: Address) -> bool:
-    try:
-        return ipaddress.ip_address(address.host).is_loopback
-    except ValueError:
-        return address.host == "localhost"
 
 
 def _check_tls(mirror: Mirror, key: str) -> None:

@@ -67,7 +67,7 @@ def later(node: Running, by_ms: int) -> None:
 
 async def look(node: Running) -> None:
     """Run the periodic expiry pass on every led shard."""
-    for shard in node.node.parts.dead_letters._shards:
+    for shard in node.node.parts.dead_letters.values():
         await shard._scan()
 
 
@@ -109,7 +109,9 @@ async def test_a_large_deletion_pauses_between_commands(instant: Running, monkey
     async def noted(pause_s: float) -> None:
         pauses.append(pause_s)
 
-    (shard,) = (each for each in instant.node.parts.dead_letters._shards if each._shard.number == topic.queue_shards[0])
+    (shard,) = (
+        each for each in instant.node.parts.dead_letters.values() if each._shard.number == topic.queue_shards[0]
+    )
     monkeypatch.setattr(asyncio, "sleep", noted)
     await shard._scan()
     monkeypatch.undo()
@@ -126,7 +128,7 @@ async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest
         await give_up(node, first)
         await give_up(node, second)
         later(node, 15 * DAY_MS)
-        (shard,) = (each for each in node.node.parts.dead_letters._shards if each._shard.number == 1)
+        (shard,) = (each for each in node.node.parts.dead_letters.values() if each._shard.number == 1)
         drop, tried = shard._drop, list[int]()
 
         async def refused_once(seat: GroupPosition, until_ms: int) -> None:
@@ -163,7 +165,7 @@ async def test_one_shard_is_scanned_per_loop_iteration(instant: Running, monkeyp
     now = [0]
     monkeypatch.setattr(dead_letters.lookup, "dead_letters_past", look)
     ticking = asyncio.create_task(tick())
-    await asyncio.gather(*(shard._scan() for shard in instant.node.parts.dead_letters._shards))
+    await asyncio.gather(*(shard._scan() for shard in instant.node.parts.dead_letters.values()))
     ticking.cancel()
     assert len(looked) == len({*looked}) >= len(instant.host.shards)
 
@@ -241,3 +243,15 @@ async def test_none_is_deleted_until_all_members_support_it(tmp_path: Path) -> N
         await give_up(node, 0)
         node.host.rules["node-2"] = 9
         assert await refused(node, 0) == ("UPGRADE_UNFINISHED", "true"), "it went back, which its store allows"
+
+
+async def test_dead_letters_expire_on_a_shard_that_was_added_while_the_node_ran(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(dead_letters, "INTERVAL_MS", 10)
+    async with running(tmp_path, instant=False, shards="1", dead_letters_kept_ms="1") as node:
+        await node.admin.ResizeCluster(A.ResizeClusterRequest(shard_count=2), timeout=SECONDS)
+        await until(lambda: 1 in node.host.shards and node.host.shards[1].is_leader)
+        topic = await node.create_topic(TOPIC, QUEUES)
+        await give_up(node, list(topic.queue_shards).index(1))
+        async with asyncio.timeout(SECONDS):
+            while await counted(node):  # noqa: ASYNC110 - seen from outside only
+                await asyncio.sleep(0.01)

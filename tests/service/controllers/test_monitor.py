@@ -25,7 +25,7 @@ async def test_history_and_flows_count_what_was_stored_acknowledged_and_failed(i
     await instant.messaging.Acknowledge(messaging.AcknowledgeRequest(consumer_group="bank", ranges=ranges[:1]))
     nack = messaging.NegativeAcknowledgeRequest(consumer_group="bank", ranges=ranges[1:], dead_letter=True)
     await instant.messaging.NegativeAcknowledge(nack)
-    await parts.dead_letters.counts.refresh()
+    await parts.dead_letter_counts.refresh()
     await parts.monitor.sample()
 
     history = await instant.admin.GetHistory(admin.GetHistoryRequest())

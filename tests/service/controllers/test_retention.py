@@ -71,12 +71,12 @@ async def test_messages_that_a_slow_group_has_not_finished_are_kept_and_counted(
         for number in range(5):
             await publish(node, f"{number}")
         retention = node.node.parts.retention
-        await until(lambda: retention.held.get(shard.number) == 5)
+        await until(lambda: retention[shard.number].held == 5)
         assert first_offset(node) == 0
         (piece,) = (await shard.propose(leased)).runs
         await shard.propose(Acknowledge("bank", (LeasedRange(TOPIC, 0, piece.lease, 0, 1),)))
         await until(lambda: first_offset(node) == 1)
-        await until(lambda: retention.held.get(shard.number) == 4)
+        await until(lambda: retention[shard.number].held == 4)
         page = node.node._metrics.page().decode()
         assert f'tallymq_retention_held_messages{{shard="{shard.number}"}} 4.0' in page
         assert "tallymq_log_bytes" in page

@@ -86,7 +86,7 @@ async def test_a_readded_node_is_placed_by_its_new_zone(seven: Running) -> None:
 
 async def test_no_vote_is_moved_to_a_node_that_may_be_dead(seven: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leaderless, "AWAY_MS", 0)
-    step = seven.node.parts.placing._shards[0]._step
+    step = seven.node.parts.placing.shards[0]._step
     seven.host.connected -= {"node-5"}
     are(seven, "12346", "57")
     await step()

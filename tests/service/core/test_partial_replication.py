@@ -46,7 +46,7 @@ async def spread(tmp_path: Path) -> AsyncIterator[Running]:
 
 async def test_a_replica_stays_until_its_replacement_is_ready(spread: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     assert wished(*NAMES) == {"node-1", "node-2", "node-4"}
-    shard, step = spread.host.shards[SHARD], spread.node.parts.placing._shards[SHARD]._step
+    shard, step = spread.host.shards[SHARD], spread.node.parts.placing.shards[SHARD]._step
     shard.voters = before = ("node-1", "node-2", "node-3")
     spread.host.connected -= {"node-4"}
     await step()
@@ -65,7 +65,7 @@ async def test_replicas_kept_for_a_down_node_are_rechecked_seldom_until_it_retur
 ) -> None:
     """With thousands of shards, this would take much of the event loop's time for days."""
     monkeypatch.setattr(placement, "IDLE_POLL_MS", HOUR_MS)
-    shard, alarm = spread.host.shards[SHARD], spread.node.parts.placing._shards[SHARD].alarm
+    shard, alarm = spread.host.shards[SHARD], spread.node.parts.placing.shards[SHARD].alarm
     shard.voters = before = ("node-1", "node-2", "node-3")
     spread.host.connected -= {"node-4"}
     alarm.ring()
@@ -97,7 +97,7 @@ async def test_a_leaving_node_waits_a_limited_time_for_a_down_node(
     spread: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert "node-2" in wished("node-1", "node-2", "node-4")
-    shard, step = spread.host.shards[SHARD], spread.node.parts.placing._shards[SHARD]._step
+    shard, step = spread.host.shards[SHARD], spread.node.parts.placing.shards[SHARD]._step
     shard.voters = before = ("node-1", "node-3", "node-4")
     spread.host.connected -= {"node-2"}
     spread.node.parts.peer_disconnected("node-2")
@@ -118,7 +118,7 @@ async def test_a_node_without_space_loses_its_replica_first_and_early(
     shard.caught_up |= {"node-4", "node-5", "node-6"}
     spread.host.connected = frozenset({"node-3", "node-4", "node-5", "node-6"})
     spread.node.parts.peer_disconnected("node-2")
-    step = spread.node.parts.placing._shards[SHARD]._step
+    step = spread.node.parts.placing.shards[SHARD]._step
     for _ in range(3):
         await step()
         assert shard.voters == ("node-1", "node-4", "node-5"), "node-2 is still to come"

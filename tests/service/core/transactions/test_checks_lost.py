@@ -113,7 +113,7 @@ async def test_a_producer_that_connects_during_an_unanswered_check_is_asked_with
     assert checks(node)[-1].next_check_ms - clock_ms > PROMISED_MS
     own = await Producer(node, instance=7).start()
     # The producer would be asked now if the check were not still open.
-    await until(lambda: not any(shard._rescans for shard in node.node.parts.checks._shards.values()))
+    await until(lambda: not any(shard._rescans for shard in node.node.parts.checks.shards.values()))
     half_a_minute_passes(node)
     await moved(node, at_least=2)
     assert checks(node)[-1].next_check_ms - clock_ms <= PROMISED_MS
@@ -141,7 +141,7 @@ async def test_an_answer_that_comes_after_half_a_minute_counts(instant_eager: Ru
         asked = (await elsewhere.hears()).question if producer is None else await producer.check()
         await until(lambda: sum(check.counted for check in checks(node)) == number)  # noqa: B023 - waited for here
         # The clock is frozen, so the producer would be asked again if the check were not still open.
-        await until(lambda: not any(shard._rescans for shard in node.node.parts.checks._shards.values()))
+        await until(lambda: not any(shard._rescans for shard in node.node.parts.checks.shards.values()))
         half_a_minute_passes(node)
         if isinstance(asked, relay_pb2.Question):
             elsewhere.answers(asked, commit=commit)

@@ -160,7 +160,7 @@ async def test_a_check_that_was_sent_but_not_stored_is_repeated_if_unanswered(in
     overload.lasts = False
     overload.later()
     # Another pass finds the check open and leaves it alone.
-    await until(lambda: not any(shard._rescans for shard in node.node.parts.checks._shards.values()))
+    await until(lambda: not any(shard._rescans for shard in node.node.parts.checks.shards.values()))
     assert len(recorded(node)) == 1
     half_a_minute_passes(node)
     await moved(node, at_least=2)
