@@ -17,12 +17,20 @@ from tallymq._produce.engine import Engine
 from tallymq._runtime.flows import Flow, on_engine
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.servers import Servers
-from tallymq.admin._nodes import Nodes, path_of
+from tallymq.admin._nodes import PAGE, Nodes, path_of
 from tallymq.exceptions import ClosedError, ConfigurationError
+from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Duration, duration_ms
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
+PagedRequest = (
+    pb.BrowseDeadLettersRequest
+    | pb.ListAuditRecordsRequest
+    | pb.ListDelayedMessagesRequest
+    | pb.ListTransactionsRequest
+)
+NamedRequest = pb.ListGroupsRequest | pb.ListTopicsRequest | pb.ListUsersRequest
 
 
 class Caller:
@@ -56,6 +64,29 @@ class Caller:
         """Like `_call`, with a request that is built from the caller's arguments."""
         return await self._call(built(request_type, *args, **fields), reply_type, timeout_s)
 
+    async def _pages(
+        self, request: PagedRequest, reply_type: type[Reply], field: str, limit: int, timeout_s: float | None
+    ) -> list[Reply]:
+        """Follow `next` until the replies have `limit` items in `field`, or the list ends."""
+        replies: list[Reply] = []
+        while limit > 0 and (request.after or not replies):
+            request.limit = min(limit, PAGE)
+            reply: Any = await self._call(request, reply_type, timeout_s)
+            replies.append(reply)
+            request.after, limit = reply.next, limit - len(getattr(reply, field))
+        return replies
+
+    async def _all_by_name(
+        self, request: NamedRequest, reply_type: type[Protobuf], field: str, timeout_s: float | None
+    ) -> list[Any]:
+        """Return the items in `field` of all pages of a list that is sorted by name."""
+        found: list[Any] = []
+        while True:
+            found += (page := getattr(await self._call(request, reply_type, timeout_s), field))
+            if len(page) < request.limit:
+                return found
+            request.after = page[-1].name
+
     async def _call_with_secret(
         self, secret: str, request: Protobuf, reply_type: type[Reply], timeout_s: float | None
     ) -> Reply:
@@ -82,7 +113,9 @@ class Caller:
         """Return the means to ask single nodes."""
         settings = self._engine.settings
         if settings.broker is not None:
-            raise ConfigurationError("A broker in memory has no nodes to ask.", hint="Use a real node.")
+            raise ConfigurationError(
+                "A broker in memory does not support calls to single nodes.", hint="Use a real node."
+            )
         return Nodes(self._engine.channels, settings.forwarding, self._timeout(timeout_s))
 
     async def _survey(self, timeout_s: float | None) -> Survey:

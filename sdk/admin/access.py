@@ -236,12 +236,8 @@ class AccessOperations(Caller):
         Example:
             names = [user.name for user in tally.admin.list_users()]
         """
-        found: list[User] = []
-        while True:
-            request = pb.ListUsersRequest(after=found[-1].name if found else "")
-            found += (page := read_all(User, (await self._call(request, pb.ListUsersReply, timeout_s)).users))
-            if len(page) < USERS_PER_PAGE:
-                return found
+        request = pb.ListUsersRequest(limit=USERS_PER_PAGE)
+        return read_all(User, await self._all_by_name(request, pb.ListUsersReply, "users", timeout_s))
 
     @operation
     async def describe_user(self, name: str, *, timeout_s: float | None = None) -> User:

@@ -7,8 +7,8 @@ from datetime import datetime
 
 from tallymq._base import times
 from tallymq.admin._calls import Caller, built, check_count, operation
-from tallymq.admin._reading import read_all
-from tallymq.admin.messages import PAGE_MAX, Page, place_of
+from tallymq.admin._reading import read
+from tallymq.admin.messages import Page, place_of
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Time
 
@@ -98,11 +98,5 @@ class AuditOperations(Caller):
         )
         if denied is not None:
             request.denied = bool(denied)
-        found: list[AuditRecord] = []
-        while True:
-            request.limit = min(limit - len(found), PAGE_MAX)
-            reply = await self._call(request, pb.ListAuditRecordsReply, timeout_s)
-            found += read_all(AuditRecord, reply.records)
-            request.after = reply.next
-            if len(found) >= limit or not reply.next:
-                return Page(found, reply.next)
+        pages = await self._pages(request, pb.ListAuditRecordsReply, "records", limit, timeout_s)
+        return Page((read(AuditRecord, each) for page in pages for each in page.records), pages[-1].next)

@@ -206,14 +206,8 @@ class MessageOperations(Caller):
         """
         check_count("limit", limit, 1, PAGE_MAX)
         request = pb.BrowseDeadLettersRequest(**_selection(group, topic, message_id, reason), after=place_of(after))
-        found: list[DeadLetter] = []
-        while True:
-            request.limit = limit - len(found)
-            reply = await self._call(request, pb.BrowseDeadLettersReply, timeout_s)
-            found += map(_dead_letter_of, reply.dead_letters)
-            request.after = reply.next
-            if len(found) == limit or not reply.next:
-                return Page(found, reply.next)
+        pages = await self._pages(request, pb.BrowseDeadLettersReply, "dead_letters", limit, timeout_s)
+        return Page((_dead_letter_of(each) for page in pages for each in page.dead_letters), pages[-1].next)
 
     @operation
     async def redrive_dead_letters(

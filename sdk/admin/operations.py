@@ -1,4 +1,7 @@
-"""The methods of `tally.admin`. Each is a coroutine on the engine's loop, which `@operation` offers to both clients."""
+"""The methods of `tally.admin` for topics and groups, and the classes that join all methods.
+
+Each is a coroutine on the engine's loop, which `@operation` offers to both clients.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from tallymq._consume.received import message_of
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq._transport.channel import Reply
 from tallymq.admin import results
-from tallymq.admin._calls import Awaited, Blocking, check_count, operation
+from tallymq.admin._calls import Awaited, Blocking, built, check_count, operation
 from tallymq.admin.access import AccessOperations
 from tallymq.admin.audit import AuditOperations
 from tallymq.admin.backups import BackupOperations
@@ -155,6 +158,7 @@ class Operations(
         topic_class: TopicClass | None = None,
         max_rate: int | None = None,
         paused: bool | None = None,
+        dry_run: bool = False,
         timeout_s: float | None = None,
     ) -> Topic:
         """Change the settings of a topic that are given, and keep the others.
@@ -168,6 +172,7 @@ class Operations(
             topic_class: An overloaded node sheds "bulk" topics first, and "normal" ones to protect "critical" ones.
             max_rate: The most messages that the cluster accepts per second; 0 removes the limit.
             paused: True rejects new messages, and False accepts them again. Decisions and deliveries go on.
+            dry_run: Return the topic as it would be, and change nothing.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -180,7 +185,7 @@ class Operations(
             tally.admin.update_topic("transfers", retention="30d")
         """
         check_name(name, "Topic")
-        request = pb.UpdateTopicRequest(name=name)
+        request = pb.UpdateTopicRequest(name=name, dry_run=bool(dry_run))
         if queues is not None:
             check_count("queues", queues, 1, QUEUES_MAX)
             request.queue_count = queues
@@ -212,13 +217,8 @@ class Operations(
         Example:
             names = [topic.name for topic in tally.admin.list_topics()]
         """
-        found: list[Topic] = []
-        while True:
-            request = pb.ListTopicsRequest(after=found[-1].name if found else "", limit=PAGE)
-            page = (await self._call(request, pb.ListTopicsReply, timeout_s)).topics
-            found += map(results.topic_of, page)
-            if len(page) < PAGE:
-                return found
+        found = await self._all_by_name(pb.ListTopicsRequest(limit=PAGE), pb.ListTopicsReply, "topics", timeout_s)
+        return [*map(results.topic_of, found)]
 
     @operation
     async def describe_topic(self, name: str, *, timeout_s: float | None = None) -> TopicStatus:
@@ -373,13 +373,8 @@ class Operations(
         Example:
             lags = {name: tally.admin.describe_group(name).lag for name in tally.admin.list_groups()}
         """
-        found: list[str] = []
-        while True:
-            request = pb.ListGroupsRequest(after=found[-1] if found else "", limit=PAGE)
-            page = (await self._call(request, pb.ListGroupsReply, timeout_s)).groups
-            found += [group.name for group in page]
-            if len(page) < PAGE:
-                return found
+        found = await self._all_by_name(pb.ListGroupsRequest(limit=PAGE), pb.ListGroupsReply, "groups", timeout_s)
+        return [group.name for group in found]
 
     @operation
     async def describe_group(self, name: str, *, timeout_s: float | None = None) -> GroupStatus:
@@ -434,6 +429,7 @@ class Operations(
         offset: int | None = None,
         queue: int | None = None,
         reapply: bool = False,
+        operator: str = "",
         dry_run: bool = False,
         timeout_s: float | None = None,
     ) -> GroupReset:
@@ -448,6 +444,7 @@ class Operations(
             offset: An offset, instead of `to`. It needs `queue` if the topic has several.
             queue: Reset this queue only.
             reapply: Make inboxes apply the messages again. By default they skip those that they have applied.
+            operator: Who asks for it, for the group's log of resets; up to 64 bytes.
             dry_run: Return the plan and change nothing.
             timeout_s: Overrides the client's timeout.
 
@@ -462,6 +459,7 @@ class Operations(
             tally.admin.reset_group("reports", "transfers", to="2h ago", reapply=True)
         """
         request = _reset_request(name, topic, to, offset, queue)
+        request.MergeFrom(built(pb.ResetGroupRequest, operator=operator))
         request.reapply, request.dry_run, request.request_id = reapply, dry_run, secrets.token_hex(16)
         try:
             reply = await self._call(request, pb.ResetGroupReply, timeout_s)

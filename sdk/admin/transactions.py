@@ -8,8 +8,8 @@ from typing import Literal
 
 from tallymq._base.records import checked_id
 from tallymq.admin._calls import Caller, built, check_count, operation, optional_ms
-from tallymq.admin._reading import read, read_all
-from tallymq.admin.messages import PAGE_MAX, place_of
+from tallymq.admin._reading import read
+from tallymq.admin.messages import place_of
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Duration
@@ -182,14 +182,9 @@ class TransactionOperations(Caller):
             producer_group=producer_group,
             after=place_of(after),
         )
-        found: list[Transaction] = []
-        while True:
-            request.limit = min(limit - len(found), PAGE_MAX)
-            reply = await self._call(request, pb.ListTransactionsReply, timeout_s)
-            found += read_all(Transaction, reply.transactions)
-            request.after = reply.next
-            if len(found) >= limit or not reply.next:
-                return read(TransactionList, reply, transactions=tuple(found))
+        pages = await self._pages(request, pb.ListTransactionsReply, "transactions", limit, timeout_s)
+        found = tuple(read(Transaction, each) for page in pages for each in page.transactions)
+        return read(TransactionList, pages[-1], transactions=found)
 
     @operation
     async def describe_transaction(self, transaction_id: str, *, timeout_s: float | None = None) -> TransactionStatus:

@@ -15,7 +15,7 @@ from tallymq._produce.engine import Engine
 from tallymq._transport.channel import Reply
 from tallymq._transport.servers import Servers
 from tallymq.admin import Admin
-from tallymq.admin._calls import operation
+from tallymq.admin._calls import NamedRequest, PagedRequest, operation
 from tallymq.admin._nodes import path_of
 from tallymq.cli.failure import failure_of_call
 from tallymq.exceptions import TallyError
@@ -83,6 +83,16 @@ class CommandAdmin(Admin):
     async def ask_all(self, cluster: Survey, request: Protobuf, reply_type: type[Reply]) -> dict[str, Reply]:
         """Return the replies of those nodes of a survey that give one."""
         return await self._nodes(None).ask_all(cluster, request, reply_type)
+
+    @operation
+    async def pages(self, request: PagedRequest, reply_type: type[Reply], field: str, limit: int) -> list[Reply]:
+        """Like `call`, for the pages that hold up to `limit` items in `field`."""
+        return await self._pages(request, reply_type, field, limit, None)
+
+    @operation
+    async def all_by_name(self, request: NamedRequest, reply_type: type[Protobuf], field: str) -> list[Any]:
+        """Like `call`, for the items in `field` of all pages."""
+        return await self._all_by_name(request, reply_type, field, None)
 
     def _run(self, start: Callable[[Engine], Coroutine[Any, Any, object]]) -> object:
         return self._loop.run(start, writes=self._writes)

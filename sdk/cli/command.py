@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, reduce
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 import click
 from click.core import ParameterSource
@@ -339,28 +339,6 @@ def _write_examples(examples: Sequence[str], formatter: click.HelpFormatter) -> 
         with formatter.section("Examples" if len(examples) > 1 else "Example"):
             for example in examples:
                 formatter.write(f"{'':>{formatter.current_indent}}{example}\n")
-
-
-class Named(Protocol):
-    """An item of a list that is paged by name."""
-
-    @property
-    def name(self) -> str:
-        """The cursor for the next page."""
-
-
-Thing = TypeVar("Thing", bound=Named)
-
-
-def every_page(read_page: Callable[[str], Sequence[Thing]]) -> Iterator[Thing]:
-    """Yield the items of all pages. `read_page` returns up to PAGE items that follow a name, in order."""
-    after = ""
-    while True:
-        page = read_page(after)
-        yield from page
-        if len(page) < PAGE:
-            return
-        after = page[-1].name
 
 
 def confirm(question: str, *, yes: bool) -> None:

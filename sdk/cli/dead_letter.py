@@ -14,7 +14,7 @@ from tallymq._base.dead_letters import RATE_MAX, Request, Walk
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.admin import DeadLetterPosition
 from tallymq.admin._reading import read
-from tallymq.cli.command import PAGE, Group, Run, confirm, parameters, pass_run, yes_option
+from tallymq.cli.command import Group, Run, confirm, parameters, pass_run, yes_option
 from tallymq.cli.delayed import LISTED_MAX
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
@@ -88,11 +88,8 @@ def letter_item(letter: admin.DeadLetter) -> Item:
 
 def _browse(run: Run, request: admin.BrowseDeadLettersRequest, limit: int) -> Iterator[admin.DeadLetter]:
     """Yield up to `limit` dead letters, and leave the place of the next ones in `request.after`."""
-    while limit:
-        request.limit = min(limit, PAGE)
-        reply = run.reader.call(request, admin.BrowseDeadLettersReply)
-        request.after, limit = reply.next, limit - len(reply.dead_letters) if reply.next else 0
-        yield from reply.dead_letters
+    for page in run.reader.pages(request, admin.BrowseDeadLettersReply, "dead_letters", limit):
+        yield from page.dead_letters
 
 
 @dead_letter.command("list", examples=("tallymq dead-letter list accounting transfers --reason Timeout -o json",))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from tallymq._base.formats import time_text
-from tallymq.cli.command import PAGE, Command, Run, for_each, pass_run
+from tallymq.cli.command import Command, Run, for_each, pass_run
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.values import identity, place, valid_text
 from tallymq.proto import admin_pb2 as admin
@@ -34,27 +34,22 @@ def list_delayed(run: Run, topic: str, delayed: bool, limit: int, after: bytes) 
     """List the delayed messages of TOPIC, soonest first. `message get` shows the content of one."""
     if not delayed:
         raise click.UsageError("Pass --delayed. For visible messages, use `tallymq message tail`.")
-    items: list[Item] = []
-    missing: set[int] = set()
-    while len(items) < limit:
-        request = admin.ListDelayedMessagesRequest(topic=topic, after=after, limit=min(limit - len(items), PAGE))
-        reply = run.reader.call(request, admin.ListDelayedMessagesReply)
-        missing.update(reply.missing_shards)
-        items += [
-            {
-                "message_id": each.message_id.hex(),
-                "topic": topic,
-                "queue": each.queue,
-                "delivery_time": time_text(each.delivery_time_ms),
-            }
-            for each in reply.messages
-        ]
-        if not (after := reply.next):
-            break
-    run.say_missing(sorted(missing))
+    request = admin.ListDelayedMessagesRequest(topic=topic, after=after)
+    pages = run.reader.pages(request, admin.ListDelayedMessagesReply, "messages", limit)
+    items = [
+        {
+            "message_id": each.message_id.hex(),
+            "topic": topic,
+            "queue": each.queue,
+            "delivery_time": time_text(each.delivery_time_ms),
+        }
+        for page in pages
+        for each in page.messages
+    ]
+    run.say_missing(sorted({shard for page in pages for shard in page.missing_shards}))
     run.printer.list(items, DELAYED_COLUMNS, "No delayed messages.")
-    if after:
-        run.printer.say(f"There are more: continue with --after {after.hex()}")
+    if pages[-1].next:
+        run.printer.say(f"There are more: continue with --after {pages[-1].next.hex()}")
 
 
 @click.command(cls=Command, examples=("tallymq message cancel 5fca32b1908d4a7e0000000700000000",))

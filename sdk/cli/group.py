@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any
 
 import click
@@ -16,7 +16,6 @@ from tallymq.cli.command import (
     Run,
     confirm,
     delete_each,
-    every_page,
     names_to_delete,
     pass_run,
     yes_option,
@@ -187,12 +186,8 @@ def list_(run: Run) -> None:
 
     The lag is that of the last periodic scan, and is shown for the 100 oldest backlogs. `group show` measures it now.
     """
-
-    def read_page(after: str) -> Sequence[admin.Group]:
-        request = admin.ListGroupsRequest(after=after, limit=PAGE)
-        return run.reader.call(request, admin.ListGroupsReply).groups
-
-    items: list[Item] = [{**group_item(found), **lag_item(found.lags)} for found in every_page(read_page)]
+    groups = run.reader.all_by_name(admin.ListGroupsRequest(limit=PAGE), admin.ListGroupsReply, "groups")
+    items: list[Item] = [{**group_item(found), **lag_item(found.lags)} for found in groups]
     if not run.printer.for_programs:
         items = [*map(with_drain_text, items)]
     run.printer.list(items, (*GROUP_COLUMNS, *LAG_COLUMNS), "No consumer groups.")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, cast
 
 import click
@@ -18,7 +18,6 @@ from tallymq.cli.command import (
     Run,
     confirm,
     delete_each,
-    every_page,
     names_to_delete,
     pass_run,
     yes_option,
@@ -318,12 +317,7 @@ def _warning(before: admin.Topic, after: admin.Topic) -> str:
 @pass_run
 def list_(run: Run) -> None:
     """List all topics."""
-
-    def read_page(after: str) -> Sequence[admin.Topic]:
-        request = admin.ListTopicsRequest(after=after, limit=PAGE)
-        return run.reader.call(request, admin.ListTopicsReply).topics
-
-    topics = list(every_page(read_page))
+    topics = run.reader.all_by_name(admin.ListTopicsRequest(limit=PAGE), admin.ListTopicsReply, "topics")
     run.printer.list([topic_item(found) for found in topics], _columns(*topics), "No topics.")
 
 

@@ -14,12 +14,13 @@ from google.protobuf.message_factory import GetMessageClass
 
 from tallymq.exceptions import ConfigurationError
 from tallymq.memory import filters
+from tallymq.memory.checks import Checks
 from tallymq.memory.consumers import Consumers
 from tallymq.memory.state import State
+from tallymq.memory.transactions import Transactions
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic import dead_letters, delayed, resets, search
-from tallymq.proto.broker_logic.encoding import transaction_message
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.group_options import check_update, update_of
 from tallymq.proto.broker_logic.groups import (
@@ -47,18 +48,19 @@ from tallymq.proto.broker_logic.topics import (
     topic_message,
     update_command,
 )
-from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_id, check_name, check_optional_name
+from tallymq.proto.broker_logic.validation import LIMIT_DEFAULT, LIMIT_MAX, check_id, check_name, check_optional_name
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.metadata.topic import updated
 from tallymq.txn.model import commands
 from tallymq.txn.model.answers import GroupInfo, GroupQueueInfo, QueueInfo, TopicInfo
-from tallymq.txn.model.outcomes import Cancelled, DeadLettersRemoved, GroupDropped, QueueDropped
+from tallymq.txn.model.outcomes import Cancelled, DeadLettersDropped, DeadLettersRemoved, GroupDropped, QueueDropped
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, TopicPolicy
 from tallymq.txn.queries import lookup, retention
 from tallymq.txn.queries import resets as reset_queries
 from tallymq.txn.queries.delayed import delayed_messages
 
+NEEDS_A_NODE = "It has only topics, groups, messages and transactions. Use a real node."
 REMOVED_AT_ONCE = 1_000
 ALL = 1 << 31
 """A page size that holds everything."""
@@ -67,19 +69,22 @@ ALL = 1 << 31
 class Admin:
     """Answers the calls of the Admin service."""
 
-    def __init__(self, state: State, consumers: Consumers) -> None:
+    def __init__(self, state: State, consumers: Consumers, checks: Checks) -> None:
         self._state = state
         self._view = state.shard.view
         self._consumers = consumers
+        self._checks = checks
+        self._transactions = Transactions(state)
         self._expiring: dict[str, bool] = {}
         """The groups that can expire, each with whether it had consumers when last looked at."""
         self._drain = DrainEstimator()
 
     def answer(self, call: str, raw: bytes) -> Protobuf:
         """Decode a request and pass it to the method that is named after its call."""
-        method = getattr(self, re.sub(r"(?<=.)(?=[A-Z])", "_", call).lower(), None)
+        name = re.sub(r"(?<=.)(?=[A-Z])", "_", call).lower()
+        method = getattr(self, name, None) or getattr(self._transactions, name, None)
         if method is None:
-            raise ConfigurationError(f"A broker in memory does not support {call}.", hint="Use a real node.")
+            raise ConfigurationError(f"A broker in memory does not support {call}.", hint=NEEDS_A_NODE)
         request_type = GetMessageClass(pb.DESCRIPTOR.services_by_name["Admin"].methods_by_name[call].input_type)
         reply: Protobuf = method(request_type.FromString(raw))
         return reply
@@ -243,6 +248,17 @@ class Admin:
             pass
         return search.found_reply(found)
 
+    def browse(self, request: pb.BrowseRequest) -> frames_pb2.BrowseReply:
+        """Read messages without leasing them."""
+        queue = lookup.queue(self._view, request.topic, request.queue)
+        offset = max(0, queue.next_offset - request.from_end) if queue and request.from_end else request.offset
+        found = self.find_messages(
+            pb.FindMessagesRequest(
+                topic=request.topic, queue=request.queue, offset=offset, records_max=request.records_max
+            )
+        )
+        return frames_pb2.BrowseReply(deliveries=found.deliveries, next_offset=found.next_offset)
+
     def list_groups(self, request: pb.ListGroupsRequest) -> pb.ListGroupsReply:
         """Return a page of groups."""
         found = [each.info for each in lookup.group_records(self._view, request.after, ALL) if each.info is not None]
@@ -300,6 +316,33 @@ class Admin:
 
     # Dead letters.
 
+    def list_dead_letters(self, request: pb.ListDeadLettersRequest) -> pb.ListDeadLettersReply:
+        """Return dead letters without their records."""
+        self._group(request.group)
+        queues, limit = range(len(self._topic(request.topic).queue_shards)), request.limit or LIMIT_DEFAULT
+        found = [
+            each
+            for queue in queues
+            for each in lookup.dead_letters(self._view, request.group, request.topic, queue, -1, limit)
+        ]
+        return pb.ListDeadLettersReply(dead_letters=map(dead_letters.letter_message, found[:limit]))
+
+    def delete_dead_letters(self, request: pb.DeleteDeadLettersRequest) -> pb.DeleteDeadLettersReply:
+        """Delete the oldest dead letters of a queue."""
+        self._group(request.group)
+        topic, until_ms = self._topic(request.topic), request.until_time_ms or self._state.now_ms
+        if request.queue >= len(topic.queue_shards):
+            raise Refused(Error.UNKNOWN_QUEUE, topic.name)
+        if lookup.group_queue(self._view, request.group, topic.name, request.queue) is None:
+            return pb.DeleteDeadLettersReply()
+        result = self._state.require(
+            commands.DropDeadLetters(
+                request.group, topic.name, topic.topic_id, request.queue, until_ms, REMOVED_AT_ONCE
+            )
+        )
+        assert isinstance(result, DeadLettersDropped), "the result type of DropDeadLetters"
+        return pb.DeleteDeadLettersReply(deleted=result.dropped, left=result.left, more=not result.complete)
+
     def browse_dead_letters(self, request: pb.BrowseDeadLettersRequest) -> pb.BrowseDeadLettersReply:
         """Return a page of dead letters with their records."""
         return dead_letters.listed_message(self._dead_letter_page(request).listed())
@@ -347,9 +390,7 @@ class Admin:
 
     # Transactions.
 
-    def get_transaction(self, request: pb.GetTransactionRequest) -> pb.GetTransactionReply:
-        """Return a transaction, without its history."""
-        found = lookup.transaction(self._view, request.transaction_id)
-        if found is None:
-            raise Refused(Error.UNKNOWN_TRANSACTION)
-        return pb.GetTransactionReply(transaction=transaction_message(self._state.shard.transaction(*found)))
+    def check_transaction(self, request: pb.CheckTransactionRequest) -> pb.CheckTransactionReply:
+        """Make a check due now."""
+        group = self._transactions.make_due(request.transaction_id)
+        return pb.CheckTransactionReply(sessions=self._checks.sessions_of(group))

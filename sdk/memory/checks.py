@@ -127,6 +127,10 @@ class Checks:
         """The number of unanswered checks."""
         return sum(session.asked for session in self._sessions)
 
+    def sessions_of(self, group: str) -> int:
+        """Return how many sessions a producer group has."""
+        return sum(session.belongs_to(group) for session in self._sessions)
+
     def joined(self, session: Session) -> None:
         """Add a session, and repeat its group's unanswered checks at once."""
         self._sessions.append(session)

@@ -79,7 +79,7 @@ class Core:
         self.state = State(bytes_max, check_after_ms, orphan_after_ms)
         self.consumers = Consumers(self.state)
         self.checks = Checks(self.state)
-        self.admin = Admin(self.state, self.consumers)
+        self.admin = Admin(self.state, self.consumers, self.checks)
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:

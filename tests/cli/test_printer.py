@@ -122,6 +122,7 @@ def test_the_document_names_every_field_that_is_printed(tallymq: Tallymq, server
                   ("node", "remove", "n", "--dry-run")):  # fmt: skip
         shown = tallymq(*words, "-o", "json")
         assert shown.code == 0
-        missing = {key for key in keys(shown.data) if f"`{key}`" not in text and f"{key}," not in text}
+        names = {key.removesuffix("_str") for key in keys(shown.data)}
+        missing = {key for key in names if f"`{key}`" not in text and f"{key}," not in text}
         missing = {key for key in missing if f", {key}}}" not in text}
         assert missing == set(), words
