@@ -32,6 +32,7 @@ from h2.errors import ErrorCodes
 from h2.events import RemoteSettingsChanged, StreamReset
 from h2.exceptions import NoAvailableStreamIDError
 from h2.exceptions import ProtocolError as Http2Error
+from hyperframe.frame import GoAwayFrame
 
 from tallymq._base.credential import CredentialSource, local_only
 from tallymq._transport.attempts import Attempts
@@ -149,6 +150,7 @@ class _Http2(H2Protocol):
         self._keepalive = Keepalive(self._ping, self._unsent, lambda: self.abort("no answer to a ping"))
         self.processor.processors[RemoteSettingsChanged] = self._settings_received
         self.processor.processors[StreamReset] = self._reset_received
+        self.connection._connection._frame_dispatch_table[GoAwayFrame] = self._goaway_received
         # The peer may have reset it already; connection_lost follows then.
         if (connection := transport.get_extra_info("socket")) is not None:
             with contextlib.suppress(OSError):
@@ -173,6 +175,30 @@ class _Http2(H2Protocol):
         else:
             # A writer that waits for flow control finds the stream closed.
             stream.window_updated.set()
+
+    def _goaway_received(self, frame: GoAwayFrame) -> tuple[list[Any], list[Any]]:
+        """Let the streams that the peer has accepted go on after a graceful GOAWAY. h2 would end them all.
+
+        Proxies send one routinely: nginx after 1,000 requests. Deliveries in flight would wait for their leases.
+        """
+        http2 = self.connection._connection
+        if frame.error_code != ErrorCodes.NO_ERROR:
+            return http2._receive_goaway_frame(frame)
+        # This also stops a call that has chosen the connection but has not opened its stream yet.
+        http2.highest_outbound_stream_id = http2.HIGHEST_ALLOWED_STREAM_ID
+        for number, stream in self.processor.streams.items():
+            if number > frame.last_stream_id:
+                stream.__terminated__("the peer takes no more calls on this connection")
+        return [], []
+
+    @property
+    def is_retired(self) -> bool:
+        """Whether no stream can be opened: after a GOAWAY, or after 2^30 streams (12 days at 1,000 per second)."""
+        try:
+            self.connection._connection.get_next_available_stream_id()
+        except NoAvailableStreamIDError:
+            return True
+        return False
 
     def data_received(self, data: bytes) -> None:
         self._keepalive.received()
@@ -203,6 +229,9 @@ class _Http2(H2Protocol):
 
     def _ping(self) -> None:
         if self.connection.is_closing():
+            return
+        if self.is_retired and not self.processor.streams:
+            self.abort()
             return
         self._pings += 1
         http2 = self.connection._connection
@@ -254,14 +283,13 @@ class _Connection(Channel):
         self.connect_reason = ""
         """The same in a few words, without the address."""
 
+    @property
+    def _connected(self) -> bool:
+        """Whether a call can begin. A retired connection stays in `live` for the streams that it still has."""
+        return super()._connected and not cast("_Http2", self._protocol).is_retired
+
     async def __connect__(self) -> H2Protocol:
         """Return the open connection, connecting if needed. Raises Unreachable."""
-        if self._protocol is not None and self._connected:
-            try:
-                self._protocol.connection._connection.get_next_available_stream_id()
-            except NoAvailableStreamIDError:
-                # An HTTP/2 connection has 2^30 stream ids: 12 days at 1,000 calls per second.
-                self._protocol.processor.close("The connection has run out of stream ids")
         if not self._connected:
             if self.connecting is None or self.connecting.done():
                 self.connect_error = self.connect_error or self._describe("no answer")
@@ -312,6 +340,8 @@ class _Connection(Channel):
     def close(self) -> None:
         if self.connecting is not None:
             self.connecting.cancel()
+        for protocol in self.live - {self._protocol}:
+            protocol.abort()
         super().close()
 
 
