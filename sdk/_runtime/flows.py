@@ -34,6 +34,7 @@ from tallymq.databases.adapter import (
     has_savepoints,
     reads_mark_with_markers,
 )
+from tallymq.databases.identity import identify
 from tallymq.databases.savepoints import Savepoints, Stop
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError
 from tallymq.proto.headers import PG_XACT_HEADER
@@ -241,6 +242,17 @@ def _require_not_undone(work: Work) -> Flow[None]:
         yield from _write(work, undone.need_mark())
     elif (yield DatabaseCall(lambda: adapter.is_undone(work.connection))):
         raise undone.undone()
+
+
+def require_checkers_database(work: Work) -> Flow[None]:
+    """Raise ConfigurationError if a check would not find a handler's commit, and would roll its messages back."""
+    own = yield from _write(work, identify(work.adapter.dialect, work.by_status))
+    if own != (yield EngineCall(lambda runtime: runtime.identify_checker())):
+        raise ConfigurationError(
+            "The handler has published on its db, but its inbox is another database or schema than checker=. The "
+            "messages would be lost if the process died, so the transaction was rolled back.",
+            hint="Run this handler on a client whose checker= is the inbox's database, with a group= of its own.",
+        )
 
 
 @tracing.flow("store")

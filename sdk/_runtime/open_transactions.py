@@ -8,9 +8,10 @@ from contextlib import contextmanager
 
 from tallymq._base.settings import Settings
 from tallymq._runtime import flows
-from tallymq._runtime.flows import EngineCall, Work
+from tallymq._runtime.flows import EngineCall, Flow, Work
 from tallymq._runtime.runtime import Runtime
 from tallymq.databases.adapter import Adapter
+from tallymq.exceptions import ClosedError
 
 
 class OpenTransactions:
@@ -45,9 +46,11 @@ class OpenTransactions:
 class HandlerSender:
     """Commits what handlers publish together with their effects and inbox rows: see `inbox.Sender`."""
 
-    def __init__(self, transactions: OpenTransactions, runtime: Runtime) -> None:
+    def __init__(self, transactions: OpenTransactions, runtime: Runtime, *, inbox_is_checker: bool) -> None:
         self._transactions = transactions
         self._runtime = runtime
+        self._is_verified = inbox_is_checker
+        """Whether checks are known to look at the inbox's database."""
 
     @contextmanager
     def collect(self, adapter: Adapter, connection: object) -> Iterator[Work]:
@@ -62,15 +65,24 @@ class HandlerSender:
 
     def commit(self, work: Work) -> None:
         """Commit from a handler's thread."""
-        flows.run(flows.finish(work), self._from_thread)
+        flows.run(self._finish(work), self._from_thread)
 
     async def commit_async(self, work: Work) -> None:
         """Commit on the engine's loop."""
-        await flows.run_async(flows.finish(work), self._runtime)
+        await flows.run_async(self._finish(work), self._runtime)
+
+    def _finish(self, work: Work) -> Flow[None]:
+        if work.outgoing and not self._is_verified:
+            yield from flows.require_checkers_database(work)
+            self._is_verified = True
+        yield from flows.finish(work)
 
     def _from_thread(self, call: EngineCall) -> object:
         if call is flows.OPEN:
             return None
+        if self._runtime.engine.closed:
+            # The handler has outlasted the shutdown. The loop may never run again.
+            raise ClosedError("The client is closed.")
         started = call.on(self._runtime)
 
         async def wait() -> object:

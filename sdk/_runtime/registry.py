@@ -49,7 +49,8 @@ class Registry:
         """The length of `consumers` at the last start()."""
         self._bound: list[type[Any]] = []
         self._transactions = OpenTransactions(settings, self.by_status)
-        self._inbox: Source | None = None if inbox is None else source_of(inbox)
+        self._checker_argument = checker
+        self._inbox: Source | None = None if inbox is None else self._inbox_source(inbox)
         if self.checker is not None:
             self._require_group("checker=")
             if self.checker.gives_sessions:
@@ -81,8 +82,12 @@ class Registry:
                 hint="Give the client a URL, an engine, a pool, or a function that connects to the same database.",
             )
 
-    def _sender(self, runtime: Runtime) -> HandlerSender:
-        return HandlerSender(self._transactions, runtime)
+    def _inbox_source(self, inbox: object) -> Source:
+        """Return the checker's own source for the same argument, which spares comparing the two databases."""
+        return self.checker if self.checker is not None and inbox == self._checker_argument else source_of(inbox)
+
+    def _sender(self, runtime: Runtime, inbox: Source | None) -> HandlerSender:
+        return HandlerSender(self._transactions, runtime, inbox_is_checker=inbox is self.checker)
 
     def _transaction_on(self, connection: object, timeout_s: float | None) -> Work:
         """Return a new transaction for a block, or the handler's if `connection` is a handler's `db`."""
@@ -238,7 +243,7 @@ class Registry:
         """
         subscribed = subscribe_spec(topic, group, **options)
         _check_handler_options(concurrency, batch, group_commit, handler_timeout_s)
-        source = self._inbox if inbox is None else source_of(inbox)
+        source = self._inbox if inbox is None else self._inbox_source(inbox)
 
         def register(handler: AnyHandler) -> AnyHandler:
             check_function(handler, "handler")

@@ -27,6 +27,7 @@ from tallymq._transactions.outbox import Outbox
 from tallymq._transactions.relay import Relay
 from tallymq._transactions.sessions import Sessions
 from tallymq.databases.checker import HANGING_MAX, Checker
+from tallymq.databases.identity import Identity, identify
 from tallymq.databases.outbox import probe_outbox
 from tallymq.databases.sources import Source
 from tallymq.databases.status import StatusChecker
@@ -48,7 +49,7 @@ class Registrations(Protocol):
     functions: dict[str, CheckFunction]
     consumers: list[ConsumerSpec]
 
-    def _sender(self, runtime: Runtime) -> Sender: ...
+    def _sender(self, runtime: Runtime, inbox: Source | None) -> Sender: ...
 
 
 def _unchanged(outgoing: Outgoing) -> Outgoing:
@@ -146,7 +147,8 @@ class Runtime:
             if number not in self._started:
                 spec = await _with_inbox_kind(registered)
                 await self._probe_inbox(spec)
-                consumer = Consumer(self.engine, replace(spec, sender=self._registry._sender(self)), self._isolation)
+                sender = self._registry._sender(self, spec.source)
+                consumer = Consumer(self.engine, replace(spec, sender=sender), self._isolation)
                 await consumer.start(deadline)
                 self._started[number] = consumer
 
@@ -171,6 +173,14 @@ class Runtime:
                 await worker.close(wait=False)
         elif source is not None:
             await probe(Checker(source, self._executor).run(lambda _dialect: probe_inbox()), "tallymq_inbox")
+
+    async def identify_checker(self) -> Identity:
+        """Return which database the checks look at. Raises Unavailable."""
+        assert self._startup_checker is not None
+        try:
+            return await self._startup_checker.run_in_time(lambda dialect: identify(dialect, self._registry.by_status))
+        except Exception as error:
+            raise Unavailable(f"The database of checker= did not answer: {type(error).__name__}: {error}") from error
 
     def _wake_relay(self) -> None:
         if self._relay is not None:

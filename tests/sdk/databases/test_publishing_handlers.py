@@ -1,15 +1,19 @@
 """A handler's effect, its inbox row and the messages that it publishes on `db` commit together, once."""
 
+import asyncio
 import contextlib
 import sqlite3
+import threading
 
+import psycopg
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Reject, Retry, Tally
+from tests.sdk import adapters
 from tests.sdk.adapters import ADD, done, entered, raise_if
 from tests.sdk.conftest import balance
 from tests.sdk.databases.test_adapters import WAIT_S, Running, kit, publish  # noqa: F401 - a fixture
-from tests.support.waiting import wait_for
+from tests.support.waiting import until, wait_for
 
 ONCE = Retry(1, "1s")
 
@@ -119,3 +123,77 @@ def test_publishing_needs_an_open_transaction_and_a_checker(place, path):
             for connection in (connections[0], unrelated):
                 with pytest.raises(ConfigurationError, match="no transaction open"):
                     tally.publish(connection, "answers", 1)
+
+
+def handled_once(place, **databases):
+    """Run a publishing handler on one message. Return its answers, and the reasons of dead letters."""
+    with Tally(place.url, group="bank-b", **databases) as tally:
+
+        @tally.consumer("transfers", group="bank-b", retry=ONCE)
+        def credit(message, db):
+            db.cursor().execute(ADD + "1")
+            tally.publish(db, "answers", 1)
+
+        tally.publish("transfers", 1)
+        tally.start()
+        place.wait_until_idle(WAIT_S)
+    return answers(place), [letter.reason for letter in place.dead_letters("transfers", "bank-b")]
+
+
+def test_a_handler_cannot_publish_from_a_database_that_no_check_looks_at(place, path, tmp_path):
+    other = adapters.sqlite_bank(tmp_path / "other.db")
+    other.prepare()
+    sent, (reason,) = handled_once(place, checker=other.url(), inbox=f"sqlite:///{path}")
+    assert "another database or schema than checker=" in reason
+    assert (sent, balance(path)) == ([], 1_000)
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize(("check_by", "sent"), [("marker", []), ("pg_xact_status", [1])])
+def test_another_schema_matters_only_for_markers(place, postgres, check_by, sent):
+    bank = adapters.postgres_bank(postgres)
+    bank.prepare()
+    with bank.connect() as db:
+        db.execute("CREATE SCHEMA IF NOT EXISTS elsewhere")
+    url = bank.url() + "?options=-csearch_path%3Delsewhere"
+    adapters.Bank("postgresql", lambda: psycopg.connect(url)).prepare()
+    assert handled_once(place, checker=url, inbox=bank.url(), check_by=check_by)[0] == sent
+
+
+@pytest.mark.sample(6)
+async def test_the_inbox_and_the_checker_may_reach_one_database_in_different_ways(kit, place):  # noqa: F811 - a fixture
+    tally = kit.client(place.url, group="bank-b", checker=kit.bank.connect, inbox=kit.where)
+
+    async def answer(message, db):
+        tally.publish(db, "answers", 1)
+
+    await publish(kit, tally, 1)
+    tally.consumer("transfers", group="bank-b", retry=ONCE)(kit.as_handler(answer))
+    async with Running(tally, kit):
+        await place.until_idle(WAIT_S)
+    assert answers(place) == [1]
+
+
+def test_a_handler_that_outlasts_its_client_and_its_loop_releases_its_transaction(place, path):
+    began, closed = threading.Event(), threading.Event()
+    tally = client(place, path, AsyncTally, shutdown_timeout_s=0.01)
+
+    @tally.consumer("transfers", group="bank-b")
+    def credit(message, db):
+        db.execute(ADD + "1")
+        tally.publish(db, "answers", 1)
+        began.set()
+        closed.wait(WAIT_S)
+
+    async def run():
+        async with tally:
+            await tally.publish("transfers", 1)
+            await tally.start()
+            await until(began.is_set)
+
+    with contextlib.closing(asyncio.new_event_loop()) as loop:
+        loop.run_until_complete(run())
+        closed.set()
+        with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as db:
+            db.execute("BEGIN IMMEDIATE")
+    assert (answers(place), balance(path)) == ([], 1_000)
