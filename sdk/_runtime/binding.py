@@ -33,7 +33,7 @@ from tallymq.databases.sqlalchemy import (
     note_markers,
     rolled_back,
 )
-from tallymq.databases.sqlalchemy_savepoints import follow
+from tallymq.databases.sqlalchemy_savepoints import follow, on_rollback_of_open_savepoint
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
 
@@ -209,10 +209,29 @@ class Binding:
         pending.has_committed = True
         try:
             while pending.stored:
-                self._drive(flows.committed(pending.stored.pop(0)))
+                work = pending.stored.pop(0)
+                if work.by_status:
+                    self._follow_outer_savepoints(session.get_bind(), work)
+                self._drive(flows.committed(work))
         except SimulatedCrash as crash:
             # Raise it after the session has returned its connection. The test did not ask for a connection leak.
             pending.crash = crash
+
+    def _follow_outer_savepoints(self, bind: Engine | Connection, work: Work) -> None:
+        """Roll a joined session's half messages back with a savepoint around it. pg_xact_status does not show that."""
+        if not isinstance(bind, Connection) or not bind.in_nested_transaction():
+            return
+
+        def withdraw() -> None:
+            try:
+                for handle in work.handles:
+                    self._drive(flows.decide(handle, False, work.timeout_s))
+            except BaseException:
+                # The outer transaction must not commit, whoever catches the error.
+                bind.invalidate()
+                raise
+
+        on_rollback_of_open_savepoint(bind, withdraw)
 
     def _after_transaction_end(self, session: Session, transaction: SessionTransaction) -> None:
         pending = self._pending(session)

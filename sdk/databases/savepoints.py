@@ -7,7 +7,7 @@ Following may begin as late as the first message: an unknown savepoint is older 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Self
 
 Stop = Callable[[], object]
@@ -21,6 +21,14 @@ _STATEMENT = re.compile(
     )\b\s*(?:["'`\[](?P<quoted>[^"'`\]]+).|(?P<name>[\w$]+))\s*;?""",
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
+_OTHER_STATEMENT = re.compile(
+    r"""(?: [^;'"`$/-]++
+      | (?<=\bE)'(?:[^'\\]|\\.|'')*+' | '[^'\\]*+' | "[^"\\]*+" | `[^`]*+` | (\$(?:[^\W\d]\w*)?\$).*?\1
+      | /\*.*?\*/ | --[^\n]*+ | [$/-]
+    )*+;""",
+    re.IGNORECASE | re.VERBOSE | re.DOTALL,
+)
+"""Does not match past a backslash in a plain string, whose meaning depends on the database and its settings."""
 
 
 class Savepoints:
@@ -53,10 +61,9 @@ class Savepoints:
             self._withdraw(position)
 
     def executed(self, sql: object) -> None:
-        """Record a statement that succeeded. Only SAVEPOINT, RELEASE and ROLLBACK TO have an effect."""
-        at = 0
-        while isinstance(sql, str) and (found := _STATEMENT.match(sql, at)):
-            at, name = found.end(), (found["quoted"] or found["name"]).lower()
+        """Record statements that succeeded. Only SAVEPOINT, RELEASE and ROLLBACK TO have an effect."""
+        for found in _savepoint_statements(sql) if isinstance(sql, str) else ():
+            name = (found["quoted"] or found["name"]).lower()
             if found["set"]:
                 self._named.append((name, self._count()))
                 continue
@@ -71,3 +78,13 @@ class Savepoints:
         """Forget the positions, because the list of messages has been emptied."""
         self._named.clear()
         self._blocks.clear()
+
+
+def _savepoint_statements(sql: str) -> Iterator[re.Match[str]]:
+    at = 0
+    while True:
+        if found := _STATEMENT.match(sql, at):
+            yield found
+        elif sql.find(";", at) < 0 or not (found := _OTHER_STATEMENT.match(sql, at)):
+            return
+        at = found.end()

@@ -121,8 +121,9 @@ class _Written(Stored, Withdrawable):
         """Without a marker, roll the half message back now: a check sees only the outcome of the whole transaction.
 
         If that fails, closing the connection keeps the transaction from committing, whichever block catches the error.
+        Tests may have run this callback already, or closed the client before TestCase rolls its own savepoint back.
         """
-        if self._xact_header:
+        if self._xact_header and self._claim is not None and _blocks_of_program(self._work.connection):
             try:
                 self._client._drive(flows.decide(self._work.opened[0], False, self._work.timeout_s))
             except BaseException:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 from django.db import Error, transaction
+from django.test import TestCase
 from django.test.utils import override_settings
 
 from tallymq import TallyError
@@ -77,3 +78,17 @@ def test_nothing_is_sent_if_postgresql_rolls_back_at_commit(world: World) -> Non
             world.ask(DUPLICATE)
     world.place.advance(6.1)
     assert (world.balance(), world.settled(), world.bodies()) == (1_000, [("rolled back", "check")], [])
+
+
+def test_the_rollback_after_a_test_case_does_not_contact_the_broker(world: World) -> None:
+    from tallymq.django import publish
+
+    whole_class, one_test = transaction.atomic(using=world.alias), transaction.atomic(using=world.alias)
+    whole_class._from_testcase = one_test._from_testcase = True
+    with whole_class, one_test:
+        with TestCase.captureOnCommitCallbacks(using=world.alias, execute=True), transaction.atomic(using=world.alias):
+            publish("transfers", "committed for the test")
+        assert world.bodies() == ["committed for the test"]
+        publish("transfers", "left in doubt")
+        world.tally.close()
+        transaction.set_rollback(True, using=world.alias)

@@ -6,7 +6,7 @@ import sqlite3
 import psycopg
 import pytest
 import sqlalchemy
-from sqlalchemy.orm import sessionmaker
+from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import ConfigurationError, Tally
 from tallymq.databases.savepoints import Savepoints
@@ -26,6 +26,10 @@ from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401
         ([1, "SAVEPOINT savepoint_1", 2, "ROLLBACK TO savepoint_1"], [1]),
         ([1, "SAVEPOINT inner_one", 2, "ROLLBACK TO older_than_all"], []),
         ([1, "SELECT 'ROLLBACK TO a'", "/* ROLLBACK TO a */ SELECT 1", b"bytes"], [1]),
+        ([1, "UPDATE t SET a = 'it''s; fine'; SAVEPOINT a", 2, "ROLLBACK TO a"], [1]),
+        ([1, "SAVEPOINT a", 2, "DELETE FROM t -- it's empty\n; ROLLBACK TO a; SELECT 1"], [1]),
+        ([1, "SELECT '; ROLLBACK TO a', $x$ $$; ROLLBACK TO a $x$, E'\\'; ROLLBACK TO a' /*; ROLLBACK TO a */"], [1]),
+        ([1, "SELECT 'it\\'s; ROLLBACK TO a; in MySQL'"], [1]),
     ],
 )
 def test_statements_move_the_end_of_the_list(script, kept):
@@ -136,3 +140,43 @@ def test_a_block_fails_if_the_error_in_its_savepoint_ended_the_whole_transaction
                 db.execute(DUPLICATE.replace("INSERT", "INSERT OR ROLLBACK"))
             db.execute(ADD + "1")
         assert db.execute("SELECT balance FROM account").fetchall() == [(1_000,)]
+
+
+@pytest.mark.parametrize("mode", ["conditional_savepoint", "create_savepoint"])
+def test_the_savepoints_of_a_session_on_the_blocks_connection_withdraw_before_their_first_statement(path, place, mode):
+    engine = sqlalchemy.create_engine(f"sqlite:///{path}")
+    with Tally(place.url, group="bank-a", checker=engine) as tally, engine.connect() as db:
+        with tally.transaction(db) as tx, Session(db, join_transaction_mode=mode) as session:
+            with session.begin():
+                tx.publish("transfers", "kept")
+                with contextlib.suppress(sqlalchemy.exc.IntegrityError), session.begin_nested():
+                    tx.publish("transfers", "nested")
+                    adapters.on_session(session, DUPLICATE)
+            if mode == "create_savepoint":
+                with contextlib.suppress(sqlalchemy.exc.IntegrityError), session.begin():
+                    tx.publish("transfers", "the session's transaction is a savepoint")
+                    adapters.on_session(session, DUPLICATE)
+        place.wait_until_idle(WAIT_S)
+        assert [message.text() for message in place.messages("transfers")] == ["kept"]
+    engine.dispose()
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("check_by", ["marker", "pg_xact_status"])
+def test_an_outer_savepoint_withdraws_what_a_joined_session_has_committed(postgres, place, check_by):
+    bank = adapters.postgres_bank(postgres)
+    bank.prepare()
+    engine = sqlalchemy.create_engine(bank.url("psycopg"))
+    sessions = sessionmaker()
+    with Tally(place.url, group="bank-a", checker=engine, check_by=check_by) as tally, engine.connect() as db:
+        tally.bind(sessions)
+        with db.begin():
+            for body in ("kept", "withdrawn"):
+                with contextlib.suppress(KeyError), db.begin_nested():
+                    with sessions(bind=db) as session, session.begin():
+                        tally.publish(session, "transfers", body)
+                    adapters.raise_if(KeyError() if body == "withdrawn" else None)
+        place.advance(6.1)
+        place.wait_until_idle(WAIT_S)
+        assert [message.text() for message in place.messages("transfers")] == ["kept"]
+    engine.dispose()

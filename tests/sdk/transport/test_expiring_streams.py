@@ -6,7 +6,7 @@ import time
 import grpc
 import pytest
 
-from tallymq import AsyncTally
+from tallymq import AsyncTally, Decision
 from tallymq._produce import dispatch
 from tallymq._transport import nodes
 from tallymq._transport.channel import MESSAGING, Channels
@@ -64,10 +64,15 @@ async def test_streams_are_replaced_without_a_pause(tmp_path, monkeypatch, forwa
         def token():
             return issuer.token(exp=expires if time.time() < expires else expires + 600)
 
-        tally = AsyncTally(users.url, credential=token, forwarding=forwarding, timeout_s=SECONDS)
+        tally = AsyncTally(
+            users.url, group="shop", credential=token, forwarding=forwarding, timeout_s=SECONDS, check_after_s=1
+        )
+        tally.check("orders")(lambda half: Decision.COMMIT)
         tally.consumer("orders", group="shipping", lease_s=10 * SECONDS)(lambda message: received.add(message.offset))
         async with tally:
             await tally.start()
             while time.time() < expires + 0.2:
                 sent += len(await asyncio.gather(*(tally.publish("orders", b"m") for _ in range(5))))
             await until(lambda: len(received) == sent)
+            await tally.prepare("orders", b"only a check on the new session commits this")
+            await until(lambda: len(received) == sent + 1)
