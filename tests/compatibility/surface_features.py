@@ -34,7 +34,7 @@ def features(folder: Path, source: str) -> dict:
         node, gateway = cluster.nodes[0], create_gateway(cluster)
         with Cluster([node, gateway]):
             for server in (node, gateway):
-                server.program, server.environment = surface_peers.PROGRAM, {"PEER_CALLS": str(folder / "calls")}
+                server.program, server.environment = surface_peers.PROGRAM, surface_peers.environment(folder / "calls")
                 server.start()
             cli = NotingCli(node.client_address)
             _offline(cli, folder)

@@ -2,7 +2,9 @@
 except that it writes the schema of each call that it serves into the folder $PEER_CALLS.
 """
 
+import contextlib
 import inspect
+import itertools
 import json
 import os
 import runpy
@@ -39,15 +41,35 @@ def _schemas(arguments: object, result: object) -> dict:
     return {"arguments": msgspec.json.schema(arguments), "result": msgspec.json.schema(result)}
 
 
+def environment(folder: Path) -> dict[str, str]:
+    """Return the environment of a server that writes its calls into `folder`."""
+    from tests.compatibility.test_forwarded_calls import SIGNATURES
+
+    return {"PEER_CALLS": str(folder), "PEER_CALL_NAMES": " ".join(SIGNATURES)}
+
+
+def _note(method: str, signature) -> None:
+    schemas = _schemas(signature.arguments.type, signature.result.type)
+    Path(os.environ["PEER_CALLS"], f"{method}.json").write_bytes(msgspec.json.encode(schemas))
+
+
 def main() -> None:
-    register = Rpc.register
+    register, connected, endpoints = Rpc.register, Rpc.connected, set()
 
-    def note_and_register(rpc, method, signature, *rest, **options):
-        schemas = _schemas(signature.arguments.type, signature.result.type)
-        Path(os.environ["PEER_CALLS"], f"{method}.json").write_bytes(msgspec.json.encode(schemas))
-        return register(rpc, method, signature, *rest, **options)
+    def note_and_register(rpc, method, signature, handler):
+        endpoints.add(rpc)
+        _note(method, signature)
+        register(rpc, method, signature, handler)
 
-    Rpc.register = note_and_register
+    def note_operations_and_connect(rpc, peer):
+        # Operations are not registered but looked up by name. A node has them all by the time a gateway connects.
+        for endpoint, method in itertools.product(endpoints, os.environ["PEER_CALL_NAMES"].split()):
+            with contextlib.suppress(Exception):  # A call that nobody serves is reported as gone.
+                _note(method, endpoint.serve_others(method)[0])
+        endpoints.clear()
+        connected(rpc, peer)
+
+    Rpc.register, Rpc.connected = note_and_register, note_operations_and_connect
     runpy.run_module("tallymq.service", run_name="__main__")
 
 
