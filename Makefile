@@ -85,8 +85,9 @@ demo-console: $(or $(wildcard .venv/installed),.venv/runs) ## The banks on three
 demo-cluster: .venv/installed ## Transfers on three nodes, PostgreSQL and MariaDB (LONG=1: the long run)
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.transfers $(if $(LONG),--long)
 
-bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1: 100,000 transfers, 504 kills)
-	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.two_banks $(if $(LONG),--long)
+# LONG=1: 100,000 transfers and 504 kills.
+bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1; MODE=outbox or relay)
+	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.two_banks $(if $(LONG),--long) $(if $(MODE),--mode $(MODE))
 
 # Each file runs in one process, so that its tests share their servers.
 PYTEST := $(BIN)/python -m pytest

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.workloads.bank_books import Books, execute
-from tests.workloads.two_banks import PARTS, Outcome, Run, Watch, report, run
+from tests.workloads.two_banks import MODES, Outcome, Run, Watch, parts_of, report, run
 
 pytestmark = [pytest.mark.soak, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
 
@@ -18,16 +18,17 @@ SETTLE_S = 600.0
 
 
 @pytest.mark.alone
-def test_the_books_always_balance_whatever_is_killed(tmp_path: Path) -> None:
+@pytest.mark.parametrize("mode", MODES)
+def test_the_books_always_balance_whatever_is_killed(tmp_path: Path, mode: str) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"\nseed {seed}")
-    outcome = run(tmp_path, TRANSFERS, ROUNDS, seed, SETTLE_S)
+    outcome = run(tmp_path, TRANSFERS, ROUNDS, seed, SETTLE_S, modes=[mode] * 2)
     assert report(outcome) == 0
-    assert outcome.kills == dict.fromkeys(PARTS, ROUNDS)
+    assert outcome.kills == dict.fromkeys(parts_of([mode]), ROUNDS)
     assert outcome.made + outcome.refused == TRANSFERS
     assert outcome.refused >= TRANSFERS // 20
     assert outcome.decided["in doubt"] == 0
-    assert outcome.looks >= ROUNDS * len(PARTS)
+    assert outcome.looks >= ROUNDS * len(outcome.kills)
 
 
 def do(books: Books, sql: str) -> None:

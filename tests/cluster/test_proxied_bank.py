@@ -12,9 +12,9 @@ pytestmark = [pytest.mark.needs_postgres, pytest.mark.needs_mariadb, pytest.mark
 SETTLE_S = 300.0
 
 
-def expect_exact_books(folder, transfers, parts, seed):
+def expect_exact_books(folder, transfers, parts, seed, mode="half"):
     print(f"\nseed {seed}")
-    outcome, calls = run(folder, transfers, parts, seed, SETTLE_S)
+    outcome, calls = run(folder, transfers, parts, seed, SETTLE_S, mode)
     assert report(outcome) == 0
     assert outcome.kills.total() == len(parts)
     assert outcome.made + outcome.refused == transfers
@@ -26,7 +26,8 @@ def expect_exact_books(folder, transfers, parts, seed):
 
 
 def test_the_books_are_exact_when_gateways_and_nodes_die(tmp_path):
-    expect_exact_books(tmp_path, 600, (*GATEWAYS[:2], *NODES), seed=28)
+    """One bank sends half messages. The other uses the outbox mode and group commit."""
+    expect_exact_books(tmp_path, 600, (*GATEWAYS[:2], *NODES), seed=28, mode="outbox")
 
 
 @pytest.mark.soak

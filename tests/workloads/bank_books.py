@@ -75,6 +75,11 @@ class Books:
         """The command-line arguments that identify this database to another program."""
         return [self.kind, self.where]
 
+    @property
+    def url(self) -> str:
+        """The database's URL."""
+        return self.where if self.kind == "postgresql" else f"mysql://root@127.0.0.1:{self.where}/bank"
+
     def connect(self) -> Any:
         """Open an autocommit connection. Raises one of ERRORS."""
         if self.kind == "postgresql":

@@ -1,11 +1,16 @@
 """Send transfers to the other bank, or decline them. It needs no check handler.
 
 Run `python -m tests.workloads.bank_teller CLUSTER TOPIC KIND WHERE WORKERS`. Each line of stdin is a number up to which
-it processes transfers. It runs until stdin is closed.
+it processes transfers. It runs until stdin is closed. BANK_MODE is the client's mode, or "relay" for a teller that has
+no client and inserts its messages into tallymq_messages.
 """
 
+import json
 import logging
+import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from tallymq import Tally
@@ -17,7 +22,31 @@ class NotMadeError(Exception):
     """The account has insufficient funds, or the customer cancelled the transfer."""
 
 
-def transfer(tally: Tally, bank: Any, topic: str, number: int) -> None:
+class PlainSql:
+    """Sends with an INSERT, as a program in any language can."""
+
+    def __init__(self, bank: Any) -> None:
+        self._bank = bank
+
+    @classmethod
+    @contextmanager
+    def transaction(cls, bank: Any) -> Iterator["PlainSql"]:
+        """Commit if the block ends normally."""
+        execute(bank, "BEGIN")
+        try:
+            yield cls(bank)
+        except NotMadeError:
+            execute(bank, "ROLLBACK")
+            raise
+        execute(bank, "COMMIT")
+
+    def publish(self, topic: str, body: object, key: str) -> None:
+        """Insert a message."""
+        insert = "INSERT INTO tallymq_messages (topic, message_key, body) VALUES (%s, %s, %s)"
+        execute(self._bank, insert, (topic, key, json.dumps(body)))
+
+
+def transfer(tally: Tally | type[PlainSql], bank: Any, topic: str, number: int) -> None:
     """Debit and publish one transfer atomically. NotMadeError is raised just before the commit."""
     wanted = move(number)
     with tally.transaction(bank) as tx:
@@ -28,7 +57,7 @@ def transfer(tally: Tally, bank: Any, topic: str, number: int) -> None:
             raise NotMadeError(number)
 
 
-def see_to(tally: Tally, bank: Any, topic: str, number: int) -> None:
+def see_to(tally: Tally | type[PlainSql], bank: Any, topic: str, number: int) -> None:
     """Make a transfer, or record that it was declined."""
     try:
         transfer(tally, bank, topic, number)
@@ -43,7 +72,11 @@ def main() -> None:
     books = Books(kind, where)
     transfers = Numbered(books.connect)
     done = transfers.done()
-    with Tally(url, group=f"teller-{kind}", checker=books.connect, timeout_s=10.0) as tally:
+    mode = os.environ.get("BANK_MODE", "half")
+    if mode == "relay":
+        transfers.serve(lambda bank, number: see_to(PlainSql, bank, topic, number), int(workers), done)
+        return
+    with Tally(url, group=f"teller-{kind}", checker=books.connect, timeout_s=10.0, mode=mode) as tally:
         tally.start()
         transfers.serve(lambda bank, number: see_to(tally, bank, topic, number), int(workers), done)
 

@@ -21,12 +21,12 @@ GATEWAYS = ("gateway-1", "gateway-2", "both gateways")
 class ProxiedRun(Run):
     """A run whose programs know only the proxy's address."""
 
-    def __init__(self, place: BetweenBanks, gateways: Sequence[Node], proxy: Proxy) -> None:
+    def __init__(self, place: BetweenBanks, gateways: Sequence[Node], proxy: Proxy, mode: str) -> None:
         super().__init__(place)
         self._gateways = gateways
         first, second = (bank.books for bank in self.banks)
         url = f"tally://{proxy.address}"
-        self.banks = Bank(first, url, place.log, "simple"), Bank(second, url, place.log)
+        self.banks = Bank(first, url, place.log, "simple"), Bank(second, url, place.log, mode=mode)
         # Otherwise the SDK would go to the nodes, which it can reach here.
         for program in (self.banks[1].teller, self.banks[1].clerk):
             program.environment["TALLYMQ_FORWARDING"] = "always"
@@ -45,14 +45,14 @@ class ProxiedRun(Run):
 
 
 def run(
-    folder: Path, transfers: int, parts: Sequence[str], seed: int, settle_s: float
+    folder: Path, transfers: int, parts: Sequence[str], seed: int, settle_s: float, mode: str
 ) -> tuple[Outcome, Counter[tuple[str, str]]]:
-    """Kill the parts in random order. Return the outcome and the proxy's calls. Raises TimeoutError."""
+    """Kill the parts in random order; the SDK's bank runs in `mode`. Return the outcome and the proxy's calls."""
     chooser = random.Random(seed)
     with (
         between_banks(folder) as place,
         running_gateways(place.cluster, 2) as gateways,
         round_robin(folder, gateways) as proxy,
     ):
-        banks = ProxiedRun(place, gateways, proxy)
+        banks = ProxiedRun(place, gateways, proxy, mode)
         return drive(banks, transfers, chooser.sample(parts, len(parts)), chooser, settle_s), proxy.calls()

@@ -1,6 +1,7 @@
 """Two banks on PostgreSQL and MariaDB exchange money while every component is killed and an auditor checks both.
 
-`make bank` runs 10,000 transfers; `make bank LONG=1` runs 100,000 with 504 kills.
+`make bank` runs 10,000 transfers; `make bank LONG=1` runs 100,000 with 504 kills. MODE=outbox or MODE=relay makes
+both banks send in that way and receive with group commit.
 """
 
 import argparse
@@ -15,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
+from tallymq import Tally
 from tests.support.programs import need_databases
 from tests.support.restartable import Restartable
 from tests.support.waiting import wait_for
@@ -24,6 +26,10 @@ from tests.workloads.transaction_states import decided, is_anything_in_doubt
 
 NODES = ("node-1", "node-2", "node-3")
 PARTS = (*NODES, "producer", "consumer", "PostgreSQL", "MariaDB", "everything")
+MODES = ("half", "outbox", "relay")
+"""How a bank sends. In any mode but the first, it also receives with group commit."""
+GROUP_COMMIT = 50
+RELAYS_EACH = 2
 WORKERS_EACH = 4
 PROGRESS_S = 300.0
 LOOK_PAUSE_S = 0.2
@@ -45,7 +51,7 @@ class Outcome:
 class Bank:
     """One bank: its database, and its sending and receiving programs."""
 
-    def __init__(self, books: Books, url: str, log: IO[bytes], programs: str = "bank") -> None:
+    def __init__(self, books: Books, url: str, log: IO[bytes], programs: str = "bank", mode: str = "half") -> None:
         """Use the modules `programs`_teller and `programs`_clerk, which reach the broker at `url`."""
         self.books = books
         other = "mysql" if books.kind == "postgresql" else "postgresql"
@@ -53,6 +59,13 @@ class Bank:
         teller = [url, topics[0], *books.arguments, str(WORKERS_EACH)]
         self.teller = Restartable(f"tests.workloads.{programs}_teller", teller, log)
         self.clerk = Restartable(f"tests.workloads.{programs}_clerk", [url, topics[1], *books.arguments], log)
+        self.teller.environment["BANK_MODE"] = mode
+        self.clerk.environment["BANK_GROUP_COMMIT"] = str(0 if mode == "half" else GROUP_COMMIT)
+        self.relays = [
+            Restartable("tallymq.cli", ["relay", books.url, "--server", url], log)
+            for _ in range(RELAYS_EACH if mode == "relay" else 0)
+        ]
+        self.programs = [self.teller, self.clerk, *self.relays]
         self.allowed = 0
 
     def allow(self, transfers: int) -> None:
@@ -65,10 +78,21 @@ class Bank:
         self.teller.start()
         self.allow(self.allowed)
 
+    def start(self) -> None:
+        """Start all of the bank's programs."""
+        for program in self.programs:
+            program.start()
+        self.allow(self.allowed)
+
+    def kill(self) -> None:
+        """Kill all of the bank's programs."""
+        for program in self.programs:
+            program.kill()
+
     def expect_alive(self) -> None:
         """Raise RuntimeError if one of the bank's programs has exited."""
-        self.teller.expect_alive()
-        self.clerk.expect_alive()
+        for program in self.programs:
+            program.expect_alive()
 
     def done(self) -> int:
         """Count the transfers made or declined, or return -1 while the database is down."""
@@ -115,11 +139,13 @@ class Watch(threading.Thread):
 class Run:
     """Controls the two banks and the cluster, and injects the faults."""
 
-    def __init__(self, place: BetweenBanks) -> None:
+    def __init__(self, place: BetweenBanks, modes: Sequence[str] = ("half", "half")) -> None:
         self.cluster = place.cluster
         self.servers = {"PostgreSQL": place.postgres, "MariaDB": place.mariadb}
         books = Books("postgresql", place.postgres.url), Books("mysql", str(place.mariadb.port))
-        self.banks = tuple(Bank(one, place.cluster.url, place.log) for one in books)
+        self.banks = tuple(
+            Bank(one, place.cluster.url, place.log, mode=mode) for one, mode in zip(books, modes, strict=True)
+        )
         self.watch = Watch(*books)
         self.kills: Counter[str] = Counter()
         self.last_fault = time.monotonic()
@@ -130,8 +156,7 @@ class Run:
             bank.books.make()
             self.cluster.create_topic(f"to-{bank.books.kind}", 8)
         for bank in self.banks:
-            bank.start_teller()
-            bank.clerk.start()
+            bank.start()
         self.watch.start()
 
     def end(self) -> None:
@@ -139,8 +164,7 @@ class Run:
         if self.watch.is_alive():
             self.watch.end()
         for bank in self.banks:
-            bank.teller.kill()
-            bank.clerk.kill()
+            bank.kill()
 
     def allow(self, transfers: int) -> None:
         """Let the banks process this many transfers in total."""
@@ -162,6 +186,10 @@ class Run:
             self._kill_nodes(part)
         elif part in self.servers:
             self._kill_servers(part)
+        elif part == "relay":
+            for relay in [chooser.choice(bank.relays) for bank in self.banks if bank.relays]:
+                relay.kill()
+                relay.start()
         else:
             bank = chooser.choice(self.banks)
             (bank.teller if part == "producer" else bank.clerk).kill()
@@ -169,15 +197,13 @@ class Run:
 
     def _kill_everything(self) -> None:
         for bank in self.banks:
-            bank.teller.kill()
-            bank.clerk.kill()
+            bank.kill()
         for node in self.cluster.nodes:
             node.kill()
         self._kill_servers(*self.servers)
         self._kill_nodes(*NODES)
         for bank in self.banks:
-            bank.start_teller()
-            bank.clerk.start()
+            bank.start()
 
     def _kill_servers(self, *names: str) -> None:
         for name in names:
@@ -219,6 +245,10 @@ class Run:
         totals: list[Totals] = [bank.books.totals() for bank in self.banks]
         return sum(bank.sent - bank.received for bank in totals)
 
+    def _stored(self, topic: str) -> int:
+        with Tally(self.cluster.url) as tally:
+            return tally.admin.describe_topic(topic).messages
+
     def outcome(self, settled_s: float) -> Outcome:
         """Compares the books, transfer by transfer."""
         wrong = [] if self.watch.is_alive() else ["the looks at both banks ended before the run did"]
@@ -229,6 +259,9 @@ class Run:
         for sender, receiver in ((here, there), (there, here)):
             sent, received = sender.transfers(), receiver.receipts()
             made += len(sent)
+            # The inbox would hide a message that a relay sent twice.
+            if (stored := self._stored(f"to-{receiver.kind}")) != len(sent):
+                wrong.append(f"{stored} messages for {len(sent)} transfers to {receiver.kind}")
             wrong += [f"{number} credited twice at {receiver.kind}" for number in twice(received)]
             wrong += [f"{number} not credited at {receiver.kind}" for number in sent.keys() - dict(received).keys()]
             wrong += [
@@ -246,9 +279,14 @@ def twice(received: list[tuple[int, int]]) -> list[int]:
     return [number for number, count in Counter(number for number, _ in received).items() if count > 1]
 
 
-def schedule(rounds: int, chooser: random.Random) -> list[str]:
+def parts_of(modes: Sequence[str]) -> tuple[str, ...]:
+    """Return the components that run in these modes."""
+    return (*PARTS, "relay") if "relay" in modes else PARTS
+
+
+def schedule(parts: Sequence[str], rounds: int, chooser: random.Random) -> list[str]:
     """Return each component `rounds` times, in random order."""
-    return [part for _ in range(rounds) for part in chooser.sample(PARTS, len(PARTS))]
+    return [part for _ in range(rounds) for part in chooser.sample(parts, len(parts))]
 
 
 def leave_alone(_run: Run) -> None:
@@ -262,11 +300,14 @@ def run(
     seed: int,
     settle_s: float,
     meddle: Callable[[Run], None] = leave_alone,
+    modes: Sequence[str] = ("half", "half"),
 ) -> Outcome:
-    """Run the workload. `meddle` is called once everything has settled. Raises TimeoutError."""
+    """Run the workload, in one mode per bank. `meddle` is called once all has settled. Raises TimeoutError."""
     chooser = random.Random(seed)
     with between_banks(folder) as place:
-        return drive(Run(place), transfers, schedule(rounds, chooser), chooser, settle_s, meddle)
+        return drive(
+            Run(place, modes), transfers, schedule(parts_of(modes), rounds, chooser), chooser, settle_s, meddle
+        )
 
 
 def drive(
@@ -318,6 +359,7 @@ def main() -> int:
     """Return exit code 1 if money is missing, or a transfer was applied twice or not at all."""
     parser = argparse.ArgumentParser(prog="make bank")
     parser.add_argument("--long", action="store_true", help="100,000 transfers, 504 kills")
+    parser.add_argument("--mode", choices=MODES, default="half", help="how both banks send")
     parser.add_argument("--seed", type=int, default=None)
     options = parser.parse_args()
     need_databases()
@@ -325,7 +367,7 @@ def main() -> int:
     transfers, rounds = (100_000, 63) if options.long else (10_000, 7)
     print(f"seed {seed}")
     with tempfile.TemporaryDirectory(prefix="tallymq-bank-") as folder:
-        outcome = run(Path(folder), transfers, rounds, seed, settle_s=600.0)
+        outcome = run(Path(folder), transfers, rounds, seed, settle_s=600.0, modes=[options.mode] * 2)
     return report(outcome)
 
 
