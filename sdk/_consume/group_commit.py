@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager, suppress
 
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._consume.inbox import EndedByHandler
@@ -39,9 +39,14 @@ class GroupCommit:
             yield works
             return
         loop, conflicts = asyncio.get_running_loop(), worker.conflicts
+        has_turn = False
+        if loop.time() < self._serial_until:
+            # The running group may never end.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._spec.lease_ms / 1000):
+                    has_turn = await self._turn.acquire()
         try:
-            async with self._turn if loop.time() < self._serial_until else nullcontext():
-                yield works if self._spec.concurrency == 1 else sorted(works, key=lambda work: work.message.key_bytes)
+            yield works if self._spec.concurrency == 1 else sorted(works, key=lambda work: work.message.key_bytes)
         except EndedByHandler:
             self.is_allowed = False
             log.error(
@@ -51,5 +56,7 @@ class GroupCommit:
             )
             raise
         finally:
+            if has_turn:
+                self._turn.release()
             if worker.conflicts > conflicts:
                 self._serial_until = loop.time() + SERIAL_S

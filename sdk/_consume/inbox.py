@@ -11,7 +11,7 @@ import inspect
 import logging
 import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Protocol
 
 from tallymq._base.backoff import backoff_s
@@ -93,6 +93,8 @@ class Inbox:
         self._kept: tuple[Adapter, Any] | None = None
         self._claimed_ms = 0
         self._was_ended = False
+        self._progress: tuple[int, int] | None = None
+        """In a group, the time of the last successful claim and how many calls have begun under it."""
         self._published: Published | None = None
         """Set once the handler of the current transaction has returned."""
         self.key_locks = KeyLocks(group, topic)
@@ -112,14 +114,25 @@ class Inbox:
             with self._collect(adapter, connection) as published:
                 for number, call in enumerate(calls):
                     if number and is_watched and not next_call(adapter, connection):
-                        drive(adapter, connection, self._unclaim(messages[number:]))
+                        drive(adapter, connection, self._unclaim(messages[number:], self._claimed_ms))
                         break
+                    self._progress = (self._claimed_ms, number + 1)
                     call(connection)
             self._published = published
             drive(adapter, connection, self._still_claimed(adapter.dialect, messages))
             return True
 
-        return self._result(self._in_transaction(work))
+        self._progress = None
+        try:
+            is_new = self._in_transaction(work)
+        except Exception:
+            if len(calls) > 1 and self._progress:
+                with suppress(Exception):
+                    self.run(lambda _dialect: self._unclaim_if_committed(messages), commit=True)
+                self._require_not_ended()
+            raise
+        self._require_not_ended()
+        return is_new
 
     async def handle_async(self, messages: Sequence[Message], *calls: Callable[[Any], Awaitable[None]]) -> bool:
         """The async form of `handle`."""
@@ -131,25 +144,43 @@ class Inbox:
             with self._collect(adapter, connection) as published:
                 for number, call in enumerate(calls):
                     if number and is_watched and not await _value(next_call(adapter, connection)):
-                        await drive_async(adapter, connection, self._unclaim(messages[number:]))
+                        await drive_async(adapter, connection, self._unclaim(messages[number:], self._claimed_ms))
                         break
+                    self._progress = (self._claimed_ms, number + 1)
                     await call(connection)
             self._published = published
             await drive_async(adapter, connection, self._still_claimed(adapter.dialect, messages))
             return True
 
-        return self._result(await self._async_in_transaction(work))
+        self._progress = None
+        try:
+            is_new = await self._async_in_transaction(work)
+        except Exception:
+            if len(calls) > 1 and self._progress:
+                with suppress(Exception):
+                    await self.run_async(lambda _dialect: self._unclaim_if_committed(messages), commit=True)
+                self._require_not_ended()
+            raise
+        self._require_not_ended()
+        return is_new
 
-    def _unclaim(self, messages: Sequence[Message]) -> Plain:
+    def _unclaim_if_committed(self, messages: Sequence[Message]) -> Plain:
+        """After a group was rolled back: if its claims are still there, the handler has committed them."""
+        self._was_ended = False
+        if self._progress is not None:
+            claimed_ms, begun = self._progress
+            if (yield from steps.is_claimed(self._group, messages[0].inbox_id, claimed_ms)):
+                yield from self._unclaim(messages[begun:], claimed_ms)
+
+    def _unclaim(self, messages: Sequence[Message], claimed_ms: int) -> Plain:
         """Take back the claims of messages that have not run: a commit by the handler has marked them as done."""
         self._was_ended = True
         names = [name for each in messages for name in (each.inbox_id, each.outbox_id) if name]
-        return steps.unclaim(self._group, names, self._claimed_ms)
+        return steps.unclaim(self._group, names, claimed_ms)
 
-    def _result(self, is_new: bool) -> bool:
+    def _require_not_ended(self) -> None:
         if self._was_ended:
             raise EndedByHandler
-        return is_new
 
     def _collect(self, adapter: Adapter, connection: object) -> AbstractContextManager[Published | None]:
         return nullcontext() if self._sender is None else self._sender.collect(adapter, connection)

@@ -1,10 +1,13 @@
 """With group_commit=, ordinary handlers share database transactions, and nothing else changes for them."""
 
+import asyncio
 import threading
+from types import SimpleNamespace
 
 import pytest
 
 from tallymq import ConfigurationError, Retry, Tally
+from tallymq._consume.group_commit import GroupCommit
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, done, raise_if
 from tests.sdk.databases.test_adapters import WAIT_S, Running, kit, publish  # noqa: F401 - a fixture
@@ -56,6 +59,36 @@ async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(ki
         await place.until_idle(WAIT_S)
     assert [letter.message.json() for letter in place.dead_letters("transfers", "bank-b")] == [2]
     assert (kit.bank.balance(), caplog.text.count("group_commit is off")) == (1_005, 1)
+
+
+@pytest.mark.parametrize("kit", adapters.SQLITE, indirect=True)
+async def test_a_handler_that_commits_and_then_fails_loses_no_other_message(kit, place, caplog):  # noqa: F811 - a fixture
+    place.create_topic("transfers", 1)
+    tally = kit.client(place.url, inbox=kit.sessions or kit.where)
+
+    async def credit(message, db):
+        await done(kit.run(db, ADD + str(message.json())))
+        await done(db.commit())
+        raise_if(KeyError() if message.json() == 1 else None)
+
+    for amount in (1, 2, 4):
+        await publish(kit, tally, amount)
+    tally.consumer("transfers", group="bank-b", retry=ONCE, concurrency=1, group_commit=4, prefetch=8)(
+        kit.as_handler(credit)
+    )
+    async with Running(tally, kit):
+        await place.until_idle(WAIT_S)
+    assert (kit.bank.balance(), caplog.text.count("group_commit is off")) == (1_007, 1)
+
+
+async def test_a_group_that_hangs_after_a_conflict_holds_up_others_only_for_a_lease():
+    groups = GroupCommit(SimpleNamespace(group_commit=True, concurrency=2, lease_ms=10))
+    worker = SimpleNamespace(conflicts=0)
+    async with groups.run(worker, []):
+        worker.conflicts += 1
+    async with asyncio.timeout(WAIT_S), groups.run(worker, []), groups.run(worker, []):
+        assert groups._turn.locked()
+    assert not groups._turn.locked()
 
 
 @pytest.mark.needs_postgres
