@@ -176,11 +176,13 @@ class Relay:
         return False
 
     async def _run(self) -> None:
+        has_warned = False
         while True:
             self._is_resting = False
             self._wake.clear()
             try:
-                if await self.step():
+                has_more, has_warned = await self.step(), False
+                if has_more:
                     continue
                 self._is_resting = not self._is_held_elsewhere
             except TallyError as error:
@@ -189,7 +191,8 @@ class Relay:
                 self._failed = True
                 self._failures += 1
             except Exception as error:  # noqa: BLE001 - any driver error is retried
-                level = logging.WARNING if is_refusal(error) else logging.INFO
+                level = logging.WARNING if is_refusal(error) or (self._is_primary and not has_warned) else logging.INFO
+                has_warned = True
                 log.log(
                     level, "The outbox cannot be shipped from the database now: %s: %s", type(error).__name__, error
                 )
@@ -271,6 +274,7 @@ class Relay:
     async def _ship(self, lease: RelayLease, held_back: frozenset[str], confirmed: Sequence[str] = ()) -> bool:
         chosen = lease.rows[: self._rows_max]
         stored: dict[int, HalfHandle] = {}
+        renewing = asyncio.create_task(self._renew(lease.token))
         try:
             ends = self._engine.loop.time() + STORE_S
             for topic in dict.fromkeys(row.outgoing.topic for row in chosen):
@@ -288,6 +292,8 @@ class Relay:
                 # With no handles the call would mean "outbox rows were written", and wake this relay in a busy loop.
                 await self._halves.leave_to_check(_distinct(stored))
             raise
+        finally:
+            renewing.cancel()
         self._failed = False
         self._outbox.mark_available(held_back)
         if not _is_in_order(chosen, stored):
@@ -314,6 +320,15 @@ class Relay:
             await self._halves.leave_to_check(_distinct(stored))
         await self._halves.rolled_back(_distinct(stored))
         return False
+
+    async def _renew(self, token: int) -> None:
+        """Keep the lease while a shipment is stored. Otherwise slow relays would supersede each other forever."""
+        group = self._outbox.group
+        while True:
+            await asyncio.sleep(rows.LEASE_MS / 3_000)
+            # If the lease is lost, recording the shipment finds that out.
+            with contextlib.suppress(Exception):
+                await self._checker.run_in_time(lambda dialect: rows.renew(dialect, group, self._owner, token))
 
     def _by_shard(self, chosen: Sequence[Row]) -> list[list[Row]]:
         """Group the rows by shard, in order. Rows without a key are grouped by topic, since they go to one queue.

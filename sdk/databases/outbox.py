@@ -32,6 +32,8 @@ LEASE_MS = 5_000
 """The lease duration, by the database's clock. An early takeover wastes a shipment but loses no message."""
 LEASE_MS_MAX = 60_000
 """A lease that lasts longer came from a wrong clock, and is ignored. Released clients take 30 s."""
+SILENT_S_MAX = 10
+"""The database ends the transaction of a relay that is silent for this long."""
 INSERT_BYTES_MAX = 1024 * 1024
 """The most record bytes in an insert of several rows. MySQL limits the size of a statement."""
 
@@ -119,6 +121,17 @@ def is_waiting(hashes: Sequence[int]) -> Generator[Statement, Rows, bool]:
     return False
 
 
+def begin_watched(dialect: str) -> Plain:
+    """Begin a relay's transaction. If the relay freezes or its host dies, the locks must not block all others."""
+    yield from begin(dialect)
+    if dialect == "postgresql":
+        # A session that is stuck sending a result is not idle.
+        names = ("idle_in_transaction_session_timeout", "tcp_user_timeout")
+        yield Statement("SELECT " + ", ".join(f"set_config('{name}', '{SILENT_S_MAX}s', true)" for name in names))
+    elif dialect == "mysql":
+        yield Statement(f"SET SESSION wait_timeout = {SILENT_S_MAX}")
+
+
 def claim(
     dialect: str, group: str, owner: str, held_back: Collection[str] = ()
 ) -> Generator[Statement, Rows, RelayLease | None]:
@@ -138,7 +151,7 @@ def claim(
         return None
     if holder is not None and text(holder).strip() != owner:
         return HELD_ELSEWHERE
-    yield from begin(dialect)
+    yield from begin_watched(dialect)
     claimed = yield _claiming(dialect, group, owner)
     if claimed.count != 1 and not (yield Statement(_RELAY, [group])).rows:
         # Insert only if the row is missing. On MySQL the insert would lock an existing row and block other relays.
@@ -171,6 +184,15 @@ def claim(
     return RelayLease(token, sorted(shipped), rows, topics)
 
 
+def renew(dialect: str, group: str, owner: str, token: int) -> Plain:
+    """Extend the lease, unless another relay has taken it."""
+    sql = (
+        f"UPDATE tallymq_relay SET until_ms = {schema.CLOCK_MS[dialect]} + {LEASE_MS} "  # noqa: S608 - constants
+        "WHERE producer_group = ? AND owner = ? AND token = ?"
+    )
+    yield Statement(sql, [group, owner, token])
+
+
 def leave(group: str, owner: str) -> Plain:
     """Release the lease if this relay holds it, so that others need not wait for it to expire."""
     sql = "UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = ? AND owner = ? AND until_ms > 0"
@@ -199,7 +221,7 @@ def unshipped(dialect: str, group: str) -> Generator[Statement, Rows, Sequence[R
     if dialect != "mysql":
         return (yield from _oldest(dialect, group, ()))
     # The server's default isolation level may show uncommitted rows.
-    yield from begin(dialect)
+    yield from begin_watched(dialect)
     found = yield from _oldest(dialect, group, ())
     yield Statement("COMMIT")
     return found
@@ -310,9 +332,10 @@ def ship(
     """Record each row's transaction and write the markers. Return False, with no change, if the lease was lost.
 
     It raises the lease's token by one, and deletes the rows of earlier transactions that are `confirmed`. It may be
-    repeated after the reply to its COMMIT was lost.
+    repeated after the reply to its COMMIT was lost. It also returns False if a row no longer waits, as when a proxy has
+    read it from a lagging replica.
     """
-    yield from begin(dialect)
+    yield from begin_watched(dialect)
     sql = (
         f"UPDATE tallymq_relay SET token = token + 1, until_ms = {schema.CLOCK_MS[dialect]} + {LEASE_MS} "  # noqa: S608 - constants
         "WHERE producer_group = ? AND owner = ? AND token = ?"
@@ -326,7 +349,11 @@ def ship(
     yield from _delete(dialect, group, confirmed)
     for identity, numbers in transactions.items():
         for chunk, marks in _chunks(numbers):
-            yield Statement(f"UPDATE tallymq_outbox SET txn_id = ? WHERE row_id IN ({marks})", [identity, *chunk])  # noqa: S608 - only "?"
+            # LENGTH keeps the planner from using an index of all waiting rows.
+            sql = f"UPDATE tallymq_outbox SET txn_id = ? WHERE row_id IN ({marks}) AND LENGTH(txn_id) = 0"  # noqa: S608 - only "?"
+            if (yield Statement(sql, [identity, *chunk])).count != len(chunk):
+                yield Statement("ROLLBACK")
+                return False
     yield from write_markers(list(transactions))
     yield Statement("COMMIT")
     return True
@@ -343,7 +370,7 @@ def by_transaction(identities: Sequence[tuple[int, str]]) -> dict[str, list[int]
 def delete(dialect: str, group: str, identities: Sequence[str]) -> Plain:
     """Delete the rows of transactions that the service has confirmed."""
     # Use a READ COMMITTED transaction. Otherwise MySQL takes gap locks, which block the application's inserts.
-    yield from begin(dialect)
+    yield from begin_watched(dialect)
     yield from _delete(dialect, group, identities)
     yield Statement("COMMIT")
 
@@ -363,7 +390,7 @@ def set_aside(dialect: str, numbers: Sequence[int], reason: str, identity: str =
 
     `identity` is the transaction that they were shipped as. If it has changed, another relay has taken them over.
     """
-    yield from begin(dialect)
+    yield from begin_watched(dialect)
     for chunk, marks in _chunks(numbers):
         sql = f"UPDATE tallymq_outbox SET refusal = ? WHERE txn_id = ? AND row_id IN ({marks})"  # noqa: S608 - only "?"
         yield Statement(sql, [reason[:255], identity, *chunk])
@@ -390,7 +417,7 @@ def probe_outbox(dialect: str, group: str) -> Plain:
     unnamed = "producer_group = ? AND txn_id IS NULL"
     found = yield Statement(f"SELECT row_id, refusal FROM tallymq_outbox WHERE {unnamed} LIMIT 1", [group])  # noqa: S608 - only "?"
     if found.rows:
-        yield from begin(dialect)
+        yield from begin_watched(dialect)
         yield Statement(f"UPDATE tallymq_outbox SET txn_id = '' WHERE {unnamed}", [group])  # noqa: S608 - only "?"
         yield Statement("COMMIT")
 

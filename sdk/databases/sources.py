@@ -209,17 +209,20 @@ def _detach_from_pool(connection: Any) -> Any:  # noqa: ANN401 - a driver's conn
     return connection
 
 
+_MYSQL_TIMEOUTS = ("innodb_lock_wait_timeout", "lock_wait_timeout", "wait_timeout")
+
+
 def _from_aiomysql_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need not be installed
-    # Checks change autocommit and the session's lock timeouts, so restore them for the pool's next user. Closing the
+    # Checks change autocommit and the session's timeouts, so restore them for the pool's next user. Closing the
     # connection instead would not do: the pool wakes no waiter when a closed connection is returned.
-    lent: dict[Any, tuple[bool, tuple[int, int]]] = {}
+    lent: dict[Any, tuple[bool, tuple[int, ...]]] = {}
 
     async def open_own() -> Any:  # noqa: ANN401 - aiomysql ships no types
         connection = await pool.acquire()
         try:
-            timeouts = Statement("SELECT @@SESSION.innodb_lock_wait_timeout, @@SESSION.lock_wait_timeout")
+            timeouts = Statement("SELECT " + ", ".join(f"@@SESSION.{name}" for name in _MYSQL_TIMEOUTS))
             (row,) = (await adapter_of(connection).execute(connection, timeouts)).rows
-            lent[connection] = (connection.get_autocommit(), (number(row[0]), number(row[1])))
+            lent[connection] = (connection.get_autocommit(), tuple(map(number, row)))
         except BaseException:
             connection.close()
             pool.release(connection)
@@ -233,7 +236,7 @@ def _from_aiomysql_pool(pool: Any) -> Source:  # noqa: ANN401 - its package need
                 await connection.rollback()
                 await connection.autocommit(settings[0])
                 async with connection.cursor() as cursor:
-                    restore = "SET SESSION innodb_lock_wait_timeout = %s, SESSION lock_wait_timeout = %s"
+                    restore = "SET " + ", ".join(f"SESSION {name} = %s" for name in _MYSQL_TIMEOUTS)
                     await cursor.execute(restore, settings[1])
         except BaseException:
             connection.close()

@@ -166,7 +166,8 @@ async def asyncpg(url, *, pool=False, **options):
 
 
 async def mysql_settings(connection):
-    names = "@@autocommit, @@innodb_lock_wait_timeout, @@lock_wait_timeout, @@tx_isolation, @@in_transaction"
+    timeouts = "@@innodb_lock_wait_timeout, @@lock_wait_timeout, @@wait_timeout"
+    names = f"@@autocommit, {timeouts}, @@tx_isolation, @@in_transaction"
     return await on_cursor(connection, f"SELECT CONCAT_WS(',', {names})")
 
 
