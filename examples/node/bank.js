@@ -2,6 +2,7 @@
 import { setTimeout } from "node:timers/promises";
 import { answerChecks } from "./check.js";
 import { broker, pool } from "./connections.js";
+import { insert } from "./insert.js";
 import { receive } from "./receive.js";
 import { send } from "./send.js";
 
@@ -18,11 +19,13 @@ async function forever(step) {
 }
 
 const [command, from, to, amount] = process.argv.slice(2);
+const transfer = /^[1-9]\d{0,14}$/.test(amount) && { to, amount: Number(amount) };
 try {
-  if (command === "send" && /^[1-9]\d{0,14}$/.test(amount)) await send(from, { to, amount: Number(amount) });
+  if (command === "send" && transfer) await send(from, transfer);
+  else if (command === "insert" && transfer) await insert(from, transfer);
   else if (command === "check") await forever(answerChecks);
   else if (command === "receive") await forever(receive);
-  else throw new Error("usage: bank.js send FROM TO AMOUNT | check | receive");
+  else throw new Error("usage: bank.js send FROM TO AMOUNT | insert FROM TO AMOUNT | check | receive");
 } catch (error) {
   console.error(error.message);
   process.exitCode = 1;

@@ -132,7 +132,7 @@ class Run:
             with usage_errors():
                 check_local(self.servers, "Pass --tls-ca.")
 
-    def client(self) -> Tally:
+    def client(self, **options: Any) -> Tally:  # noqa: ANN401 - further arguments of Tally
         """Return an SDK client with the global options, whose warnings go to stderr. Raises like `reader`."""
         from tallymq.client import Tally
 
@@ -147,6 +147,7 @@ class Run:
             cluster=self.cluster,
             forwarding=self.forwarding,
             credential_file=self.credential_file,
+            **options,
         )
 
     def say_missing(self, shards: Sequence[int]) -> None:

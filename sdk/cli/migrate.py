@@ -33,7 +33,7 @@ from tallymq.exceptions import ConfigurationError
 def migrate(run: Run, dialect: str, alembic: bool, after: str, rev_id: str) -> None:
     """Print the SQL that creates TallyMQ's tables in your database.
 
-    The tables hold transaction markers, the consumers' inbox, and messages that wait while the service is unreachable.
+    The tables hold transaction markers, the consumers' inbox, and messages that wait for a relay.
     The command connects to nothing: review the statements and run them with your own tools. They are idempotent.
     """
     if (after or rev_id != REVISION) and not alembic:

@@ -37,6 +37,7 @@ from tallymq.cli.node import node
 from tallymq.cli.node_changes import CHANGES
 from tallymq.cli.operation import operation
 from tallymq.cli.printer import Printer
+from tallymq.cli.relay import relay
 from tallymq.cli.scaling import NODE_VERBS, SHARD_VERBS
 from tallymq.cli.shard import shard
 from tallymq.cli.tenant import tenant, user_quota
@@ -79,7 +80,7 @@ root.params.append(
 )
 NOUNS = (
     topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
-    completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook,
+    completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay,
 )  # fmt: skip
 for noun in NOUNS:
     root.add_command(noun)

@@ -60,6 +60,22 @@ _RELAY = (
     "CREATE TABLE IF NOT EXISTS tallymq_relay (producer_group {name} NOT NULL PRIMARY KEY, owner {id} NOT NULL, "
     "token {big} NOT NULL, until_ms {big} NOT NULL){end}"
 )
+_MESSAGES = (
+    "CREATE TABLE IF NOT EXISTS tallymq_messages (id {serial}, topic {text} NOT NULL, message_key {text}, tag {text}, "
+    "headers {text}, deliver_at {time}, created_at {time} DEFAULT {now}, body {text}, body_bytes {bytes}){outbox_end}"
+)
+"""Applications insert into it, and `tallymq relay` drains it. Only that command needs this table and the next two."""
+_INTAKE = (
+    "CREATE TABLE IF NOT EXISTS tallymq_intake (source_table {name} NOT NULL PRIMARY KEY, "
+    "producer_group {name} NOT NULL, token {big} NOT NULL){end}"
+)
+_REJECTED = (
+    "CREATE TABLE IF NOT EXISTS tallymq_rejected (id {serial}, source_table {name} NOT NULL, refusal {name}, "
+    "reason {text} NOT NULL, rejected_ms {big} NOT NULL, source_id {text}, topic {text}, message_key {text}, "
+    "key_bytes {bytes}, tag {text}, headers {text}, deliver_at {text}, body {text}, body_bytes {bytes}, "
+    "CONSTRAINT tallymq_rejected_retry UNIQUE (source_table, refusal, id)){outbox_end}"
+)
+"""The constraint is there for its index, which finds the rows to retry. Every dialect accepts this form."""
 _TYPES = {
     "sqlite": {
         "id": "TEXT",
@@ -68,6 +84,9 @@ _TYPES = {
         "small": "INTEGER",
         "big": "INTEGER",
         "bytes": "BLOB",
+        "text": "TEXT",
+        "time": "TEXT",
+        "now": "CURRENT_TIMESTAMP",
         "serial": "INTEGER PRIMARY KEY AUTOINCREMENT",
         "keys": "",
         "index": _INDEX,
@@ -81,6 +100,9 @@ _TYPES = {
         "small": "SMALLINT",
         "big": "BIGINT",
         "bytes": "BYTEA",
+        "text": "TEXT",
+        "time": "TIMESTAMPTZ",
+        "now": "clock_timestamp()",
         "serial": "BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY",
         "keys": "",
         "index": _INDEX_WHERE_MISSING,
@@ -94,6 +116,9 @@ _TYPES = {
         "small": "SMALLINT",
         "big": "BIGINT",
         "bytes": "LONGBLOB",
+        "text": "LONGTEXT CHARACTER SET utf8mb4",
+        "time": "TIMESTAMP(3) NULL",
+        "now": "CURRENT_TIMESTAMP(3)",
         "serial": "BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY",
         # MySQL has no CREATE INDEX IF NOT EXISTS, so the indexes are part of the table.
         "keys": "".join(f", INDEX {name} {columns}" for name, columns in (_GROUP_INDEX | _OUTBOX_INDEXES).items()),
@@ -149,7 +174,7 @@ def statements(dialect: str) -> list[str]:
             connection.execute(sql)
     """
     types = _TYPES[known_dialect(dialect)]
-    tables = [each.format(**types) for each in (_TXN, _INBOX, _TURN, _OUTBOX, _RELAY)]
+    tables = [each.format(**types) for each in (_TXN, _INBOX, _TURN, _OUTBOX, _RELAY, _MESSAGES, _INTAKE, _REJECTED)]
     if types["keys"]:
         return tables
     indexes = (_WAITING_INDEX | _OUTBOX_INDEXES).items()

@@ -33,7 +33,7 @@ async def probe(question: Awaitable[None], table: str) -> None:
     except ConfigurationError:
         raise
     except Exception as error:
-        if not _is_missing_table(error):
+        if not is_missing_table(error):
             if hint := next((_NOT_ALLOWED[code] for code in codes(error) if code in _NOT_ALLOWED), ""):
                 raise ConfigurationError(
                     f"The database refuses the statements that {table} needs: {error}", hint=hint
@@ -50,7 +50,8 @@ def is_refusal(error: BaseException) -> bool:
     return not codes(error).isdisjoint(_NOT_ALLOWED.keys() | _READ_ONLY)
 
 
-def _is_missing_table(error: BaseException) -> bool:
+def is_missing_table(error: BaseException) -> bool:
+    """Return whether a statement failed because a table does not exist."""
     if not codes(error).isdisjoint((UNDEFINED_TABLE_STATE, NO_SUCH_TABLE)):
         return True
     # SQLite reports this only in the message.

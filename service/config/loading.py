@@ -227,6 +227,7 @@ OTHER_VARIABLES = frozenset(
         "TIMEOUT",
         "OUTPUT",
         "CONTEXT",
+        "DATABASE_URL",
         "FORWARDING",
         "NO_SKIPS",
         "URL",

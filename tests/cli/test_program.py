@@ -30,6 +30,7 @@ COMMANDS = {
     "acl": {"grant", "revoke", "list"},
     "auth": {"enable", "disable", "status", "whoami", "can-i", "recover"},
     "audit": {"list"},
+    "relay": {"run", "status", "retry"},
     "mirror": {"create", "list", "show", "delete"},
     "tenant": {"create", "update", "list", "show", "usage", "delete"},
     "webhook": {"create", "list", "show", "update", "rotate-secret", "delete"},

@@ -1,0 +1,221 @@
+"""`tallymq relay`: publishes the rows of a database table, and shows and retries those that wait or were set aside."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+import click
+
+from tallymq._base.formats import duration_text, plain_text
+from tallymq._base.records import check_name
+from tallymq.cli.command import Group, Run, pass_run
+from tallymq.cli.exits import Exit
+from tallymq.cli.failure import Failure, failure_of_error
+from tallymq.cli.printer import Column
+from tallymq.cli.worker import LOG_FORMAT
+from tallymq.databases.schema import IDS_MAX
+from tallymq.exceptions import ConfigurationError, TallyError
+
+if TYPE_CHECKING:
+    from tallymq.relay.database import Database
+    from tallymq.relay.table import Table
+
+URL_VARIABLE = "TALLYMQ_DATABASE_URL"
+_BACKLOG = (
+    Column("TABLE", "table"),
+    Column("GROUP", "group"),
+    Column("WAITING", "waiting", right=True),
+    Column("OLDEST", "oldest_age_ms", lambda age: duration_text(age) if isinstance(age, int) else "-", right=True),
+    Column("REJECTED", "rejected", right=True),
+)
+_REJECTED = (
+    Column("REJECTED IN", "table"),
+    Column("ID", "id", right=True),
+    Column("GROUP", "group"),
+    Column("SOURCE ID", "source_id"),
+    Column("TOPIC", "topic"),
+    Column("ERROR", "refusal"),
+    Column("REASON", "reason"),
+)
+
+# Any number of arguments, because click's error for an extra one would quote the password.
+url_argument = click.argument("urls", nargs=-1, metavar="[DATABASE_URL]")
+table_option = click.option("--table", default="tallymq_messages", show_default=True, help="The source table.")
+columns_option = click.option(
+    "--columns",
+    default="",
+    metavar="FIELD=COLUMN,...",
+    help="Its columns for id, topic, key, body, body_bytes, headers, tag, deliver_at, created_at and order; "
+    "or the preset debezium; or both.",
+)
+topic_option = click.option(
+    "--topic", default="{}", help="The topic of all rows, or a pattern with {} for the topic column."
+)
+
+
+class _RunByDefault(Group):
+    """Takes `relay ARGUMENTS` for `relay run ARGUMENTS`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        is_named = ctx.resilient_parsing or (args and args[0] in {*self.commands, *ctx.help_option_names})
+        return super().parse_args(ctx, args if is_named else ["run", *args])
+
+
+relay = _RunByDefault(
+    name="relay",
+    help="Publish the rows of a database table, so that any program sends messages with an INSERT.\n\n"
+    f"`tallymq relay DATABASE_URL` is short for `tallymq relay run DATABASE_URL`. The URL may be in {URL_VARIABLE}.",
+)
+
+
+@relay.command(
+    name="run",
+    examples=(
+        "tallymq relay run postgresql://bank@localhost/bank",
+        "tallymq relay sqlite:///bank.db --listen-http 127.0.0.1:7074",
+        "tallymq relay mysql://bank@localhost/bank --table outbox --columns debezium --topic 'outbox.event.{}'",
+        "tallymq relay --table events --columns key=order_id,body=data --topic orders",
+    ),
+)
+@url_argument
+@table_option
+@columns_option
+@topic_option
+@click.option(
+    "--group",
+    default="",
+    help="The producer group; its rows in tallymq_outbox are sent too.  [default: one made for this table]",
+)
+@click.option("--listen-http", default="", metavar="HOST:PORT", help="Serve /metrics and /health there.")
+@pass_run
+def run_(run: Run, urls: Sequence[str], table: str, columns: str, topic: str, group: str, listen_http: str) -> None:
+    """Publish and delete the table's rows until SIGTERM or Ctrl-C.
+
+    Each row enters its topic exactly once, and in order per key. Several relays may run, and any may be killed. The URL
+    may be in TALLYMQ_DATABASE_URL instead, which keeps its password out of the process list.
+    """
+    from tallymq.relay.running import prepare, run_relay
+
+    with _opened(urls, table, columns, topic, group) as (database, source), _listening(listen_http) as listener:
+        default_group = database.ask(lambda dialect: prepare(dialect, source))
+        client = run.client(group=group or default_group, checker=database.source, mode="outbox")
+        with _logging(database):
+            run_relay(client, database, source, listener)
+
+
+@relay.command(examples=("tallymq relay status postgresql://bank@localhost/bank", "tallymq relay status -o json"))
+@url_argument
+@table_option
+@columns_option
+@topic_option
+@click.option(
+    "--limit", type=click.IntRange(0, 10_000), default=20, show_default=True, help="Rejected rows to list of each line."
+)
+@pass_run
+def status(run: Run, urls: Sequence[str], table: str, columns: str, topic: str, limit: int) -> None:
+    """Show the backlog, its age and the rows that were set aside.
+
+    It covers the source table, and each producer group in tallymq_outbox. It only reads the database.
+    """
+    from tallymq.relay.status import backlogs, rejected_rows
+
+    with _opened(urls, table, columns, topic) as (database, source):
+        counted = database.ask(lambda dialect: backlogs(dialect, source))
+        rejected = [asdict(each) for each in database.ask(lambda _dialect: rejected_rows(counted, limit))]
+    items = [asdict(each) for each in counted]
+    if run.printer.for_programs:
+        run.printer.one({"backlogs": items, "rejected_rows": rejected}, ())
+        return
+    run.printer.list(items, _BACKLOG, "No rows wait.")
+    run.printer.section(rejected, _REJECTED)
+
+
+@relay.command(examples=("tallymq relay retry sqlite:///bank.db", "tallymq relay retry --group bank-a --id 17"))
+@url_argument
+@table_option
+@click.option("--group", default="", help="Retry this producer group's rows in tallymq_outbox instead.")
+@click.option(
+    "--id", "ids", type=click.IntRange(0, 2**63 - 1), multiple=True, help="Only this row of `status`; may be repeated."
+)
+@pass_run
+def retry(run: Run, urls: Sequence[str], table: str, group: str, ids: Sequence[int]) -> None:
+    """Let the relay try rejected rows again, after you have corrected them or the cause.
+
+    They arrive after any later messages of their keys. A message that was rolled back is sent only if --id names it.
+    """
+    from tallymq.relay import status as rows
+
+    if len(ids) > IDS_MAX:
+        raise click.UsageError(f"--id may be given at most {IDS_MAX} times.")
+    with _opened(urls, table, group=group) as (database, source):
+        count = database.ask(lambda dialect: rows.retry(dialect, source, group, ids))
+    if ids and not count:
+        raise Failure(Exit.NOT_FOUND, "No rejected row has such an id.", hint="A row of tallymq_outbox needs --group.")
+    run.printer.one({"retried": count}, (Column("Retried", "retried"),))
+
+
+@contextmanager
+def _opened(
+    urls: Sequence[str], table: str, columns: str = "", topic: str = "{}", group: str = ""
+) -> Iterator[tuple[Database, Table]]:
+    """Validate the arguments, and turn the block's errors into failures."""
+    from tallymq.relay.database import Database
+    from tallymq.relay.table import table_of
+
+    urls = urls or [os.environ.get(URL_VARIABLE, "")]
+    if len(urls) > 1 or not urls[0]:
+        raise click.UsageError(f"Give one database URL, or set {URL_VARIABLE}. The commands are run, status and retry.")
+    try:
+        if group:
+            check_name(group, "Producer group")
+        yield Database(urls[0]), table_of(table, columns, topic)
+    except ConfigurationError as error:
+        raise Failure(Exit.USAGE, error.message, hint=error.hint) from None
+    except TallyError as error:
+        raise failure_of_error(error) from None
+
+
+@contextmanager
+def _listening(address: str) -> Iterator[socket.socket | None]:
+    host, _, port = address.rpartition(":")
+    if address and not (host and port.isdecimal() and 0 < int(port) < 65_536):
+        raise click.UsageError("--listen-http is HOST:PORT, such as 127.0.0.1:7074.")
+    family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
+    try:
+        listener = socket.create_server((host.strip("[]"), int(port)), family=family) if address else nullcontext()
+    except OSError as error:
+        raise Failure(Exit.USAGE, f"Cannot listen on {address}: {error.strerror}.") from None
+    with listener as opened:
+        yield opened
+
+
+class _Formatter(logging.Formatter):
+    """Keeps the database's password, and the details of its errors, which may quote a row, out of the log."""
+
+    def __init__(self, database: Database) -> None:
+        super().__init__(LOG_FORMAT)
+        self._database = database
+
+    def format(self, record: logging.LogRecord) -> str:
+        lines = self._database.redacted(super().format(record)).splitlines()
+        return "\n".join(map(plain_text, lines if record.exc_info else lines[:1]))
+
+
+@contextmanager
+def _logging(database: Database) -> Iterator[None]:
+    """Write a log with times to stderr, in place of a command's remarks."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(_Formatter(database))
+    logger = logging.getLogger("tallymq")
+    before, logger.handlers = logger.handlers, [handler]
+    logging.getLogger("tallymq.relay").setLevel(logging.INFO)
+    try:
+        yield
+    finally:
+        logger.handlers = before

@@ -1,0 +1,108 @@
+"""Asks the database about a source table's columns."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Generator
+from dataclasses import dataclass
+
+from tallymq.databases.errors import codes
+from tallymq.databases.steps import Rows, Statement, number, text
+from tallymq.databases.tables import NO_SUCH_TABLE
+from tallymq.exceptions import ConfigurationError
+
+_POSTGRESQL_COLUMNS = (
+    "SELECT attname, format_type(COALESCE(NULLIF(typbasetype, 0), atttypid), NULL), "
+    "CAST(attidentity <> '' OR COALESCE(strpos(pg_get_expr(adbin, adrelid), 'nextval(') = 1, false) AS integer) "
+    "FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid "
+    "LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum "
+    "WHERE attrelid = to_regclass(?) AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
+)
+_WITHOUT_TRANSACTIONS = re.compile(r"^\) ENGINE=(MyISAM|MRG_MyISAM|Aria|MEMORY|CSV)\b", re.MULTILINE | re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """A column. `type` is in lower case; `is_serial` means that the database numbers the rows in it."""
+
+    name: str
+    type: str
+    is_serial: bool = False
+    index: str = ""
+    """On MySQL, the name of an index that begins with it."""
+    collation: str = ""
+    """On MySQL, that of a text column."""
+
+    @property
+    def is_binary(self) -> bool:
+        """Whether it holds bytes."""
+        return re.match(r"bytea|(var)?binary|[a-z]*blob", self.type) is not None
+
+    @property
+    def is_integer(self) -> bool:
+        """Whether it holds integers."""
+        return re.match(r"(tiny|small|medium|big)?int(eger)?\b", self.type) is not None
+
+    @property
+    def is_time(self) -> bool:
+        """Whether it holds dates or timestamps."""
+        return self.type.startswith(("date", "timestamp"))
+
+
+def quoted(dialect: str, name: str) -> str:
+    """Quote a validated name, which may be qualified."""
+    quote = "`" if dialect == "mysql" else '"'
+    return ".".join(f"{quote}{part}{quote}" for part in name.split("."))
+
+
+def columns_of(dialect: str, table: str) -> Generator[Statement, Rows, list[Column]]:
+    """Return a table's columns, or none if it does not exist. Raises ConfigurationError if it cannot be relayed."""
+    if dialect == "postgresql":
+        found = yield Statement(_POSTGRESQL_COLUMNS, [quoted(dialect, table)])
+        return [Column(text(name), text(kind), bool(number(serial))) for name, kind, serial in found.rows]
+    return (yield from (_of_mysql if dialect == "mysql" else _of_sqlite)(table))
+
+
+def _of_mysql(table: str) -> Generator[Statement, Rows, list[Column]]:
+    name = quoted("mysql", table)
+    try:
+        found = yield Statement(f"SHOW FULL COLUMNS FROM {name}")
+    except Exception as error:
+        if NO_SUCH_TABLE in codes(error):
+            return []
+        raise
+    definition = yield Statement(f"SHOW CREATE TABLE {name}")
+    if engine := _WITHOUT_TRANSACTIONS.search(text(definition.rows[0][1])):
+        raise ConfigurationError(
+            f"{table} uses {engine[1]}, which has no transactions, so a crash could lose its rows.",
+            hint=f"Run: ALTER TABLE {name} ENGINE=InnoDB",
+        )
+    keys = yield Statement(f"SHOW INDEX FROM {name} WHERE Seq_in_index = 1")
+    indexes = {text(row[4]): text(row[2]) for row in reversed(keys.rows)}
+    return [
+        Column(
+            text(field),
+            text(kind).lower(),
+            "auto_increment" in text(extra),
+            indexes.get(text(field), ""),
+            text(collation or ""),
+        )
+        for field, kind, collation, _null, _key, _default, extra, *_rest in found.rows
+    ]
+
+
+def _of_sqlite(table: str) -> Generator[Statement, Rows, list[Column]]:
+    encoding = yield Statement("PRAGMA encoding")
+    if text(encoding.rows[0][0]) != "UTF-8":
+        raise ConfigurationError("The relay reads only SQLite databases whose encoding is UTF-8.")
+    found = yield Statement("SELECT name, type FROM pragma_table_xinfo(?)", [table.removeprefix("main.")])
+    columns = [Column(text(name), text(kind).lower()) for name, kind in found.rows]
+    try:
+        yield Statement(f"SELECT _rowid_ FROM {quoted('sqlite', table)} LIMIT 0")  # noqa: S608 - a validated name
+    except sqlite3.OperationalError as error:
+        if "no such" not in str(error):
+            raise
+        return columns
+    # A new row's rowid is above those of all rows that exist.
+    return [*columns, Column("_rowid_", "integer", is_serial=True)]

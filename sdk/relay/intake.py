@@ -1,0 +1,123 @@
+"""The loop that polls a source table and hands its rows to the client's relay."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable, Sequence
+
+from tallymq._base.records import Outgoing
+from tallymq._produce.engine import Engine
+from tallymq.databases.checker import Checker
+from tallymq.exceptions import UnknownTopic
+from tallymq.relay import moving
+from tallymq.relay.encoding import Rejection, encode_rows
+from tallymq.relay.layout import Layout, layout_of
+from tallymq.relay.table import Table
+from tallymq.types import jitter
+
+log = logging.getLogger("tallymq.relay")
+
+POLL_S_MIN, POLL_S_MAX = 0.005, 0.25
+"""The poll interval doubles from the first to the second while no rows arrive."""
+FULL_S = 0.05
+"""The poll interval while the outbox has enough rows."""
+PAUSE_S = 1.0
+"""The pause after an error, or after another relay moved the rows first."""
+IDLE_SHARE = 0.2
+"""The most time spent on queries that find nothing. Passing over a stalled topic's backlog reads all of it."""
+LOOKUP_S = 3.0
+"""The timeout for looking up the topics of a batch."""
+LOOKUPS_MAX = 100
+"""The most topics looked up for a batch. The client's relay finds out about the others."""
+REPEAT_S = 60.0
+"""How often a lasting error is logged."""
+
+
+class Intake:
+    """Moves the rows of one table to the outbox. Runs on the engine's loop; `wake` wakes the client's relay."""
+
+    def __init__(self, engine: Engine, database: Checker, table: Table, group: str, wake: Callable[[], None]) -> None:
+        self._engine = engine
+        self._database = database
+        self._table = table
+        self._group = group
+        self._wake = wake
+        self._layout: Layout | None = None
+        self._poll_s = POLL_S_MIN
+        self._wake_time = 0.0
+        self._log_time = 0.0
+        self.moved = 0
+        """The rows that this process has moved to the outbox."""
+        self.is_up = True
+        """Whether the last round succeeded."""
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        while True:
+            try:
+                pause_s = await self.step()
+            except Exception as error:  # noqa: BLE001 - any driver error is retried
+                self._failed(error)
+                pause_s = jitter(PAUSE_S)
+            else:
+                if not self.is_up:
+                    log.info("%s is being relayed again", self._table.name)
+                self.is_up = True
+            await asyncio.sleep(pause_s)
+
+    def _failed(self, error: Exception) -> None:
+        # The table may have been altered.
+        self._layout = None
+        now = self._engine.loop.time()
+        if self.is_up or now >= self._log_time:
+            self._log_time = now + REPEAT_S
+            log.warning("%s cannot be relayed now: %s: %s", self._table.name, type(error).__name__, error)
+        self.is_up = False
+
+    async def step(self) -> float:
+        """Move one batch, and return how long to pause. Raises ConfigurationError, RowsChanged or a driver error."""
+        if self._layout is None:
+            self._layout = await self._database.run_in_time(lambda dialect: layout_of(dialect, self._table))
+        layout: Layout = self._layout
+        started = self._engine.loop.time()
+        batch = await self._database.run_in_time(lambda _dialect: moving.read(layout, self._group))
+        if not batch.rows:
+            return self._idle(batch, self._engine.loop.time() - started)
+        results = await self._without_unknown_topics(encode_rows(layout.name, batch.rows))
+        if not await self._database.run_in_time(lambda _dialect: moving.move(batch, results, self._group)):
+            return jitter(PAUSE_S)
+        self._wake()
+        refusals = Counter(each.refusal for each in results if isinstance(each, Rejection))
+        self.moved += len(results) - refusals.total()
+        for refusal, count in refusals.items():
+            log.error("Set aside %d rows of %s as %s; see `tallymq relay status`", count, layout.name, refusal)
+        self._poll_s = POLL_S_MIN
+        return POLL_S_MIN
+
+    def _idle(self, batch: moving.Batch, took_s: float) -> float:
+        now = self._engine.loop.time()
+        if batch.waiting and now >= self._wake_time:
+            # A client or a dead relay may have left these rows, and an idle relay polls rarely.
+            self._wake_time = now + PAUSE_S
+            self._wake()
+        if batch.is_full:
+            return FULL_S
+        self._poll_s = min(POLL_S_MAX, 2 * self._poll_s)
+        return max(self._poll_s, min(moving.IDLE_S_MAX / 2, took_s / IDLE_SHARE - took_s))
+
+    async def _without_unknown_topics(self, results: Sequence[Outgoing | Rejection]) -> list[Outgoing | Rejection]:
+        """Reject rows for topics that do not exist. The relay would too, but in the outbox SQL cannot correct them."""
+        unknown: dict[str, Rejection] = {}
+        routes, deadline = self._engine.routes, self._engine.loop.time() + LOOKUP_S
+        topics = list({each.topic for each in results if isinstance(each, Outgoing)} - routes.topics.keys())[
+            :LOOKUPS_MAX
+        ]
+        found = await asyncio.gather(*(routes.queue_shards(each, deadline) for each in topics), return_exceptions=True)
+        for topic, result in zip(topics, found, strict=True):
+            if isinstance(result, UnknownTopic):
+                unknown[topic] = Rejection(result.name, result.message)
+            elif isinstance(result, Exception):
+                log.warning("Rows of topic %s may wait in the outbox: %s", topic, result)
+        return [unknown.get(each.topic, each) if isinstance(each, Outgoing) else each for each in results]

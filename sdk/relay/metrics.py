@@ -1,0 +1,107 @@
+"""Counts the backlog, and serves /metrics and /health. The client does not depend on a Prometheus or HTTP library."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Sequence
+
+from tallymq.databases.checker import Checker
+from tallymq.relay.intake import Intake
+from tallymq.relay.status import Backlog, backlogs
+from tallymq.relay.table import Table
+
+log = logging.getLogger("tallymq.relay")
+
+COUNT_S = 15.0
+"""How often the backlog is counted. Scrapes get the last count, so they put no load on the database."""
+WARN_AGE_MS = 60_000
+"""A backlog is logged if its oldest row is older than this."""
+REQUEST_S = 5.0
+REQUEST_BYTES_MAX = 16 * 1024
+CONNECTIONS_MAX = 32
+METRICS = {
+    "tallymq_relay_up": ("gauge", "1 if the last poll and the last count of the table succeeded"),
+    "tallymq_relay_rows_total": ("counter", "Rows that this relay has moved to the outbox"),
+    "tallymq_relay_backlog_rows": ("gauge", "Rows that wait in the table and in the group's outbox"),
+    "tallymq_relay_backlog_seconds": ("gauge", "Age of the oldest waiting row"),
+    "tallymq_relay_rejected_rows": ("gauge", "Rows that are set aside"),
+}
+"""The type and help text of each metric."""
+
+
+class Metrics:
+    """The metrics of one relay. Runs on the engine's loop."""
+
+    def __init__(self, intake: Intake, database: Checker, table: Table, group: str) -> None:
+        self._intake = intake
+        self._database = database
+        self._table = table
+        self._group = group
+        self._backlogs: Sequence[Backlog] = ()
+        self._is_counted = True
+        self._connections = 0
+
+    async def run(self) -> None:
+        """Count until cancelled."""
+        while True:
+            await self.count()
+            await asyncio.sleep(COUNT_S)
+
+    async def count(self) -> None:
+        """Count the backlog. If that fails, the last count stays."""
+        try:
+            found = await self._database.run_in_time(lambda dialect: backlogs(dialect, self._table))
+        except Exception as error:  # noqa: BLE001 - any driver error is retried
+            if self._is_counted:
+                log.warning("The backlog cannot be counted now: %s: %s", type(error).__name__, error)
+            self._is_counted = False
+            return
+        self._is_counted = True
+        self._backlogs = [each for each in found if each.group in {None, self._group}]
+        for each in found:
+            if (age_ms := each.oldest_age_ms or 0) > WARN_AGE_MS:
+                where = each.table + (f" for group {each.group}" if each.group else "")
+                log.warning("%d rows wait in %s, the oldest for %d s", each.waiting, where, age_ms // 1000)
+
+    @property
+    def _is_up(self) -> bool:
+        return self._intake.is_up and self._is_counted
+
+    def page(self) -> str:
+        """Return the metrics in Prometheus's text format."""
+        values: list[float] = [int(self._is_up), self._intake.moved]
+        if self._backlogs:
+            values += [
+                sum(each.waiting for each in self._backlogs),
+                max(each.oldest_age_ms or 0 for each in self._backlogs) / 1000,
+                sum(each.rejected for each in self._backlogs),
+            ]
+        labels = f'{{table="{self._table.name}",group="{self._group}"}}'
+        return "".join(
+            f"# HELP {name} {meaning}\n# TYPE {name} {kind}\n{name}{labels} {value}\n"
+            for (name, (kind, meaning)), value in zip(METRICS.items(), values, strict=False)
+        )
+
+    async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Answer one HTTP request and close the connection."""
+        self._connections += 1
+        try:
+            with contextlib.suppress(OSError, EOFError, asyncio.LimitOverrunError):
+                async with asyncio.timeout(REQUEST_S if self._connections <= CONNECTIONS_MAX else 0):
+                    status, body = self._reply(await reader.readuntil(b"\r\n\r\n"))
+                    head = (
+                        f"Content-Type: text/plain; version=0.0.4\r\nContent-Length: {len(body)}\r\nConnection: close"
+                    )
+                    writer.write(f"HTTP/1.1 {status}\r\n{head}\r\n\r\n{body}".encode())
+        finally:
+            self._connections -= 1
+            writer.close()
+
+    def _reply(self, request: bytes) -> tuple[str, str]:
+        if request.startswith((b"GET /metrics ", b"GET /metrics?")):
+            return "200 OK", self.page()
+        if request.startswith(b"GET /health "):
+            return ("200 OK", "ok\n") if self._is_up else ("503 Service Unavailable", "The table cannot be relayed.\n")
+        return "404 Not Found", "There are only GET /metrics and GET /health.\n"

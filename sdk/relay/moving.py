@@ -1,0 +1,206 @@
+"""The SQL that reads a source table's oldest rows and moves them to the outbox or to tallymq_rejected.
+
+Invariants:
+    - A row is deleted in the transaction that inserts its copy, and only if exactly the rows that were read are still
+        there. So it is moved once, whenever a relay dies.
+    - Every read starts at the oldest row. There is no cursor, which a slow transaction's row would appear behind.
+    - A move replaces the table's token in `tallymq_intake`, and only if that is unchanged since before the read. So
+        moves are serial, and each takes the oldest rows. Reading and encoding hold no lock.
+"""
+
+# ruff: noqa: S608 - the SQL holds only a Layout's fragments and "?"
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from typing import Any
+
+from tallymq._base.records import RECORD_BYTES_MAX, Outgoing
+from tallymq.databases import outbox, schema
+from tallymq.databases.steps import Plain, Rows, Statement, begin, now_ms, number, text
+from tallymq.relay.encoding import Rejection
+from tallymq.relay.layout import Layout
+
+ROWS_MAX = 2_000
+BYTES_MAX = 4 * 1024 * 1024
+"""The most rows and bytes per move. They bound the relay's memory."""
+WAITING_MAX = 2 * ROWS_MAX
+"""No rows are taken while this many wait in the outbox, so that a backlog stays in the source table."""
+STALLED_MS = 10_000
+"""A topic whose row has waited in the outbox for this long, such as a paused one, is passed over."""
+STALLED_ROWS_MAX = 50_000
+"""No rows are taken while this many wait in the outbox, including those of stalled topics."""
+IDLE_S_MAX = 30
+"""The database ends the transaction of a relay that is silent for this long, so that a frozen one blocks no other."""
+
+_WAITING = (
+    "SELECT topic, COUNT(*), MIN(created_ms) FROM (SELECT topic, created_ms FROM tallymq_outbox "
+    f"WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL LIMIT {STALLED_ROWS_MAX}) AS waiting GROUP BY topic"
+)
+_LIMIT_IDLE_TIME = {
+    "postgresql": f"SET LOCAL idle_in_transaction_session_timeout = '{IDLE_S_MAX}s'",
+    "mysql": f"SET SESSION wait_timeout = {IDLE_S_MAX}",
+}
+
+
+class RowsChanged(Exception):
+    """Deleting by id did not remove exactly the rows that were read. Nothing was moved."""
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """The oldest rows of a table, in order: each one's id, and its values without NULLs, or None if too large."""
+
+    layout: Layout
+    token: int
+    rows: Sequence[tuple[object, Mapping[str, bytes] | None]]
+    waiting: int
+    """The group's unshipped rows in the outbox."""
+    is_full: bool = False
+    """Whether no rows were read because the outbox is being shipped and has enough."""
+
+
+def register(dialect: str, name: str) -> Generator[Statement, Rows, tuple[str, int]]:
+    """Return a source table's default producer group and its token, and create them on first use.
+
+    The group is random, because the members of a group answer each other's checks and so must share one database.
+    """
+    query = Statement("SELECT producer_group, token FROM tallymq_intake WHERE source_table = ?", [name])
+    found = yield query
+    if not found.rows:
+        verb, ending = schema.INSERT_OR_IGNORE[dialect]
+        sql = f"{verb} tallymq_intake (source_table, producer_group, token) VALUES (?, ?, 0){ending}"
+        yield Statement(sql, [name, f"relay-{secrets.token_hex(6)}"])
+        found = yield query
+    return text(found.rows[0][0]), number(found.rows[0][1])
+
+
+def probe(layout: Layout) -> Plain:
+    """Run the statements of a move on no rows, so that the driver raises for a missing table or right."""
+    yield from begin(layout.dialect)
+    for each in (layout, layout.retries()):
+        yield Statement(_copying(each, "1 = 0"), [each.name, "", "", 0])
+        yield Statement(f"DELETE FROM {each.table} WHERE 1 = 0")
+    yield Statement("UPDATE tallymq_intake SET token = 0 WHERE 1 = 0")
+    yield Statement("ROLLBACK")
+
+
+def read(layout: Layout, group: str) -> Generator[Statement, Rows, Batch]:
+    """Read the next rows to move: those to retry, or else the table's own. None while the outbox has enough."""
+    if layout.dialect == "mysql":
+        # The server's default may show uncommitted rows.
+        yield Statement("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+    _group, token = yield from register(layout.dialect, layout.name)
+    found = yield Statement(_WAITING, [group])
+    counts = {text(topic): number(count) for topic, count, _created_ms in found.rows}
+    stalled = [text(topic) for topic, _count, created_ms in found.rows if now_ms() - number(created_ms) > STALLED_MS]
+    waiting = sum(counts.values())
+    if waiting >= STALLED_ROWS_MAX or len(stalled) > schema.IDS_MAX:
+        return Batch(layout, token, (), waiting)
+    if waiting - sum(counts[topic] for topic in stalled) >= WAITING_MAX:
+        return Batch(layout, token, (), waiting, is_full=True)
+    for each in (layout.retries(), layout):
+        if sizes := (yield from _oldest(each, stalled)):
+            values = yield from _values(each, [identity for identity, size in sizes if size <= RECORD_BYTES_MAX])
+            # A row that has gone since the first query fails the move.
+            return Batch(each, token, [(identity, values.get(identity)) for identity, _size in sizes], waiting)
+    return Batch(layout, token, (), waiting)
+
+
+def _oldest(layout: Layout, stalled: Sequence[str]) -> Generator[Statement, Rows, list[tuple[object, int]]]:
+    """Return the id and size of the oldest rows that fit one move."""
+    size = " + ".join(f"COALESCE(LENGTH({layout.as_bytes(part)}), 0)" for part in layout.content)
+    others = f" AND {layout.as_bytes('topic')} NOT IN ({', '.join('?' * len(stalled))})" if stalled else ""
+    found = yield Statement(
+        f"SELECT {layout.id}, {size} FROM {layout.table} WHERE {layout.condition}{others} "
+        f"ORDER BY {layout.order} LIMIT {ROWS_MAX}",
+        [topic.encode() for topic in stalled],
+    )
+    chosen: list[tuple[object, int]] = []
+    total = 0
+    for identity, length in found.rows:
+        total += number(length)
+        if chosen and total > BYTES_MAX:
+            break
+        chosen.append((_hashable(identity), number(length)))
+    return chosen
+
+
+def _values(layout: Layout, ids: Sequence[object]) -> Generator[Statement, Rows, dict[object, dict[str, bytes]]]:
+    columns = ", ".join(map(layout.as_bytes, layout.content))
+    values: dict[object, dict[str, bytes]] = {}
+    for chunk, condition in _by_ids(layout, ids):
+        found: Any = yield Statement(f"SELECT {layout.id}, {columns} FROM {layout.table} WHERE {condition}", chunk)
+        for identity, *row in found.rows:
+            pairs = zip(layout.content, row, strict=True)
+            values[_hashable(identity)] = {part: bytes(value) for part, value in pairs if value is not None}
+    return values
+
+
+def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> Generator[Statement, Rows, bool]:
+    """Move each row as its result says. Return False, with no change, if another relay was first.
+
+    Raises RowsChanged.
+    """
+    layout, ids = batch.layout, [identity for identity, _values in batch.rows]
+    yield from begin(layout.dialect)
+    if layout.dialect in _LIMIT_IDLE_TIME:
+        yield Statement(_LIMIT_IDLE_TIME[layout.dialect])
+    sql = "UPDATE tallymq_intake SET token = ? WHERE source_table = ? AND token = ?"
+    if (yield Statement(sql, [secrets.randbits(63), layout.name, batch.token])).count != 1:
+        yield Statement("ROLLBACK")
+        return False
+    rejected = [(each, result) for each, result in zip(ids, results, strict=True) if isinstance(result, Rejection)]
+    for why, run in groupby(rejected, key=lambda pair: pair[1]):
+        for chunk, condition in _by_ids(layout, [identity for identity, _why in run]):
+            yield Statement(_copying(layout, condition), [layout.name, why.refusal, why.reason, now_ms(), *chunk])
+    deleted = yield from _delete(layout, ids)
+    if not deleted == len(ids) == len(set(ids)):
+        yield Statement("ROLLBACK")
+        raise RowsChanged(
+            f"Deleting {len(ids)} rows of {layout.name} by {layout.id} removed {deleted}, so none were moved. That "
+            "column must be unique and not NULL, and only relays may delete rows."
+        )
+    if messages := [each for each in results if isinstance(each, Outgoing)]:
+        yield from outbox.defer(group, messages)
+    yield Statement("COMMIT")
+    return True
+
+
+def _copying(layout: Layout, condition: str) -> str:
+    """Return the insert that copies rows to tallymq_rejected inside the database, since they may be of any size."""
+    return (
+        f"INSERT INTO tallymq_rejected (source_table, refusal, reason, rejected_ms, {', '.join(layout.content)}) "
+        f"SELECT ?, ?, ?, ?, {', '.join(layout.content.values())} FROM {layout.table} WHERE {condition} "
+        f"ORDER BY {layout.order}"
+    )
+
+
+def _delete(layout: Layout, ids: Sequence[object]) -> Generator[Statement, Rows, int]:
+    deleted = 0
+    for chunk, condition in _by_ids(layout, ids):
+        sql = f"DELETE FROM {layout.table} WHERE {condition}"
+        if layout.dialect == "mysql" and layout.id_index:
+            # For a list of most of a table's ids, MariaDB scans the table despite any hint, and waits for each row of
+            # an open application transaction. A join looks up each id.
+            listed = " UNION ALL ".join([f"SELECT {layout.id_parameter} AS id"] * len(chunk))
+            sql = (
+                f"DELETE gone FROM ({listed}) AS listed STRAIGHT_JOIN {layout.table} AS gone "
+                f"FORCE INDEX (`{layout.id_index}`) ON gone.{layout.id} = listed.id"
+            )
+        deleted += (yield Statement(sql, chunk)).count
+    return deleted
+
+
+def _by_ids(layout: Layout, ids: Sequence[object]) -> Iterator[tuple[Sequence[object], str]]:
+    """Yield the ids in chunks that fit one statement, each with its condition."""
+    for start in range(0, len(ids), schema.IDS_MAX):
+        chunk = ids[start : start + schema.IDS_MAX]
+        yield chunk, f"{layout.id} IN ({', '.join('?' * len(chunk))})"
+
+
+def _hashable(identity: object) -> object:
+    return bytes(identity) if isinstance(identity, memoryview | bytearray) else identity

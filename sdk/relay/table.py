@@ -1,0 +1,70 @@
+"""The user's description of a source table: its name, and which column holds which part of a message."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from tallymq._base.records import check_name
+from tallymq.exceptions import ConfigurationError, Refused
+
+MESSAGES = "tallymq_messages"
+DEFAULT_COLUMNS = {
+    "id": "id",
+    "topic": "topic",
+    "key": "message_key",
+    "body": "body",
+    "body_bytes": "body_bytes",
+    "headers": "headers",
+    "tag": "tag",
+    "deliver_at": "deliver_at",
+    "created_at": "created_at",
+}
+"""The columns of tallymq_messages. In another table, a column of such a name is used unless its field is mapped."""
+FIELDS = (*DEFAULT_COLUMNS, "order")
+PRESETS = {"debezium": {"id": "id", "topic": "aggregatetype", "key": "aggregateid", "tag": "type", "body": "payload"}}
+IDENTIFIER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_$-]{0,63}")
+"""No quotes, and neither `?` nor `%`, which drivers take for parameters."""
+_OWN_TABLES = re.compile(r"tallymq_(txn|inbox|turn|outbox|relay|intake|rejected)", re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """A validated description. `columns` are those that the user named, by field; an empty one is not to be used."""
+
+    name: str
+    columns: Mapping[str, str]
+    topic: str
+    """The topic's name, in which `{}` stands for the value of the topic column."""
+
+
+def table_of(name: str = MESSAGES, columns: str = "", topic: str = "{}") -> Table:
+    """Parse the values of --table, --columns and --topic. Raises ConfigurationError."""
+    parts = name.split(".")
+    if len(parts) > 2 or not all(map(IDENTIFIER.fullmatch, parts)):
+        raise ConfigurationError(
+            f"{name!r} is not a table name.", hint="Write TABLE or SCHEMA.TABLE, with letters, digits, _, $ and -."
+        )
+    if _OWN_TABLES.fullmatch(parts[-1]):
+        raise ConfigurationError(f"{name} cannot be a source table.", hint="The relay ships tallymq_outbox anyway.")
+    try:
+        check_name(topic.replace("{}", "x", 1), "Topic")
+    except Refused:
+        raise ConfigurationError(
+            f"{topic!r} is not a topic name.", hint="Write a name, with at most one {} for the topic column's value."
+        ) from None
+    mapped: dict[str, str] = {}
+    for item in filter(None, map(str.strip, columns.split(","))):
+        mapped |= PRESETS.get(item.lower()) or _pair(item)
+    return Table(name, mapped, topic)
+
+
+def _pair(item: str) -> dict[str, str]:
+    field, equals, column = map(str.strip, item.partition("="))
+    if not equals or field not in FIELDS or (column and not IDENTIFIER.fullmatch(column)):
+        raise ConfigurationError(
+            f"{item!r} is neither FIELD=COLUMN nor a preset.",
+            hint=f"The fields are {', '.join(FIELDS)}. The preset is {', '.join(PRESETS)}.",
+        )
+    return {field: column}
