@@ -1,6 +1,7 @@
 # Build from the repository's root: docker build -f packaging/docker/Dockerfile -t tallymq:0.1.0 .
 FROM python:3.11-slim-bookworm AS build
-ARG EXTRAS=server
+# The database drivers are for `tallymq relay`.
+ARG EXTRAS=server,psycopg,pymysql
 WORKDIR /src
 COPY . .
 RUN python3 -m venv /opt/tallymq \

@@ -41,6 +41,17 @@ services:
       TALLYMQ_NODE: node-3
     ports: ["127.0.0.1:7270:7070", "127.0.0.1:7272:7072"]
     volumes: ["node-3:/var/lib/tallymq"]
+  # Publishes the rows of tallymq_messages. Set TALLYMQ_DATABASE_URL, and start it with `--profile relay`.
+  relay:
+    <<: *node
+    profiles: [relay]
+    entrypoint: [tallymq, relay, --listen-http, "0.0.0.0:7072"]
+    environment:
+      TALLYMQ_SERVER: node-1:7070,node-2:7070,node-3:7070
+      TALLYMQ_DATABASE_URL: ${TALLYMQ_DATABASE_URL:-}
+    # The name of the host, for a database that runs there.
+    extra_hosts: ["host.docker.internal:host-gateway"]
+    ports: ["127.0.0.1:7372:7072"]
 
 volumes:
   node-1:

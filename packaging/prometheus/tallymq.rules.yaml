@@ -178,6 +178,39 @@ groups:
           summary: "The webhook of {{ $labels.group }} has been down or blocked for ten minutes."
           description: >-
             `tallymq webhook show GROUP` has the last error. Its messages wait until the topic's retention ends.
+      - alert: TallyMQRelayBacklogGrowing
+        expr: >-
+          max by (table, group) (tallymq_relay_backlog_seconds) > 300
+          or max by (table, group) (tallymq_relay_backlog_rows > 10000 and deriv(tallymq_relay_backlog_rows[5m]) > 0)
+        for: 5m
+        labels:
+          severity: page
+        annotations:
+          summary: "The backlog of {{ $labels.table }} is growing, or is over five minutes old."
+          description: >-
+            Its messages are safe, but late. `tallymq relay status` shows where they wait, and the relay's log says
+            whether the cluster is unavailable. A paused or throttled topic holds its rows back too.
+      - alert: TallyMQRelayDown
+        expr: >-
+          max by (table, group) (last_over_time(tallymq_relay_up[1d]))
+          unless max by (table, group) (tallymq_relay_up) == 1
+        for: 5m
+        labels:
+          severity: page
+        annotations:
+          summary: "No relay of group {{ $labels.group }} reads {{ $labels.table }}."
+          description: >-
+            Its rows wait, and their number is unknown. Start `tallymq relay`, or read in its log why it cannot use
+            the database.
+      - alert: TallyMQRelayRowsRejected
+        expr: max by (table, group) (tallymq_relay_rejected_rows) > 0
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Rows of {{ $labels.table }} were set aside."
+          description: >-
+            `tallymq relay status` shows the reasons. Correct the rows and run `tallymq relay retry`, or delete them.
       - alert: TallyMQCertificateExpires
         expr: tallymq_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m

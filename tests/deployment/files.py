@@ -37,9 +37,10 @@ def render_chart(*options, release="tallymq"):
     return {(each["kind"], each["metadata"]["name"]): each for each in objects}
 
 
-def render_compose(file="packaging/docker/compose.yaml"):
+def render_compose(file="packaging/docker/compose.yaml", *options):
     """Return the compose file's services by name."""
-    return json.loads(output_of(run_tool("docker-compose", "-f", file, "config", "--format", "json")))["services"]
+    ran = run_tool("docker-compose", "-f", file, *options, "config", "--format", "json")
+    return json.loads(output_of(ran))["services"]
 
 
 def image_stage(number=-1):

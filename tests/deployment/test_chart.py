@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from tallymq.cli.relay import URL_VARIABLE, relay
 from tests.deployment.files import CHART, helm_template, image_stage, output_of, render_chart, run_tool
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_helm]
@@ -28,6 +29,7 @@ nodes: &workload
   extraVolumes: [{name: keys, secret: {secretName: keys}}]
   extraVolumeMounts: [{name: keys, mountPath: /keys}]
 gateways: *workload
+relay: {replicas: 2, secretName: bank, args: [--table, outbox, --columns, debezium], extraEnv: [{name: A, value: b}]}
 """
 
 
@@ -56,7 +58,7 @@ def test_the_objects_match_the_schemas_of_kubernetes(objects, tmp_path, monkeypa
 
     plain = render_chart(*IMAGE, "--set", "tls.enabled=false,gateways.replicas=1", release="bank")
     for (kind, _), each in (*objects.items(), *plain.items()):
-        if kind != "ServiceMonitor":
+        if not kind.endswith("Monitor"):
             assert utils.validate(each, utils.latest_version(), strict=True)
 
 
@@ -106,6 +108,17 @@ def test_pods_have_probes_except_during_maintenance(objects):
     assert probes.isdisjoint(pod_of(render_chart(*IMAGE, "--set", "maintenance=true"))["containers"][0])
 
 
+def test_a_relay_gets_valid_options_its_url_from_a_secret_and_no_private_key(objects):
+    template = objects["Deployment", "tallymq-relay"]["spec"]["template"]
+    (container,) = template["spec"]["containers"]
+    options = relay.commands["run"].make_context("run", container["command"][2:] + container["args"]).params
+    assert (options["table"], options["listen_http"]) == ("outbox", f"0.0.0.0:{container['ports'][0]['containerPort']}")
+    secret = {"secretKeyRef": {"name": "bank", "key": "database-url"}}
+    assert {"name": URL_VARIABLE, "valueFrom": secret} in container["env"]
+    assert [each["key"] for each in template["spec"]["volumes"][0]["secret"]["items"]] == ["ca.pem"]
+    assert objects["PodMonitor", "tallymq-relay"]["spec"]["selector"]["matchLabels"] == template["metadata"]["labels"]
+
+
 def test_adding_a_node_restarts_no_other():
     three, four = (render_chart(*IMAGE, "--set", f"nodes.replicas={n}")["StatefulSet", "tallymq"] for n in (3, 4))
     assert three["spec"] | {"replicas": 4} == four["spec"]
@@ -116,6 +129,7 @@ def test_adding_a_node_restarts_no_other():
     [
         ("image.repository=", "set image.repository"),
         ("nodes.replicas=2", "at least bootstrap.nodes"),
+        ("relay.replicas=1", "set relay.secretName"),
         ("nodes.replica=4", "replica"),
         ("storage.size=20GB", "size"),
         ("nodes.settings.shards=8", "nodes.settings.shards is set by the chart"),

@@ -15,7 +15,9 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.needs_compose
 def test_compose_builds_the_image_and_publishes_its_plaintext_ports_on_loopback_only():
-    services = render_compose().values()
+    named = render_compose("packaging/docker/compose.yaml", "--profile", "relay")
+    assert named.keys() - render_compose().keys() == {"relay"}
+    services = named.values()
     assert {Path(each["build"]["context"], each["build"]["dockerfile"]) for each in services} == {DOCKERFILE}
     ports = [port for each in services for port in each["ports"]]
     assert {port["host_ip"] for port in ports} == {"127.0.0.1"}

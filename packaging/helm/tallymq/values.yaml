@@ -90,6 +90,26 @@ gateways:
   extraVolumes: []
   extraVolumeMounts: []
 
+# Runs `tallymq relay`, which publishes the rows of a table in your database.
+relay:
+  # One is enough to send everything. A second takes over sooner than a pod restarts.
+  replicas: 0
+  # Required: the Secret with the key `database-url`, and for a cluster with authorization `credential`.
+  secretName: ""
+  # Further options, such as [--table, outbox, --columns, debezium].
+  args: []
+  resources:
+    requests: {cpu: 250m, memory: 192Mi}
+  onePerMachine: false
+  terminationGracePeriodSeconds: 30
+  nodeSelector: {}
+  tolerations: []
+  podAnnotations: {}
+  serviceAccountName: ""
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001

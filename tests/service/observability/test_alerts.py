@@ -12,6 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
+from tallymq.relay.metrics import METRICS as RELAY_METRICS
 from tallymq.service.features.webhooks import metrics as webhook_metrics
 from tests.service.core.transactions.test_check_times import DAY_MS, Clock
 from tests.service.core.transactions.test_checks import Producer, prepare
@@ -135,7 +136,7 @@ async def test_dead_letters_are_counted_by_their_shards_leader(instant: Running)
 async def test_alerts_ask_for_metrics_that_a_node_has(instant: Running) -> None:
     # A metric with nothing to report has no samples.
     names = {family.name for family in text_string_to_metric_families(instant.node._metrics.page().decode())}
-    names |= {family.name for family in webhook_metrics.families([])}
+    names |= {family.name for family in webhook_metrics.families([])} | RELAY_METRICS.keys()
     for name, expression in rules().items():
         asked = set(re.findall(r"tallymq_\w+", expression)) - {"tallymq_process_running"}  # A supervisor metric.
         assert asked, name
@@ -173,6 +174,7 @@ SUPERVISED = {
 DEAD_LETTERS = 'tallymq_dead_letters{job="mq",instance="%s",group="g",topic="t"}'
 EXPIRY = 'tallymq_certificate_expiry_timestamp_seconds{job="mq",instance="a",certificate="%s"}'
 WEBHOOK = 'tallymq_webhook_up{job="mq",instance="a",group="%s",kind="messages"}'
+RELAY = 'tallymq_relay_up{job="relay",instance="%s",table="t",group="g"}'
 OUTAGES = {
     "healthy": (target("mq", "a", UP) | {'up{job="web",instance="w"}': "0x40"}, {}),
     "short restart": (target("mq", "a", ("1x28 0 1x10", "0x28 stale 0x10")), {}),
@@ -209,6 +211,13 @@ OUTAGES = {
         target("mq", "a", UP) | {WEBHOOK % "down": "1x10 0x30", WEBHOOK % "restarted": "1x25 0x15"},
         {"TallyMQWebhookDown": 1},
     ),
+    "old rows": only(relay_backlog_seconds="0+60x40", relay_backlog_rows="3x40", fires=["RelayBacklogGrowing"]),
+    "more and more rows": only(relay_backlog_rows="0+1000x40", fires=["RelayBacklogGrowing"]),
+    "a backlog that shrinks": only(relay_up="1x40", relay_backlog_rows="90000-1000x40", relay_backlog_seconds="99x40"),
+    "a relay without its database": only(relay_up="1x10 0x30", fires=["RelayDown"]),
+    "a relay that has ended": only(relay_up="1x10 stale", fires=["RelayDown"]),
+    "one of two relays": (target("mq", "a", UP) | {RELAY % "r": "1x10 stale", RELAY % "s": "1x40"}, {}),
+    "rejected rows": only(relay_rejected_rows="0x10 2x30", fires=["RelayRowsRejected"]),
     "lag within the limit": only(group_lag_seconds="900x40"),
     "disk full in 5 hours": only(disk_free_bytes="430-1x40", disk_free_min_bytes="100x40", fires=["DiskFilling"]),
     "disk full in 7 hours": only(disk_free_bytes="550-1x40", disk_free_min_bytes="100x40"),

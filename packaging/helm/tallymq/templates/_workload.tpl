@@ -1,6 +1,6 @@
 {{/*
-What nodes and gateways share. Each template takes a workload: a dict with `root` (the chart's context), `component`
-(node or gateway), `name` and `values` (.Values.nodes or .Values.gateways).
+What nodes, gateways and relays share. Each template takes a workload: a dict with `root` (the chart's context),
+`component` (node, gateway or relay), `name` and `values` (such as .Values.nodes).
 */}}
 
 {{- define "tallymq.selector" -}}
@@ -65,7 +65,9 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 ports:
+  {{- if ne .component "relay" }}
   - {name: client, containerPort: 7070}
+  {{- end }}
   - {name: web, containerPort: 7072}
   {{- if .values.mqtt }}
   - {name: mqtt, containerPort: {{ include "tallymq.mqttPort" . }}}
