@@ -50,7 +50,7 @@ def retrying(monkeypatch):
 
 async def test_the_outbox_relay_is_cancelled_until_it_ends(retrying):
     checker = SimpleNamespace(run=lambda _steps: asyncio.sleep(0))
-    relay = Relay(None, checker, None, None, None)
+    relay = Relay(SimpleNamespace(settings=SimpleNamespace(mode="")), checker, None, None, None)
     relay.step, started = retrying
     relay.start()
     async with asyncio.timeout(DEADLINE_S):
