@@ -19,6 +19,7 @@ from tallymq.proto.broker_logic.validation import (
     check_items,
     check_name,
     check_range,
+    check_ranges,
 )
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
@@ -244,15 +245,25 @@ class SimpleBroker:
 
         As in `nack` and `extend`, LEASE_LOST lists the receipts whose lease had ended; the others took effect.
         """
-        await self._settle(receipts, partial(self._forwarding.acknowledge, principal))
+        await self._settle(receipts, partial(self._acknowledge, principal))
 
     async def ack_one(self, principal: Principal, receipt: str) -> None:
-        """Like `ack`, for callers that acknowledge messages singly. Concurrent calls for a queue share a command."""
+        """Like `ack`, for protocols that answer each receipt separately: its errors name no position in a list."""
         group, leased = self._tokens.lease(receipt, "receipt")
         with hints():
-            held, position = await self._acks.submit((principal, group, leased.topic, leased.queue), leased)
-        if not held[position]:
+            (is_held,) = await self._acknowledge(principal, group, (leased,))
+        if not is_held:
             raise Refused(Error.LEASE_LOST)
+
+    async def _acknowledge(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
+        """Concurrent calls that each have one message of the same queue share a command."""
+        if len(ranges) > 1:
+            return await self._forwarding.acknowledge(principal, group, ranges)
+        # An invalid range would fail the whole command.
+        check_ranges(ranges)
+        (leased,) = ranges
+        held, position = await self._acks.submit((principal, group, leased.topic, leased.queue), leased)
+        return [held[position]]
 
     async def _ack_shared(self, key: tuple[Principal, str, str, int], ranges: list[LeasedRange]) -> list[bool]:
         return await self._forwarding.acknowledge(key[0], key[1], tuple(ranges))

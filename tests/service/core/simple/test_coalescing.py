@@ -100,3 +100,24 @@ async def test_calls_that_share_a_frame_or_a_decision_keep_their_own_ids_and_out
         19: "WRONG_HANDLE",
     }
     assert bodies_by_id(await receive(stub)) == {prepared[at].id: messages[at].body for at in range(19) if at != 5}
+
+
+async def test_single_acknowledgements_share_a_command_and_a_bad_receipt_fails_alone(node, stub, monkeypatch):
+    core, anyone = node.node.parts.core, Principal()
+    await core.simple.send(anyone, [Message("orders", b"", key="k")] * 10)
+    receipts = [each.receipt for each in await receive_all(stub, 10)]
+    await core.simple.release(anyone, [receipts[3]])
+    tokens = Tokens(core.cluster_name)
+    group, leased = tokens.lease(receipts[0], "receipt")
+    receipts += [tokens.receipt(group, leased.topic, leased.queue, 0, leased.first_offset), receipts[5]]
+    acknowledge, sizes = core.forwarding.acknowledge, []
+
+    def counted(principal, group, ranges):
+        sizes.append(len(ranges))
+        return acknowledge(principal, group, ranges)
+
+    monkeypatch.setattr(core.forwarding, "acknowledge", counted)
+    results = await asyncio.gather(*(core.simple.ack(anyone, [each]) for each in receipts), return_exceptions=True)
+    assert {at: error.name for at, error in enumerate(results) if error} == {3: "LEASE_LOST", 10: "MISSING_FIELD"}
+    assert sizes == [1, 10]
+    assert [each.offset for each in await receive_all(stub, 1)] == [leased.first_offset + 3]
