@@ -5,17 +5,19 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import xxhash
 
 from tallymq._base.compression import plain_body
 from tallymq._base.records import message_id, readable
-from tallymq._consume.credit import Credit
-from tallymq._consume.leases import Leased
 from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import inbox_id, outbox_id
 from tallymq.types import Message, utc_time
+
+if TYPE_CHECKING:
+    from tallymq._consume.credit import Credit
+    from tallymq._consume.leases import Leased
 
 
 def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_pb2.Record) -> Message:

@@ -7,20 +7,22 @@ import functools
 from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
 from types import MethodType
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.credential import check_local
 from tallymq._cluster.survey import Survey
 from tallymq._produce.engine import Engine
-from tallymq._runtime.flows import Flow, on_engine
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.servers import Servers
 from tallymq.admin._nodes import PAGE, Nodes, path_of
 from tallymq.exceptions import ClosedError, ConfigurationError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Duration, duration_ms
+
+if TYPE_CHECKING:
+    from tallymq._runtime.flows import Flow
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
@@ -46,6 +48,9 @@ class Caller:
         self._timeout = timeout
 
     def _run(self, start: Callable[[Engine], Coroutine[Any, Any, object]]) -> object:
+        # Imported on use, because the command line needs no consumers or databases.
+        from tallymq._runtime.flows import on_engine
+
         return self._drive(on_engine(lambda runtime: start(runtime.engine)))
 
     async def _call(self, request: Protobuf, reply_type: type[Reply], timeout_s: float | None) -> Reply:

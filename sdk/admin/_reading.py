@@ -1,4 +1,4 @@
-"""Reads a protobuf message into a result class, by the names and types of its fields.
+"""Makes result classes, and reads a protobuf message into one by the names and types of its fields.
 
 | the field's type | is read from |
 | --- | --- |
@@ -11,19 +11,48 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from types import NoneType
-from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
+from typing import TYPE_CHECKING, Any, TypeVar, cast, dataclass_transform, get_args, get_origin, get_type_hints
 
 from google.protobuf.message import Message as Protobuf
 
 from tallymq.types import utc_time
 
+if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
+
 Result = TypeVar("Result")
 
 _WIRE_NAMES = {"ack_offset": "floor_offset", "commit_index": "majority_index", "size_bytes": "record_bytes"}
+
+
+@dataclass_transform(kw_only_default=True, frozen_default=True, field_specifiers=(dataclasses.field,))
+def result(kind: type[Result]) -> type[Result]:
+    """Make a frozen dataclass. All share their comparison and repr: generating those would slow the CLI's start."""
+    for name, method in (("__eq__", _equals), ("__hash__", _hash), ("__repr__", _repr)):
+        setattr(kind, name, method)
+    return dataclasses.dataclass(frozen=True, slots=True, kw_only=True, eq=False, repr=False)(kind)
+
+
+def _values(self: DataclassInstance) -> tuple[object, ...]:
+    return tuple(getattr(self, each.name) for each in dataclasses.fields(self))
+
+
+def _equals(self: DataclassInstance, other: DataclassInstance) -> object:
+    return _values(self) == _values(other) if type(other) is type(self) else NotImplemented
+
+
+def _hash(self: DataclassInstance) -> int:
+    return hash(_values(self))
+
+
+def _repr(self: DataclassInstance) -> str:
+    shown = (f"{each.name}={getattr(self, each.name)!r}" for each in dataclasses.fields(self) if each.repr)
+    return f"{type(self).__name__}({', '.join(shown)})"
 
 
 def read(kind: type[Result], message: Protobuf, /, **given: object) -> Result:

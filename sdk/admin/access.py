@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Literal, Self, TypedDict
 
 from tallymq.admin._calls import Caller, built, operation
-from tallymq.admin._reading import read, read_all
+from tallymq.admin._reading import read, read_all, result
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.access_keys import digest_of, generate_key
@@ -84,7 +84,7 @@ def key_fields(key: AccessKey) -> _KeyFields:
     return {"key_id": key.key_id, "secret_sha256": digest_of(key.secret).hex()}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class UserKey:
     """An access key of a user, without its secret.
 
@@ -97,7 +97,7 @@ class UserKey:
     created_time: datetime | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class User:
     """A principal that has access keys or grants.
 
@@ -114,7 +114,7 @@ class User:
     grants: tuple[Grant, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class AuthStatus:
     """The authorization mode, and whom the cluster takes the caller for.
 
@@ -133,7 +133,7 @@ class AuthStatus:
     administrators: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class PermissionCheck:
     """Whether grants allow something. It is true if they do.
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import datetime
 
 from tallymq._base import times
 from tallymq.admin._calls import Caller, built, check_count, operation
-from tallymq.admin._reading import read
+from tallymq.admin._reading import read, result
 from tallymq.admin.messages import Page, place_of
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Time
@@ -15,7 +14,7 @@ from tallymq.types import Time
 LISTED_MAX = 2_000_000
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class AuditRecord:
     """An administrative change, or the equal denials of one minute.
 

@@ -6,12 +6,12 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING
 
 from tallymq._backup.errors import BackupError
 from tallymq.admin._calls import Caller, check_count, listed, operation, optional_ms
+from tallymq.admin._reading import result
 from tallymq.exceptions import ConfigurationError, refusal_error
 from tallymq.types import Duration, utc_time
 
@@ -23,7 +23,7 @@ BYTES_PER_S_MIN = 1_000_000
 """At a lower rate, the nodes of a large cluster would wait so long for their turn that they end the backup."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Backup:
     """A backup of all shards as of one instant.
 
@@ -44,7 +44,7 @@ class Backup:
     size_bytes: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class BackupRun:
     """A new backup, and what it cost.
 
@@ -59,7 +59,7 @@ class BackupRun:
     written_bytes: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class BackupPruning:
     """What `prune_backups` has deleted, or would.
 

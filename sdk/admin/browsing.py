@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from tallymq._base.compression import plain_body
 from tallymq._base.records import checked_id, readable
 from tallymq._consume.received import message_of
 from tallymq.admin._calls import Caller, check_count, operation
-from tallymq.admin._reading import read
+from tallymq.admin._reading import read, result
 from tallymq.admin.messages import PAGE_MAX
 from tallymq.admin.transactions import Transaction
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Message
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class StoredMessage:
     """A message in any state.
 

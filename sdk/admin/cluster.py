@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal
 
 from tallymq._cluster.health import CHECKS, PROBLEM, Finding, Health, ZoneLoss, examine
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.admin._calls import Caller, built, check_count, operation
-from tallymq.admin._reading import read, read_all
+from tallymq.admin._reading import read, read_all, result
 from tallymq.exceptions import Unavailable, refusal_error
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
 from tallymq.types import utc_time
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class NodeStatus:
     """A node, as another knows it.
 
@@ -41,7 +40,7 @@ class NodeStatus:
     drained: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class ShardStatus:
     """A shard, as one node knows it. A node without a replica knows only the leader, and gives 0 for the rest.
 
@@ -66,7 +65,7 @@ class ShardStatus:
     health: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class ClusterStatus:
     """The cluster, as one node sees it.
 
@@ -85,7 +84,7 @@ class ClusterStatus:
     shards: tuple[ShardStatus, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class ClusterHealth:
     """What is wrong with the cluster, according to all its nodes.
 
@@ -122,7 +121,7 @@ class ClusterHealth:
     findings: tuple[Finding, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Certificate:
     """A certificate of a node.
 
@@ -135,7 +134,7 @@ class Certificate:
     end_time: datetime
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Gateway:
     """A server without data, which forwards calls to the nodes.
 
@@ -154,7 +153,7 @@ class Gateway:
     uptime: timedelta
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class NodeReport:
     """What a node says about itself.
 
@@ -191,7 +190,7 @@ class NodeReport:
     gateways: tuple[Gateway, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Node:
     """A node of the cluster.
 
@@ -208,7 +207,7 @@ class Node:
     silent_because: str | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class ReplicaProgress:
     """Another node's replica, as the shard's leader sees it.
 
@@ -229,7 +228,7 @@ class ReplicaProgress:
     waits_for_snapshot: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Replica:
     """One node's replica of a shard.
 
@@ -256,7 +255,7 @@ class Replica:
     peers: tuple[ReplicaProgress, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class HistorySample:
     """What a node did during about ten seconds, and its state at the end. Messages count on their leader.
 
@@ -299,7 +298,7 @@ class HistorySample:
     loop_cpu: timedelta
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class ProducerFlow:
     """Messages from a producer group to a topic.
 
@@ -314,7 +313,7 @@ class ProducerFlow:
     stored_per_minute: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class ConsumerFlow:
     """Messages from a topic to a consumer group.
 
@@ -333,7 +332,7 @@ class ConsumerFlow:
     dead_letters: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Flows:
     """The rates of the last 20 to 30 seconds, on the shards that one node leads.
 

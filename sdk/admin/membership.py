@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from typing import Literal
 
@@ -14,7 +14,7 @@ from tallymq._cluster.joining import admitting, join_command
 from tallymq._cluster.progress import UNENDED, Speed, line_of, picture_of
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin._calls import Caller, built, check_count, operation, optional_ms
-from tallymq.admin._reading import read, read_all
+from tallymq.admin._reading import read, read_all, result
 from tallymq.admin.cluster import NodeStatus
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
@@ -25,7 +25,7 @@ PATIENCE_S = 60.0
 """Stop waiting for an operation when no node has answered for this long."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class PlanStep:
     """A step of a change. Each shard runs its steps in order, independently of the others.
 
@@ -43,7 +43,7 @@ class PlanStep:
     text: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class NodeOperation:
     """A change of membership. The cluster completes it by itself, also if the caller goes away.
 
@@ -83,7 +83,7 @@ class NodeOperation:
         return self.stage not in ("running", "cancelling")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class NodeChange:
     """The plan of a change of membership, and its operation.
 
@@ -100,7 +100,7 @@ class NodeChange:
     steps: tuple[PlanStep, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class ShardTransfer:
     """A transfer of leadership.
 
@@ -113,7 +113,7 @@ class ShardTransfer:
     steps: tuple[PlanStep, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class ClusterSize:
     """The size of the cluster.
 
@@ -128,7 +128,7 @@ class ClusterSize:
     steps: tuple[PlanStep, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Admission:
     """What a new machine starts with.
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterable
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, TypeVar
 
@@ -15,7 +14,7 @@ from tallymq._base.dead_letters import RATE_MAX, Request, Walk
 from tallymq._base.records import check_name, checked_id, readable
 from tallymq._transport.attempts import ACTS_AGAIN, after_unknown_outcome, forbid_repeat
 from tallymq.admin._calls import Caller, built, check_count, operation
-from tallymq.admin._reading import read
+from tallymq.admin._reading import read, result
 from tallymq.exceptions import ClosedError, ConfigurationError, DecodeError, TallyError, Unavailable
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Message, Time, utc_time
@@ -37,7 +36,7 @@ class Page(list[Item]):
         self.next = next_place.hex() or None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class DelayedMessage:
     """A message that waits for its delivery time.
 
@@ -52,7 +51,7 @@ class DelayedMessage:
     deliver_at: datetime
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class DeadLetter:
     """A message that a group gave up on.
 
@@ -70,7 +69,7 @@ class DeadLetter:
     time: datetime
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class DeadLetterPosition:
     """A dead letter without its message.
 
@@ -91,7 +90,7 @@ class DeadLetterPosition:
     time: datetime | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class DeadLetterPositions:
     """Dead letters without their messages.
 
@@ -104,7 +103,7 @@ class DeadLetterPositions:
     missing_shards: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class DeadLetterTrim:
     """What `trim_dead_letters` did on a queue.
 

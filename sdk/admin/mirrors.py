@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from datetime import timedelta
 
 from tallymq.admin._calls import Caller, built, listed, operation
-from tallymq.admin._reading import read, read_all
+from tallymq.admin._reading import read, read_all, result
 from tallymq.proto import admin_pb2 as pb
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class MirroredTopic:
     """The progress of one topic of a mirror.
 
@@ -32,7 +31,7 @@ class MirroredTopic:
     error: str | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Mirror:
     """A mirror, which copies topics from another cluster, its source, to this one.
 
@@ -53,7 +52,7 @@ class Mirror:
     groups: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class MirrorSource:
     """A topic, as the mirror of another cluster sees it.
 
@@ -74,7 +73,7 @@ class MirrorSource:
     retention_bytes: int | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class MirrorBacklog:
     """What a new mirror would have to copy of one queue, after its first batch.
 

@@ -14,7 +14,6 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._base import times
 from tallymq._base.compression import plain_body
 from tallymq._base.records import check_name
-from tallymq._consume.options import filter_text
 from tallymq._consume.received import message_of
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq._transport.channel import Reply
@@ -348,6 +347,8 @@ class Operations(
         Example:
             tally.admin.update_group("bank-b", topic="transfers", retry=Retry(100, "1s..1h"))
         """
+        from tallymq._consume.options import filter_text
+
         if topic is not None:
             check_name(topic, "Topic")
         check_name(name, "Consumer group")

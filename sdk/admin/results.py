@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal
 
 from tallymq._base.records import PRIORITY_MAX
-from tallymq.admin._reading import read, read_all
+from tallymq.admin._reading import read, read_all, result
 from tallymq.proto import admin_pb2 as pb
 
 TopicClass = Literal["critical", "normal", "bulk"]
@@ -19,7 +18,7 @@ TOPIC_CLASSES: dict[pb.TopicClass, TopicClass] = {
 }
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Topic:
     """A topic's settings.
 
@@ -50,7 +49,7 @@ class Topic:
     priority: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Queue:
     """One queue of a topic.
 
@@ -77,7 +76,7 @@ class Queue:
     held: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class RetentionHolder:
     """A consumer group that keeps messages beyond their topic's retention.
 
@@ -92,7 +91,7 @@ class RetentionHolder:
     age: timedelta
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class TopicStatus:
     """A topic and the state of its queues.
 
@@ -114,7 +113,7 @@ class TopicStatus:
         return sum(queue.next_offset - queue.first_offset for queue in self.queues)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class GroupSettings:
     """How messages are delivered to a group.
 
@@ -131,7 +130,7 @@ class GroupSettings:
     backoff_max: timedelta
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class GroupOptions:
     """A group's options, for all topics or for one.
 
@@ -150,7 +149,7 @@ class GroupOptions:
     where: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Group:
     """A consumer group's settings.
 
@@ -169,7 +168,7 @@ class Group:
     topic_options: dict[str, GroupOptions]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class GroupQueue:
     """A group's position on one queue.
 
@@ -201,7 +200,7 @@ class GroupQueue:
         return max(0, self.end_offset - self.ack_offset)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class QueueReset:
     """What a reset does on one queue.
 
@@ -218,7 +217,7 @@ class QueueReset:
     skipped: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class GroupReset:
     """A reset of a group on a topic.
 
@@ -245,7 +244,7 @@ class GroupReset:
     queues: tuple[QueueReset, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class GroupLag:
     """How far a group is behind on one topic.
 
@@ -265,7 +264,7 @@ class GroupLag:
     not_draining: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class GroupStatus:
     """A consumer group and its positions.
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TypedDict, Unpack
 
 from tallymq.admin._calls import Caller, built, operation
-from tallymq.admin._reading import read, read_all
+from tallymq.admin._reading import read, read_all, result
 from tallymq.proto import admin_pb2 as pb
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Quotas:
     """The limits of a tenant or user, where 0 means none; or its usage in the same units.
 
@@ -42,7 +41,7 @@ class QuotaChanges(TypedDict, total=False):
     in_doubt: int | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Account:
     """A tenant or user.
 
@@ -57,7 +56,7 @@ class Account:
     usage: Quotas
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class TenantStatus:
     """A tenant and its users.
 

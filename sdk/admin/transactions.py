@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal
 
 from tallymq._base.records import checked_id
 from tallymq.admin._calls import Caller, built, check_count, operation, optional_ms
-from tallymq.admin._reading import read
+from tallymq.admin._reading import read, result
 from tallymq.admin.messages import place_of
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2 as pb
@@ -29,7 +28,7 @@ EventKind = Literal[
 ]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class TransactionHandle:
     """Where a half message is stored.
 
@@ -50,7 +49,7 @@ class TransactionHandle:
     sequence: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Transaction:
     """A transaction, as the service knows it.
 
@@ -81,7 +80,7 @@ class Transaction:
     handle: TransactionHandle
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class TransactionEvent:
     """A step in the life of a transaction or its message.
 
@@ -106,7 +105,7 @@ class TransactionEvent:
     text: str | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class TransactionStatus:
     """A transaction and its timeline.
 
@@ -119,7 +118,7 @@ class TransactionStatus:
     events: tuple[TransactionEvent, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class TransactionList:
     """Some transactions.
 

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import base64
 import secrets
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from tallymq._base import times
 from tallymq.admin._calls import Caller, built, operation, optional_ms
-from tallymq.admin._reading import read, read_all
+from tallymq.admin._reading import read, read_all, result
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Duration, Time
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@result
 class Webhook:
     """A webhook, which pushes a group's messages or transaction checks to a URL.
 

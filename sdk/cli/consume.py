@@ -6,7 +6,6 @@ import os
 import queue
 from contextlib import suppress
 
-from tallymq._consume.inbox_outage import HandlingCancelled
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, failure_of_error
@@ -54,6 +53,8 @@ class Consumption:
         if not self._written.get():
             self._written.put(False)
             # Unlike other exceptions, this one does not use up an attempt.
+            from tallymq._consume.inbox_outage import HandlingCancelled
+
             raise HandlingCancelled
 
     def _print_all(self, count: int | None, idle_s: float | None) -> None:

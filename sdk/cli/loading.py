@@ -12,7 +12,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 
-from tallymq._runtime.registry import Registry
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 
@@ -28,7 +27,7 @@ def load(target: str) -> object:
     sys.path.insert(0, str(Path.cwd()))
     module = _import_file(Path(where)) if _is_path(where) else _import_module(where)
     found = _follow(module, name or DEFAULT_NAME)
-    if isinstance(found, Registry):
+    if _is_client(found):
         return found
     if not callable(found) or not _takes_no_arguments(found):
         raise _usage(
@@ -38,6 +37,13 @@ def load(target: str) -> object:
         )
     with users_code(f"{target} failed."):
         return found()
+
+
+def _is_client(value: object) -> bool:
+    # Imported on use, so that other commands start faster.
+    from tallymq._runtime.registry import Registry
+
+    return issubclass(type(value), Registry)
 
 
 def describe(value: object) -> str:
@@ -122,7 +128,7 @@ def _follow(module: ModuleType, name: str) -> object:
 
 def _suggestion(module: ModuleType) -> str:
     # Not isinstance(), which would evaluate lazy proxies such as Django's settings.
-    names = [f"{module.__name__}:{name}" for name, value in vars(module).items() if issubclass(type(value), Registry)]
+    names = [f"{module.__name__}:{name}" for name, value in vars(module).items() if _is_client(value)]
     return f"Did you mean {' or '.join(names)}?" if names else "Name a client at the module's top level, or a factory."
 
 
