@@ -55,7 +55,7 @@ async def test_the_outbox_relay_is_cancelled_until_it_ends(retrying):
     relay.start()
     async with asyncio.timeout(DEADLINE_S):
         task = await started.get()
-        await relay.close()
+        await relay.close(deadline=0)
     assert task.cancelled()
 
 
