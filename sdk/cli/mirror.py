@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -78,9 +77,9 @@ mirror = Group("mirror", help="Mirrors: copy topics from the cluster of another 
 @click.option(
     "--group", "groups", type=valid_text, metavar="NAME,...", multiple=True, help="Groups whose positions to follow."
 )
-@click.option("--from-tls-ca", "tls_ca", type=_pem, metavar="FILE", help="CA of the source; turns TLS on.")
-@click.option("--from-tls-cert", "tls_certificate", type=_pem, metavar="FILE", help="Client certificate for it.")
-@click.option("--from-tls-key", "tls_key", type=_pem, metavar="FILE", help="Key of the client certificate.")
+@click.option("--from-tls-ca", "ca", type=_pem, metavar="FILE", help="CA of the source; turns TLS on.")
+@click.option("--from-tls-cert", "certificate", type=_pem, metavar="FILE", help="Client certificate for it.")
+@click.option("--from-tls-key", "key", type=_pem, metavar="FILE", help="Key of the client certificate.")
 @click.option("--from-credential-file", "secret_file", metavar="FILE", help="File with an access key of the source.")
 @pass_run
 def create(
@@ -91,7 +90,7 @@ def create(
     topics: tuple[str, ...],
     groups: tuple[str, ...],
     secret_file: str | None,
-    **pem: Any,  # noqa: ANN401 - from click
+    **pem: str | None,
 ) -> None:
     """Make this cluster copy topics from another, and create them here if they are missing.
 
@@ -101,10 +100,17 @@ def create(
     with usage_errors():
         stored = credential_source(file=secret_file or "")
         credential = stored.read() if stored else ""
-    if credential or pem["tls_key"]:
+    if credential or pem["key"]:
         run.require_safe_for_credentials()
     found = run.writer.create_mirror(
-        name, servers=source, topics=_names(topics), groups=_names(groups), credential=credential, **pem
+        name,
+        servers=source,
+        topics=_names(topics),
+        groups=_names(groups),
+        credential=credential,
+        tls_ca=pem["ca"],
+        tls_certificate=pem["certificate"],
+        tls_key=pem["key"],
     )
     run.printer.one(mirror_item(found), COLUMNS)
 
