@@ -241,25 +241,17 @@ class Registry:
             def record(transfer: Transfer, message: Message) -> None:
                 print(message.id, transfer.amount)
         """
-        subscribed = subscribe_spec(topic, group, **options)
+        spec = subscribe_spec(topic, group, **options)
         _check_handler_options(concurrency, batch, group_commit, handler_timeout_s)
+        spec = replace(spec, concurrency=concurrency, timeout_s=handler_timeout_s)
+        spec = replace(spec, batch=batch or group_commit, group_commit=group_commit > 0)
         source = self._inbox if inbox is None else self._inbox_source(inbox)
 
         def register(handler: AnyHandler) -> AnyHandler:
             check_function(handler, "handler")
             signature = signature_of(handler, batch=batch > 0, decode=decode)
             warn_if_not_decoded(handler, signature)
-            spec = replace(
-                subscribed,
-                handler=handler,
-                concurrency=concurrency,
-                signature=signature,
-                source=self._source_for(signature, source),
-                batch=batch or group_commit,
-                group_commit=group_commit > 0,
-                timeout_s=handler_timeout_s,
-            )
-            self._add(spec)
+            self._add(replace(spec, handler=handler, signature=signature, source=self._source_for(signature, source)))
             return handler
 
         return register
