@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
 
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_subscription
@@ -17,7 +16,7 @@ from tallymq.service.core.consume.model import ConsumerOptions, Sink
 from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.dispatch import Dispatcher
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations import permissions

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core import current_change
 from tallymq.service.core.access import Authorizer
@@ -12,7 +11,7 @@ from tallymq.service.core.audit.changes import Change, within_deadline
 from tallymq.service.core.audit.denials import Denials
 from tallymq.service.core.audit.outbox import Outbox
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import from_exception
+from tallymq.service.core.errors import Error, from_exception
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.operations.model import Arguments, Audit
 from tallymq.service.observability.metrics import Metrics
@@ -54,7 +53,8 @@ class Recorder:
         if isinstance(outer, Change) and not outer.has_ended:
             return await call(arguments)
         change = Change(self._cluster, self.outbox, name, audit, arguments)
-        token, result = current_change.current.set(change), "OUTCOME_UNKNOWN"
+        token = current_change.current.set(change)
+        result: str = Error.OUTCOME_UNKNOWN
         try:
             reply = await call(arguments)
             result = "OK"

@@ -21,7 +21,6 @@ from tallymq.proto.broker_logic.validation import (
     check_present,
     check_range,
 )
-from tallymq.proto.refusals import Error
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.groups import ensure_in_metadata
@@ -34,7 +33,7 @@ from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.consume.undelivered import Undelivered
 from tallymq.service.core.consume.unsent import Unsent
 from tallymq.service.core.consume.watches import Watches
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.upgrade import require_support

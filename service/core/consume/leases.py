@@ -17,10 +17,9 @@ from tallymq.proto.broker_logic.validation import (
     check_ranges,
     check_text,
 )
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import enable_version
 from tallymq.service.observability.traffic import PairCounter, Traffic

@@ -11,10 +11,9 @@ import asyncio
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.broadcast import Page, Position, ReadOptions, check_read, position_of
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.consume.queue_reads import QueueReads
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.tasks import Tasks

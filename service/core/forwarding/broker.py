@@ -23,7 +23,6 @@ from tallymq.proto.broker_logic.validation import (
     check_name,
     check_ranges,
 )
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access import Principal
 from tallymq.service.core.consume import presence
@@ -32,7 +31,7 @@ from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.consume.filter_holds import FilterHolds
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.model import ConsumerOptions, Delivered, Sink
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.forwarding.poller import Poller, Waiter
 from tallymq.service.core.forwarding.router import Router

@@ -8,9 +8,8 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from tallymq.proto.refusals import Error
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.forwarding.rpc import Rpc, Unreachable

@@ -9,12 +9,11 @@ from msgspec import msgpack
 
 from tallymq.proto.broker_logic.broadcast import Position, ReadOptions
 from tallymq.proto.broker_logic.model import Delivered
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.consume.queue_reads import QueueReads
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.simple.model import Received
 from tallymq.service.core.simple.records import received_messages

@@ -5,10 +5,9 @@ from __future__ import annotations
 from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.access.users import AccessAdmin, User
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant
 

@@ -16,7 +16,6 @@ from tallymq.proto.broker_logic.groups import GroupSettings, group_message, sett
 from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.proto.broker_logic.search import found_reply, search_of
 from tallymq.proto.broker_logic.topics import changes_of, holder_message, options_of, topic_message
-from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.access.audit import AuditAdmin
 from tallymq.service.core.admin.access.tenants import TenantAdmin
@@ -32,7 +31,7 @@ from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.fronts.admin import audit, replies
 from tallymq.service.fronts.admin.access import AccessHandlers
