@@ -314,7 +314,6 @@ class Parts:
         """Announce a leadership change, and take over the shard's duties if this node is the new leader."""
         self.remote_shards.leadership_changed(shard)
         self.consumers.watches.end_all()
-        self.features.wake(shard)
         if is_leader:
             self.delivery.wake_shard(shard)
             if shard == METADATA_SHARD:
@@ -329,6 +328,8 @@ class Parts:
             self.registry.wake()
             self.placing.wake_shard(shard)
             self.node_drain.alarm.ring()
+        # Last, because it may import a feature, which fails if the process has run out of open files.
+        self.features.wake(shard)
 
     def membership_changed(self, shard: int) -> None:
         """Resume the work that waits for a shard's membership to change."""

@@ -1,17 +1,20 @@
 """A node imports a feature when it first needs it, and never needs a restart for that."""
 
 import asyncio
+import errno
 import json
 import subprocess
 import sys
 from pathlib import Path
 
 import aiohttp
+import pytest
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import broker_pb2, messaging_pb2
 from tallymq.service.core.lifecycle import deadline, time_left_s
 from tallymq.service.features import FEATURES
+from tallymq.service.features.interface import Feature
 from tallymq.txn.model.commands import OpenMqttSession, PutMirror
 from tallymq.txn.model.mirror import Mirror
 from tallymq.txn.mqtt import layout
@@ -90,6 +93,23 @@ async def test_a_new_leader_ends_the_mqtt_sessions_of_a_dead_server_without_any_
         assert not node.node.parts.features.loops
         node.node.leadership(0, True)
         await until(lambda: metadata.view.get(server) is None)
+
+
+async def test_a_new_leader_takes_over_its_duties_even_if_a_feature_cannot_be_imported(tmp_path, monkeypatch):
+    def fail(_feature, _module):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    async with running(tmp_path, instant=True) as node:
+        parts, led = node.node.parts, []
+        await node.host.shards[0].propose(OpenMqttSession(b"s" * 32, "", 7, 1, True, 0, b"", 0))
+        with monkeypatch.context() as patch:
+            patch.setattr(Feature, "load", fail)
+            patch.setattr(parts.checks, "began_to_lead", led.append)
+            with pytest.raises(OSError, match="open files"):
+                node.node.leadership(0, True)
+        assert led == [0]
+        node.node.leadership(0, True)
+        assert [each.package for each in parts.features.loops] == [PACKAGE + "mqtt"]
 
 
 async def test_loops_do_not_inherit_the_deadline_of_the_call_that_loads_them(tmp_path, monkeypatch):
