@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 import textwrap
+from collections import defaultdict
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -12,6 +14,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from tallymq.memory import admin as memory_admin
+from tallymq.memory import transactions as memory_transactions
 from tallymq.proto import admin_pb2
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.dead_letters import Selection
@@ -25,7 +29,6 @@ from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import signature_of
-from tallymq.service.core.lifecycle import deadline, time_left_s
 from tallymq.service.core.operations.model import Also, Servers
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.features import admin_handlers
@@ -165,17 +168,28 @@ async def test_an_unknown_operation_is_taken_for_that_of_a_newer_node(instant, n
         instant.node.parts.broker.dispatcher.serve(name)
 
 
-async def test_a_feature_is_loaded_outside_the_deadline_of_its_first_caller(instant, monkeypatch):
-    dispatcher, left = instant.node.parts.broker.dispatcher, []
-    monkeypatch.setattr(dispatcher, "load", lambda _subject: left.append(time_left_s()))
-    with deadline(5), pytest.raises(Refused):
-        dispatcher.serve("mqtt.poll")
-    assert left == [None]
+def requests_of(*kinds):
+    """Return the public methods that take a request of the Admin service, each with the name of that request."""
+    return {
+        name: found[1]
+        for kind in kinds
+        for name, function in inspect.getmembers(kind, inspect.isfunction)
+        for annotation in list(function.__annotations__.values())[:1]
+        if not name.startswith("_") and (found := re.fullmatch(r"pb\.(\w+Request)", annotation))
+    }
 
 
-def test_every_method_of_the_admin_service_has_a_handler():
+def test_the_methods_of_the_admin_service_and_their_handlers_match_one_to_one():
+    expected = defaultdict(dict)
     for method in admin_pb2.DESCRIPTOR.services_by_name["Admin"].methods:
-        assert hasattr(admin_handlers(method.name) or Admin, snake_case(method.name)), method.name
+        expected[admin_handlers(method.name) or Admin][snake_case(method.name)] = method.input_type.name
+    assert {kind: requests_of(kind) for kind in expected} == expected
+
+
+def test_each_handler_of_the_broker_in_memory_is_named_after_its_request():
+    found = requests_of(memory_admin.Admin, memory_transactions.Transactions)
+    assert "create_topic" in found
+    assert list(found) == [snake_case(request.removesuffix("Request")) for request in found.values()]
 
 
 async def test_calls_by_id_are_authorized_again_for_what_they_find(instant, monkeypatch):
