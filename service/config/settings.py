@@ -345,7 +345,7 @@ class ServerSettings:
     """What the operator should know about how the values were read."""
 
     def value(self, key: str) -> Any:  # noqa: ANN401 - any setting
-        """Return a setting of the core or of a feature."""
+        """Return any setting, for code that treats all of a kind alike. A feature uses `FeatureSetting.of`."""
         return self.of_features[key] if key in self.of_features else getattr(self, key)
 
     @property

@@ -6,10 +6,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar, cast
+
+from tallymq.service.config.settings import ServerSettings, Setting
 
 if TYPE_CHECKING:
-    from tallymq.service.config.settings import ServerSettings, Setting
     from tallymq.service.core.access import Authorizer
     from tallymq.service.core.api import Core
     from tallymq.service.core.broker import Broker
@@ -17,6 +18,16 @@ if TYPE_CHECKING:
     from tallymq.service.core.identity.secrets import Secrets
     from tallymq.service.core.overload.admission import Admission
     from tallymq.service.observability.metrics import Metrics
+
+_Value = TypeVar("_Value")
+
+
+class FeatureSetting(Setting, Generic[_Value]):
+    """A setting of a feature, with the type of value that the parser of its `kind` returns."""
+
+    def of(self, settings: ServerSettings) -> _Value:
+        """Return its value on a server."""
+        return cast("_Value", settings.of_features[self.key])
 
 
 @dataclass(frozen=True)
@@ -36,8 +47,8 @@ class Feature:
     key_prefix: bytes = b""
     settings: tuple[Setting, ...] = ()
     """Nodes and gateways accept them. An address is a listener for clients, and gets the same checks as `listen`."""
-    front_setting: str = ""
-    connections_setting: str = ""
+    front_setting: FeatureSetting[Any] | None = None
+    connections_setting: FeatureSetting[int] | None = None
     """Limits the front's connections, which share a shortage of open files with those of the other fronts."""
     extra_files: int = 0
     """Open files that the front needs besides."""

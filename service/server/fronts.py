@@ -52,7 +52,7 @@ class Front(Protocol):
 
 def build_fronts(settings: ServerSettings, pages: Pages) -> tuple[GrpcFront, HttpFront, list[Front]]:
     """Return the gRPC front, whose address identifies the server to clients, the HTTP front, and all fronts."""
-    features = [each for each in FEATURES if each.front_setting and settings.value(each.front_setting)]
+    features = [each for each in FEATURES if each.front_setting and each.front_setting.of(settings)]
     connections, http_files = _share_files(settings, features)
     each = max(connections["connections_max"] // len(grpc_keys(settings)), 1)
     services = [*native_services(settings), simple_service(settings), rocketmq_service(settings)]
@@ -61,10 +61,10 @@ def build_fronts(settings: ServerSettings, pages: Pages) -> tuple[GrpcFront, Htt
     secret = os.environ.get(SUPERVISOR_SECRET, "")
     # A supervisor listens on `listen_http` for all its nodes.
     http_front = HttpFront(replace(settings, listen_http=None) if secret else settings, pages, requests, secret)
-    optional = [
-        feature.load("front.front").build(settings, connections.get(feature.connections_setting), http_front.websockets)
-        for feature in features
-    ]
+    optional = []
+    for feature in features:
+        share = connections[feature.connections_setting.key] if feature.connections_setting else 0
+        optional.append(feature.load("front.front").build(settings, share, http_front.websockets))
     return grpc_front, http_front, [grpc_front, *optional, http_front, *_rocketmq_tls(settings, each)]
 
 
@@ -73,14 +73,14 @@ def _share_files(settings: ServerSettings, features: Sequence[Feature]) -> tuple
 
     gRPC comes first in a shortage, unless a feature has connections too: then all are cut in proportion.
     """
-    keys = ["connections_max", *(each.connections_setting for each in features if each.connections_setting)]
-    limits: dict[str, int] = {key: settings.value(key) for key in keys}
+    limits = {"connections_max": settings.connections_max}
+    limits |= {limit.key: limit.of(settings) for each in features if (limit := each.connections_setting)}
     wanted = sum(limits.values()) + FILES_PER_HTTP_REQUEST * settings.http_requests_max
     files = min(raise_file_limit(wanted + sum(each.extra_files for each in features)), wanted)
     shares = {}
-    for key, limit in limits.items():
-        shares[key] = max(limit * files // wanted, 1) if len(limits) > 1 else min(files, limit)
-        if shares[key] < limit:
+    for key, most in limits.items():
+        shares[key] = max(most * files // wanted, 1) if len(limits) > 1 else min(files, most)
+        if shares[key] < most:
             log.warning(f"fewer connections than {key}: raise the limit of open files", connections=shares[key])
     return shares, files - sum(shares.values())
 

@@ -8,27 +8,25 @@ topics to topics, and `epochs` adapts a session after a recovery.
 The leader of shard 0 holds the `store`, which the sessions reach through `calls`, and runs the `keeper`.
 """
 
-from tallymq.service.config.settings import Setting
-from tallymq.service.features.interface import Feature
+from tallymq.service.config.settings import Address
+from tallymq.service.features.interface import Feature, FeatureSetting
 from tallymq.txn.model import keys
+
+LISTEN = FeatureSetting[Address | None](
+    "listen_mqtt", "address", "", "", "Where MQTT clients connect. It also enables /mqtt on the HTTP API."
+)
+CATCH_ALL = FeatureSetting[str](
+    "mqtt_catch_all", "text", "mqtt", "", "Topic for MQTT topics whose first level names none; or `none`."
+)
+CONNECTIONS_MAX = FeatureSetting[int](
+    "mqtt_connections_max", "integer", 20_000, "connections", "MQTT connections; each is an open file.", 1, 10**6
+)
 
 FEATURE = Feature(
     __name__,
     subjects=("mqtt",),
     key_prefix=keys.MQTT,
-    settings=(
-        Setting("listen_mqtt", "address", "", "", "Where MQTT clients connect. It also enables /mqtt on the HTTP API."),
-        Setting("mqtt_catch_all", "text", "mqtt", "", "Topic for MQTT topics whose first level names none; or `none`."),
-        Setting(
-            "mqtt_connections_max",
-            "integer",
-            20_000,
-            "connections",
-            "MQTT connections; each is an open file.",
-            1,
-            10**6,
-        ),
-    ),
-    front_setting="listen_mqtt",
-    connections_setting="mqtt_connections_max",
+    settings=(LISTEN, CATCH_ALL, CONNECTIONS_MAX),
+    front_setting=LISTEN,
+    connections_setting=CONNECTIONS_MAX,
 )

@@ -18,6 +18,7 @@ from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.mqtt import CATCH_ALL, LISTEN
 from tallymq.service.features.mqtt.front.connection import CONNECT_S, Connection, PartialPackets
 from tallymq.service.features.mqtt.front.packets import PACKET_BYTES_MAX
 from tallymq.service.features.mqtt.front.streams import Stream, Tcp, Transport, WebSocket
@@ -48,12 +49,12 @@ class MqttFront:
 
     async def bind(self) -> None:
         """Take the port. Raises StartFailedError or SettingsError."""
-        listen = self._settings.feature_listeners["listen_mqtt"]
+        listen = self._settings.feature_listeners[LISTEN.key]
         self._use_tls(self._tls_context())
         try:
             await self._acceptor.start(listen.host, listen.port)
         except (OSError, UnicodeError) as error:
-            raise listen_failure("listen_mqtt", listen, error) from None
+            raise listen_failure(LISTEN.key, listen, error) from None
 
     def follow_certificates(self, files: FileGroup, /) -> None:
         """Use reloaded certificates for new connections."""
@@ -62,7 +63,7 @@ class MqttFront:
 
     async def start(self, core: Core, /) -> None:
         """Serve clients."""
-        catch_all = self._settings.value("mqtt_catch_all")
+        catch_all = CATCH_ALL.of(self._settings)
         self._hub = Hub(core, "" if catch_all == NO_CATCH_ALL else catch_all)
         core.metrics.gauge("tallymq_mqtt_connections", "Open MQTT connections", lambda: [({}, len(self._open))])
         log.info("serving MQTT", port=self._acceptor.port, tls=self._acceptor.tls is not None)

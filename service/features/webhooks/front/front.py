@@ -11,6 +11,7 @@ from tallymq.service.config.allow_list import AllowList
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
+from tallymq.service.features.webhooks import EXTRA_CA, TARGETS
 from tallymq.service.features.webhooks.front.endpoint import HttpEndpoint
 from tallymq.service.features.webhooks.front.resolver import Resolver
 from tallymq.service.features.webhooks.worker import Worker
@@ -31,7 +32,7 @@ class WebhookFront:
             raise SettingsError(
                 f"webhook_targets: only a gateway with a certificate gets the secrets of webhooks; {MAKE_CERTIFICATE}"
             )
-        if (ca := settings.value("webhook_ca")) is not None:
+        if (ca := EXTRA_CA.of(settings)) is not None:
             try:
                 self._tls.load_verify_locations(ca)
             except OSError as error:
@@ -42,7 +43,7 @@ class WebhookFront:
 
     async def start(self, core: Core, /) -> None:
         """Run the webhooks that are assigned to this server."""
-        targets = self._settings.value("webhook_targets")
+        targets = TARGETS.of(self._settings)
         self._worker = Worker(core, targets, partial(HttpEndpoint, AllowList(targets), self._tls, resolver=Resolver()))
         self._worker.start()
 
