@@ -10,16 +10,7 @@ import click
 from tallymq._base.formats import size_text
 from tallymq._cluster.lag import in_seconds, lag_item, with_drain_text
 from tallymq._transport.attempts import ACTS_AGAIN
-from tallymq.cli.command import (
-    PAGE,
-    Group,
-    Run,
-    confirm,
-    delete_each,
-    names_to_delete,
-    pass_run,
-    yes_option,
-)
+from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone
 from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flags, options_item, update_request

@@ -12,16 +12,7 @@ import click
 from tallymq._base.formats import show_rate, size_text
 from tallymq._base.records import PRIORITY_MAX
 from tallymq.admin.results import queue_count_of
-from tallymq.cli.command import (
-    PAGE,
-    Group,
-    Run,
-    confirm,
-    delete_each,
-    names_to_delete,
-    pass_run,
-    yes_option,
-)
+from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item

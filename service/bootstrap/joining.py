@@ -32,12 +32,7 @@ from tallymq.service.config.addresses import ANYWHERE
 from tallymq.service.config.loading import SETTINGS, SettingsError, http_keys, is_loopback, load, unreadable
 from tallymq.service.config.settings import AGREED, Address, MemberSetting, ServerSettings
 from tallymq.service.config.text import trimmed
-from tallymq.service.config.values import (
-    BadValue,
-    parse_address,
-    parse_value,
-    read_addresses,
-)
+from tallymq.service.config.values import BadValue, parse_address, parse_value, read_addresses
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
 
 CLUSTER_SETTINGS = ("cluster", "members", "joins", "shards", "copies")

@@ -24,13 +24,7 @@ from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.features import admin_handlers
-from tallymq.service.gateway.admission import (
-    PROTOCOL_VERSION,
-    ClientRules,
-    GatewayHello,
-    GatewayRejected,
-    client_rules,
-)
+from tallymq.service.gateway.admission import PROTOCOL_VERSION, ClientRules, GatewayHello, GatewayRejected, client_rules
 from tallymq.service.gateway.dialer import NodeLinks
 from tallymq.service.gateway.directory import GatewayDirectory
 from tallymq.service.gateway.identities import RemoteVerifier

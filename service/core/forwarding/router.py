@@ -45,15 +45,9 @@ TRANSIENT = frozenset(
 _FRAME_HANDLERS = (Messaging.publish, Messaging.prepare)
 _CHANGED_MEANWHILE = frozenset(
     {
-        *(
-            Error.UNKNOWN_TOPIC,
-            Error.TOPIC_DELETING,
-            Error.UNKNOWN_QUEUE,
-            Error.QUEUE_COUNT_CHANGED,
-            Error.SEVERAL_SHARDS,
-        ),
-        *(Error.TOPIC_ORDER_CHANGED, Error.KEY_MISSING, Error.UPGRADE_UNFINISHED, Error.JOINT_UNSUPPORTED),
-        *(Error.UNAUTHENTICATED, Error.PERMISSION_DENIED),
+        *(Error.UNKNOWN_TOPIC, Error.TOPIC_DELETING, Error.UNKNOWN_QUEUE, Error.QUEUE_COUNT_CHANGED),
+        *(Error.SEVERAL_SHARDS, Error.TOPIC_ORDER_CHANGED, Error.KEY_MISSING),
+        *(Error.UPGRADE_UNFINISHED, Error.JOINT_UNSUPPORTED, Error.UNAUTHENTICATED, Error.PERMISSION_DENIED),
     }
 )
 """Errors that can reject the retry of a frame although an earlier attempt has stored it."""

@@ -13,8 +13,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
-import structlog
-
 from tallymq.proto import relay_pb2
 from tallymq.proto.broker_logic.encoding import check_message
 from tallymq.proto.broker_logic.validation import bits_of, bits_to_bytes
@@ -37,7 +35,6 @@ REMOTE_MAX = 1_000_000
 RETRY_S = 0.1
 """Delay before sending is retried on a congested connection."""
 
-log = structlog.get_logger("tallymq.service.core.transactions.relay")
 
 Send = Callable[[str, bytes], bool]
 Answered = Callable[["RemoteSession", OpenCheck, int, int], "asyncio.Future[None] | None"]

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.service.core.operations.model import (
-    ANY_NODE,
-    Audit,
-    Operation,
-    Table,
-)
+from tallymq.service.core.operations.model import ANY_NODE, Audit, Operation, Table
 from tallymq.service.core.operations.permissions import manage_cluster
 from tallymq.service.features.backups.admin import BackupAdmin
 

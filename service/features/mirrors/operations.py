@@ -2,15 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.service.core.operations.model import (
-    ANY_NODE,
-    METADATA,
-    RECHECKS,
-    SHARD,
-    Audit,
-    Operation,
-    Table,
-)
+from tallymq.service.core.operations.model import ANY_NODE, METADATA, RECHECKS, SHARD, Audit, Operation, Table
 from tallymq.service.core.operations.permissions import describe_cluster, manage_cluster
 from tallymq.service.features.mirrors.admin import MirrorAdmin
 from tallymq.service.features.mirrors.source import MirrorSource, may_mirror, may_read

@@ -3,14 +3,7 @@
 from __future__ import annotations
 
 from tallymq.service.core.access import Action
-from tallymq.service.core.operations.model import (
-    FILTERS,
-    METADATA,
-    RECHECKS,
-    Operation,
-    Servers,
-    Table,
-)
+from tallymq.service.core.operations.model import FILTERS, METADATA, RECHECKS, Operation, Servers, Table
 from tallymq.service.core.operations.permissions import identified, may
 from tallymq.service.features.mqtt.store import MqttStore, may_open_session, may_share
 

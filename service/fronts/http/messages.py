@@ -19,14 +19,7 @@ from tallymq.service.fronts.http import cloud_events
 from tallymq.service.fronts.http.cloud_events import CONTENT_TYPE, text_of
 from tallymq.service.fronts.http.json_text import as_json, media_type
 from tallymq.service.fronts.http.problems import malformed
-from tallymq.service.fronts.http.routes import (
-    FORM_TYPE,
-    IDEMPOTENCY_KEY,
-    Arguments,
-    UInt63,
-    checked_text,
-    header_text,
-)
+from tallymq.service.fronts.http.routes import FORM_TYPE, IDEMPOTENCY_KEY, Arguments, UInt63, checked_text, header_text
 from tallymq.service.fronts.http.server import NO_CONTENT_TYPE
 
 HEADER_PREFIX = "tallymq-header-"

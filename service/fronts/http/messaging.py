@@ -23,14 +23,7 @@ from tallymq.service.fronts.http.messages import (
     Topic,
 )
 from tallymq.service.fronts.http.problems import malformed
-from tallymq.service.fronts.http.routes import (
-    IDEMPOTENCY_KEY,
-    MESSAGES_BODY_BYTES_MAX,
-    Arguments,
-    Call,
-    Route,
-    UInt32,
-)
+from tallymq.service.fronts.http.routes import IDEMPOTENCY_KEY, MESSAGES_BODY_BYTES_MAX, Arguments, Call, Route, UInt32
 
 ProducerGroup = Annotated[str, Meta(description="The group that is asked if no decision arrives.", examples=["shop"])]
 CheckAfter = Annotated[UInt32, Meta(description="Delay before the first check: 1,000 to 86,400,000; 0 = default.")]

@@ -16,13 +16,7 @@ from msgspec.structs import replace
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.proto.broker_logic.model import Transaction
 from tallymq.proto.broker_logic.reserved_groups import check_producer_group
-from tallymq.proto.broker_logic.validation import (
-    LIMIT_DEFAULT,
-    LIMIT_MAX,
-    check_id,
-    check_range,
-    check_text,
-)
+from tallymq.proto.broker_logic.validation import LIMIT_DEFAULT, LIMIT_MAX, check_id, check_range, check_text
 from tallymq.proto.slices import cut, positions_of
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.transactions.key_search import find_in_doubt
