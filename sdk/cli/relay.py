@@ -127,7 +127,7 @@ def status(run: Run, urls: Sequence[str], table: str, columns: str, topic: str, 
 
     with _opened(urls, table, columns, topic) as (database, source):
         counted = database.ask(lambda dialect: backlogs(dialect, source))
-        rejected = [asdict(each) for each in database.ask(lambda _dialect: rejected_rows(counted, limit))]
+        rejected = [asdict(each) for each in database.ask(lambda dialect: rejected_rows(dialect, counted, limit))]
     items = [asdict(each) for each in counted]
     if run.printer.for_programs:
         run.printer.one({"backlogs": items, "rejected_rows": rejected}, ())

@@ -27,6 +27,8 @@ PAUSE_S = 1.0
 """The pause after an error, or after another relay moved the rows first."""
 IDLE_SHARE = 0.2
 """The most time spent on queries that find nothing. Passing over a stalled topic's backlog reads all of it."""
+IDLE_S_MAX = 15.0
+"""The longest pause after such a query."""
 LOOKUP_S = 3.0
 """The timeout for looking up the topics of a batch."""
 LOOKUPS_MAX = 100
@@ -105,7 +107,7 @@ class Intake:
         if batch.is_full:
             return FULL_S
         self._poll_s = min(POLL_S_MAX, 2 * self._poll_s)
-        return max(self._poll_s, min(moving.IDLE_S_MAX / 2, took_s / IDLE_SHARE - took_s))
+        return max(self._poll_s, min(IDLE_S_MAX, took_s / IDLE_SHARE - took_s))
 
     async def _without_unknown_topics(self, results: Sequence[Outgoing | Rejection]) -> list[Outgoing | Rejection]:
         """Reject rows for topics that do not exist. The relay would too, but in the outbox SQL cannot correct them."""

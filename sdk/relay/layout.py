@@ -50,15 +50,20 @@ class Layout:
     """On MySQL, the id's index, and a parameter of the id's type. A join can use the index only with such a value."""
 
     def as_bytes(self, part: str) -> str:
-        """Return the expression that reads a part as bytes. A driver would fail the whole query for invalid text."""
+        """Return the expression that reads a part as bytes."""
         is_bytes = part.endswith("_bytes") and self.dialect != "sqlite"
-        return self.content[part] if is_bytes else _AS_BYTES[self.dialect].format(self.content[part])
+        return self.content[part] if is_bytes else text_as_bytes(self.dialect, self.content[part])
 
     def retries(self) -> Layout:
         """Return the layout of this table's rejected rows that are to be tried again."""
         condition = f"source_table = '{self.name}' AND refusal IS NULL"
         content = {part: part for part in CONTENT}
         return Layout(self.dialect, self.name, "tallymq_rejected", "id", "id", content, "NULL", condition, "PRIMARY")
+
+
+def text_as_bytes(dialect: str, expression: str) -> str:
+    """Return the SQL that reads a text as bytes. A driver would fail the whole query for invalid text."""
+    return _AS_BYTES[dialect].format(expression)
 
 
 def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, Layout]:

@@ -33,17 +33,11 @@ STALLED_MS = 10_000
 """A topic whose row has waited in the outbox for this long, such as a paused one, is passed over."""
 STALLED_ROWS_MAX = 50_000
 """No rows are taken while this many wait in the outbox, including those of stalled topics."""
-IDLE_S_MAX = 30
-"""The database ends the transaction of a relay that is silent for this long, so that a frozen one blocks no other."""
 
 _WAITING = (
     "SELECT topic, COUNT(*), MIN(created_ms) FROM (SELECT topic, created_ms FROM tallymq_outbox "
     f"WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL LIMIT {STALLED_ROWS_MAX}) AS waiting GROUP BY topic"
 )
-_LIMIT_IDLE_TIME = {
-    "postgresql": f"SET LOCAL idle_in_transaction_session_timeout = '{IDLE_S_MAX}s'",
-    "mysql": f"SET SESSION wait_timeout = {IDLE_S_MAX}",
-}
 
 
 class RowsChanged(Exception):
@@ -146,9 +140,7 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
     Raises RowsChanged.
     """
     layout, ids = batch.layout, [identity for identity, _values in batch.rows]
-    yield from begin(layout.dialect)
-    if layout.dialect in _LIMIT_IDLE_TIME:
-        yield Statement(_LIMIT_IDLE_TIME[layout.dialect])
+    yield from outbox.begin_watched(layout.dialect)
     sql = "UPDATE tallymq_intake SET token = ? WHERE source_table = ? AND token = ?"
     if (yield Statement(sql, [secrets.randbits(63), layout.name, batch.token])).count != 1:
         yield Statement("ROLLBACK")

@@ -14,7 +14,7 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.proto.refusals import BY_NAME, Error
 from tallymq.relay.catalog import columns_of
 from tallymq.relay.encoding import time_of
-from tallymq.relay.layout import MIGRATE_HINT, layout_of
+from tallymq.relay.layout import MIGRATE_HINT, layout_of, text_as_bytes
 from tallymq.relay.table import MESSAGES, Table
 
 OUTBOX = "tallymq_outbox"
@@ -69,26 +69,26 @@ def _of_source(dialect: str, table: Table) -> Generator[Statement, Rows, Backlog
     layout = yield from layout_of(dialect, table)
     found = yield Statement(
         f"SELECT (SELECT COUNT(*) FROM {layout.table}), COUNT(*) - COUNT(refusal), COUNT(refusal), "
-        f"(SELECT {layout.created_at} FROM {layout.table} ORDER BY {layout.order} LIMIT 1), "
+        f"(SELECT {text_as_bytes(dialect, layout.created_at)} FROM {layout.table} ORDER BY {layout.order} LIMIT 1), "
         f"{schema.CLOCK_MS[dialect]} FROM tallymq_rejected WHERE source_table = ?",
         [table.name],
     )
     ((waiting, retried, rejected, created_at, clock_ms),) = found.rows
-    created = time_of(text(created_at))
+    created = time_of(_readable(created_at))
     age_ms = None if created is None else max(0, number(clock_ms) - round(created.timestamp() * 1000))
     return Backlog(table.name, None, number(waiting) + number(retried), age_ms, number(rejected))
 
 
-def rejected_rows(counted: Sequence[Backlog], limit: int) -> Generator[Statement, Rows, list[RejectedRow]]:
+def rejected_rows(
+    dialect: str, counted: Sequence[Backlog], limit: int
+) -> Generator[Statement, Rows, list[RejectedRow]]:
     """Return up to `limit` of the oldest rejected rows of each backlog."""
     rows: list[RejectedRow] = []
     for backlog in (each for each in counted if each.rejected):
         if backlog.group is None:
             table, owner = "tallymq_rejected", backlog.table
-            sql = (
-                "SELECT id, SUBSTR(source_id, 1, 255), SUBSTR(topic, 1, 255), refusal, reason, rejected_ms "
-                "FROM tallymq_rejected WHERE source_table = ?"
-            )
+            texts = ", ".join(text_as_bytes(dialect, f"SUBSTR({each}, 1, 255)") for each in ("source_id", "topic"))
+            sql = f"SELECT id, {texts}, refusal, reason, rejected_ms FROM tallymq_rejected WHERE source_table = ?"
         else:
             table, owner = OUTBOX, backlog.group
             sql = "SELECT row_id, NULL, topic, refusal, NULL, created_ms FROM tallymq_outbox WHERE producer_group = ?"
@@ -96,11 +96,15 @@ def rejected_rows(counted: Sequence[Backlog], limit: int) -> Generator[Statement
         for identity, source_id, topic, refusal, reason, time_ms in found.rows:
             known = BY_NAME.get(text(refusal))
             why = text(reason or (known.message if known else ""))
-            source, time = None if source_id is None else text(source_id), time_text(number(time_ms))
+            source, time = None if source_id is None else _readable(source_id), time_text(number(time_ms))
             rows.append(
-                RejectedRow(table, number(identity), backlog.group, source, text(topic), text(refusal), why, time)
+                RejectedRow(table, number(identity), backlog.group, source, _readable(topic), text(refusal), why, time)
             )
     return rows
+
+
+def _readable(value: object) -> str:
+    return bytes(value).decode(errors="replace") if isinstance(value, bytes | memoryview) else text(value)
 
 
 def retry(dialect: str, table: Table, group: str, ids: Sequence[int]) -> Generator[Statement, Rows, int]:

@@ -112,7 +112,6 @@ def test_of_two_relays_that_read_the_same_rows_one_moves_them(db: Db) -> None:
 
 @pytest.mark.parametrize("db", DIALECTS[1:], indirect=True)
 def test_a_relay_that_freezes_before_its_commit_loses_its_locks(db: Db, monkeypatch: pytest.MonkeyPatch) -> None:
-    limit = moving._LIMIT_IDLE_TIME[db.dialect].replace(str(moving.IDLE_S_MAX), "2")
     db.do(INSERT + "('t', 'k', '1')")
     batch = db.read()
 
@@ -124,7 +123,7 @@ def test_a_relay_that_freezes_before_its_commit_loses_its_locks(db: Db, monkeypa
         adapter = adapter_of(frozen)
         adapter.own(frozen)
         with monkeypatch.context() as patch:
-            patch.setitem(moving._LIMIT_IDLE_TIME, db.dialect, limit)
+            patch.setattr("tallymq.databases.outbox.SILENT_S_MAX", 2)
             steps = moving.move(batch, encode_rows(batch.layout.name, batch.rows), GROUP)
             statement = next(steps)
             while statement.sql != "COMMIT":
@@ -159,8 +158,17 @@ def test_bad_rows_are_set_aside_whole_and_can_be_corrected(db: Db) -> None:
     assert db.run(status.retry(db.dialect, table_of(), "", ())) == 3
     db.take()
     assert db.bodies() == [b"good", b"first"]
-    rows = db.run(status.rejected_rows(db.run(status.backlogs(db.dialect, table_of())), 1))
+    rows = db.run(status.rejected_rows(db.dialect, db.run(status.backlogs(db.dialect, table_of())), 1))
     assert [(each.source_id, each.reason) for each in rows] == [("2", "The headers are not a JSON object.")]
+
+
+def test_invalid_text_in_sqlite_does_not_break_the_status(db: Db) -> None:
+    db.do("INSERT INTO tallymq_messages (topic, created_at) VALUES (x'ff', x'ff')")
+    (backlog,) = db.run(status.backlogs(db.dialect, table_of()))
+    assert (backlog.waiting, backlog.oldest_age_ms) == (1, None)
+    db.take()
+    (row,) = db.run(status.rejected_rows(db.dialect, db.run(status.backlogs(db.dialect, table_of())), 1))
+    assert (row.topic, row.refusal) == ("\N{REPLACEMENT CHARACTER}", "ILLEGAL_NAME")
 
 
 @every_dialect
