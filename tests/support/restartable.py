@@ -39,6 +39,11 @@ class Restartable:
             self._process.kill()
             self._process.wait()
 
+    def restart_after(self, code: int) -> None:
+        """Start the program again if it has exited with this code, as a service manager would."""
+        if self._process is not None and self._process.poll() == code:
+            self.start()
+
     def expect_alive(self) -> None:
         """Raise RuntimeError if the program has exited."""
         if self._process is not None and self._process.poll() is not None:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import IO
 
 from tallymq import Tally
+from tallymq.cli.exits import Exit
 from tests.support.programs import need_databases
 from tests.support.restartable import Restartable
 from tests.support.waiting import wait_for
@@ -90,7 +91,9 @@ class Bank:
             program.kill()
 
     def expect_alive(self) -> None:
-        """Raise RuntimeError if one of the bank's programs has exited."""
+        """Raise RuntimeError if one of the bank's programs has exited, except a relay that started in an outage."""
+        for relay in self.relays:
+            relay.restart_after(Exit.UNAVAILABLE)
         for program in self.programs:
             program.expect_alive()
 
