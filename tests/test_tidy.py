@@ -1,6 +1,7 @@
 """The coding conventions that can be checked automatically."""
 
 import ast
+import gc
 import io
 import re
 import tokenize
@@ -44,6 +45,16 @@ def tree(path: Path) -> ast.Module:
 @cache
 def walk(node: ast.AST) -> tuple[ast.AST, ...]:
     return tuple(ast.walk(node))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def syntax_trees() -> Iterator[None]:
+    """The cached trees are millions of objects, which every garbage collection would scan, also in later files."""
+    gc.disable()
+    yield
+    walk.cache_clear()
+    tree.cache_clear()
+    gc.enable()
 
 
 def faults(paths: Iterable[Path], rule: Callable[[Path], Iterator[str]]) -> list[str]:

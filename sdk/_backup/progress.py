@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 import threading
 import time
 from collections.abc import Callable
 
-TERMINAL_INTERVAL_S = 2.0
-LOG_INTERVAL_S = 15.0
+INTERVAL_S = 5.0
 
 
 class Progress:
@@ -20,7 +18,6 @@ class Progress:
         self._verb = verb
         self._total_bytes = total_bytes
         self._done_bytes = 0
-        self._interval_s = TERMINAL_INTERVAL_S if sys.stderr.isatty() else LOG_INTERVAL_S
         self._begun_s = self._said_s = time.monotonic()
         self._lock = threading.Lock()
 
@@ -28,7 +25,7 @@ class Progress:
         """Count more bytes."""
         with self._lock:
             self._done_bytes += size_bytes
-            if (now_s := time.monotonic()) - self._said_s >= self._interval_s:
+            if (now_s := time.monotonic()) - self._said_s >= INTERVAL_S:
                 self._said_s, done = now_s, self._done_bytes / 1e6
                 total = f" of {self._total_bytes / 1e6:,.0f}" if self._total_bytes else ""
                 rate = done / (now_s - self._begun_s)

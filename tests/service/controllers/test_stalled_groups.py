@@ -65,7 +65,7 @@ async def test_a_lagging_group_is_idle_once_its_consumers_have_been_gone_for_a_w
 
 
 async def test_no_group_is_idle_while_a_node_of_the_first_release_may_have_its_consumers(instant, monkeypatch):
-    async def outdated(*_):
+    async def outdated(*_, **_options):
         raise Refused(Error.UPGRADE_UNFINISHED)
 
     clock = Clock(instant)
