@@ -152,8 +152,8 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, dict[str, ob
 def main() -> int:
     """Return exit code 1 if any loop iteration exceeded the CPU time limit."""
     if "--as-node" in sys.argv:
-        # The remaining arguments are the node's own command: `python -m tallymq.service ...`.
-        return node(sys.argv[sys.argv.index("tallymq.service") + 1 :])
+        # The remaining arguments are the node's own command: `python -m tallymq.service.entry ...`.
+        return node(sys.argv[sys.argv.index("tallymq.service.entry") + 1 :])
     parser = argparse.ArgumentParser(prog="python -m benchmarks.stalls", description=__doc__)
     parser.add_argument("--seconds", type=float, default=600.0, help="duration of the run, at half load (600)")
     parser.add_argument("--queues", type=int, default=4)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import platform
 import sys
 
@@ -12,8 +13,12 @@ def main() -> int:
         sys.stderr.write("tallymqd: the server does not run on Windows; run it in WSL 2 or a Linux container\n")
         return 1
     try:
+        # Imports make many objects and little garbage. Collecting meanwhile would take a tenth of the start.
+        gc.disable()
         from tallymq.service.__main__ import main as serve
 
+        gc.freeze()
+        gc.enable()
         # Inside the block, because the program imports the storage engine only for a node.
         return serve()
     except ModuleNotFoundError as error:

@@ -45,7 +45,7 @@ class Node:
     host: str = "127.0.0.1"
     wrapper: Sequence[str] = ()
     """A command prefix, for example to enter a network namespace. It must exec the program."""
-    program: Sequence[str] = ("-m", "tallymq.service")
+    program: Sequence[str] = ("-m", "tallymq.service.entry")
     """The interpreter's arguments that run the node."""
     arguments: Sequence[str] = ()
     """Arguments used instead of the configuration file, for a joining node."""
@@ -83,6 +83,8 @@ class Node:
     def start(self) -> None:
         """Start the node without waiting for it."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("TALLYMQ_")}
+        # aiohttp reads the system's certificate authorities twice on import, and no test needs them.
+        environment["SSL_CERT_FILE"] = os.devnull
         # Gateways reject the setting. So does the first release, which always spreads.
         if self.spreads_queues and "--gateway" not in self.arguments and "PYTHONPATH" not in self.environment:
             environment["TALLYMQ_SPREAD_QUEUES"] = "true"

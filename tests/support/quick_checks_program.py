@@ -2,7 +2,7 @@
 
 import sys
 
-from tallymq.service.__main__ import main
+from tallymq.service.entry import main
 from tallymq.txn.messages import check_backoff
 
 if __name__ == "__main__":
