@@ -380,11 +380,11 @@ class Tally(Registry):
         return flows.run(flow, self._on_engine)
 
     def _on_engine(self, call: EngineCall) -> object:
-        if call is flows.OPEN:
-            return self._host.runtime()
         if self.settings.broker is not None:
             # A test must see a SimulatedCrash from any call, and may inspect the broker as soon as it returns.
             return self._host.run_and_send(call.on)
+        if call.is_needed is not None and not call.is_needed(self._host.runtime()):
+            return None
         if call.is_notice:
             self._host.post(call.on)
             return None

@@ -52,6 +52,8 @@ class EngineCall:
     run: Callable[[Runtime], Awaitable[Any]]
     is_notice: bool = False
     """Whether a caller on another thread may go on without waiting. Later calls still start after this one."""
+    is_needed: Callable[[Runtime], bool] | None = None
+    """A thread-safe test that lets a caller on another thread skip the call, and the switch to the loop."""
 
     def on(self, runtime: Runtime) -> Awaitable[Any]:
         """Start the call. Raises ClosedError, since a closed engine would retry until the timeout."""
@@ -67,8 +69,8 @@ class DatabaseCall:
     run: Callable[[], Any]
 
 
-OPEN = EngineCall(lambda _runtime: asyncio.sleep(0))
-"""Only makes sure that the runtime is open. A caller on another thread need not switch to the loop for that."""
+OPEN = EngineCall(lambda _runtime: asyncio.sleep(0), is_needed=lambda _runtime: False)
+"""Only makes sure that the runtime is open."""
 
 Flow = Generator[EngineCall | DatabaseCall, Any, Result]
 
@@ -365,27 +367,29 @@ def committed(work: Work) -> Flow[None]:
     if _is_within_another(work.connection):
         yield from leave_to_check(work)
     else:
-        yield from _report(work, lambda runtime: runtime.committed(work.handles), is_notice=True)
+        # Without half messages, the call only wakes the relay.
+        is_needed = None if work.opened else lambda runtime: not runtime.is_relay_woken
+        yield from _report(work, EngineCall(lambda runtime: runtime.committed(work.handles), True, is_needed))
 
 
 def rolled_back(work: Work) -> Flow[None]:
     """Send the rollbacks: the database certainly did not commit."""
-    yield from _report(work, lambda runtime: runtime.rolled_back(work.handles))
+    yield from _report(work, EngineCall(lambda runtime: runtime.rolled_back(work.handles)))
 
 
 def leave_to_check(work: Work) -> Flow[None]:
     """Leave the transaction to the check: the database outcome is unknown here."""
-    yield from _report(work, lambda runtime: runtime.leave_to_check(work.handles))
+    yield from _report(work, EngineCall(lambda runtime: runtime.leave_to_check(work.handles)))
 
 
-def _report(work: Work, end: Callable[[Runtime], Awaitable[None]], *, is_notice: bool = False) -> Flow[None]:
+def _report(work: Work, end: EngineCall) -> Flow[None]:
     """Tell the engine how a database transaction ended.
 
     A TallyError is logged, not raised. Raising would suggest that nothing happened although the database may have
     committed, or would hide the original error.
     """
     try:
-        yield EngineCall(end, is_notice)
+        yield end
     except TallyError as error:
         if work.opened:
             log.warning("The outcome of a database transaction could not be sent; the check will find out: %s", error)

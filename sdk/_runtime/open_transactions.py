@@ -78,7 +78,7 @@ class HandlerSender:
         yield from flows.finish(work)
 
     def _from_thread(self, call: EngineCall) -> object:
-        if call is flows.OPEN:
+        if call.is_needed is not None and not call.is_needed(self._runtime):
             return None
         if self._runtime.engine.closed:
             # The handler has outlasted the shutdown. The loop may never run again.

@@ -182,6 +182,11 @@ class Runtime:
         except Exception as error:
             raise Unavailable(f"The database of checker= did not answer: {type(error).__name__}: {error}") from error
 
+    @property
+    def is_relay_woken(self) -> bool:
+        """Whether the relay will look for new rows anyway. Thread-safe."""
+        return self._relay is not None and self._relay.is_woken
+
     def wake_relay(self) -> None:
         """Tell the relay that there may be new outbox rows."""
         if self._relay is not None:

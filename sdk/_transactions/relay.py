@@ -18,7 +18,7 @@ import contextlib
 import logging
 import secrets
 from collections.abc import Awaitable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from tallymq._base.records import is_relayed, message_id_bytes, queue_of_key, relayed
@@ -55,6 +55,10 @@ IDLE_S_MAX = 30.0
 LINGER_S = 0.25
 """How long the relay of outbox mode keeps its lease after a shipment."""
 LINGER_POLL_S = 0.01
+GATHER_S_PER_ROW, GATHER_S_MAX, GATHER_FREE_ROWS = 0.004, 0.1, 6
+"""While it lingers, the relay pauses after a shipment for this long for each row beyond the first few. A shipment has a
+fixed cost here, in the database and on every node, so at high rates fewer and larger ones leave more CPU for the rest.
+"""
 STORE_S = 10.0
 """The timeout for storing a half message or a decision."""
 ASK_S = 3.0
@@ -86,6 +90,7 @@ class _KeptLease:
     """The shipment's transactions. Their rows are still to be deleted."""
     until: float
     """When the relay stops lingering, in loop time."""
+    gather_s: float
 
 
 class Relay:
@@ -134,6 +139,11 @@ class Relay:
         self._wake.set()
 
     @property
+    def is_woken(self) -> bool:
+        """Whether it will look for this client's rows again without a further `wake`. Thread-safe."""
+        return self._has_written and self._wake.is_set()
+
+    @property
     def is_settled(self) -> bool:
         """False while rows of outbox mode are known to wait. Thread-safe."""
         return not self._is_primary or (self._is_resting and not self._wake.is_set())
@@ -179,6 +189,8 @@ class Relay:
         has_warned = False
         while True:
             self._is_resting = False
+            if self._kept is not None and self._kept.gather_s and self._linger_s:
+                await asyncio.sleep(self._kept.gather_s)
             self._wake.clear()
             try:
                 has_more, has_warned = await self.step(), False
@@ -221,7 +233,7 @@ class Relay:
             found = await self._checker.run_in_time(lambda dialect: rows.unshipped(dialect, self._outbox.group))
             if found:
                 return await self._ship(RelayLease(kept.token, (), found, {}), frozenset(), kept.confirmed)
-            self._kept = kept
+            self._kept = replace(kept, gather_s=0.0)
             return False
         if kept is not None:
             await self._delete(kept.confirmed)
@@ -310,8 +322,9 @@ class Relay:
             if shipped:
                 # Rows of topics that were left out need the full claim.
                 linger_s = 0.0 if held_back or self._skipped_until else self._linger_s
+                decided = await self._confirm(stored)
                 self._kept = _KeptLease(
-                    lease.token + 1, await self._confirm(stored), self._engine.loop.time() + linger_s
+                    lease.token + 1, decided, self._engine.loop.time() + linger_s, _gather_s(chosen)
                 )
                 return True
         finally:
@@ -463,6 +476,13 @@ class Relay:
     async def _delete(self, identities: Sequence[str]) -> None:
         if identities:
             await self._checker.run_in_time(lambda dialect: rows.delete(dialect, self._outbox.group, identities))
+
+
+def _gather_s(shipped: Sequence[Row]) -> float:
+    """Return the pause after a shipment. There is none after a large one, which suggests a backlog."""
+    if len(shipped) >= rows.ROWS_MAX // 4 or sum(len(row.outgoing.record) for row in shipped) >= rows.BYTES_MAX // 4:
+        return 0.0
+    return min(GATHER_S_MAX, GATHER_S_PER_ROW * max(0, len(shipped) - GATHER_FREE_ROWS))
 
 
 def _is_in_order(chosen: Sequence[Row], stored: Mapping[int, HalfHandle]) -> bool:

@@ -142,7 +142,7 @@ def test_a_stopped_node_is_reported_with_no_failure_tolerance_left(program: Tall
         assert silent["subject"] == "node-3"
         assert silent["message"].startswith("node-3 does not answer: ")
         text = program("cluster", "health", "-o", "table")
-        assert (text.code, text.out.splitlines()[0].split()) == (1, ["MAY", "I", "SLEEP:", "no"])
+        assert (text.code, text.out.splitlines()[0].split()) == (1, ["HEALTHY:", "no"])
         assert f"problem: {silent['message']} {silent['action']}" in text.out.splitlines()
         another_name = victim.client_address.replace("127.0.0.1", "localhost")
         told = program("cluster", "health", "--server", f"{another_name},{three.nodes[0].client_address}")
