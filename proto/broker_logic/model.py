@@ -115,6 +115,8 @@ class ConsumerOptions(Struct, frozen=True):
     """Set by the core once `filter` is claimed for this consumer."""
     no_backoff: bool = False
     """Whether messages are due again as soon as their lease expires."""
+    drops_unknown_queues: bool = False
+    """Whether the consumer may discard deliveries from a queue that is not in its route yet."""
 
 
 class Delivered(Struct, frozen=True):

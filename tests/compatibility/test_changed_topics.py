@@ -44,13 +44,14 @@ def test_running_clients_follow_added_queues_and_priorities(tmp_path):
             admin.update_topic("ledger", queues=queues)
         for client in clients:
             client.stdin.close()
-        for client in clients:
+        for name, client in zip(("the first release's SDK", "the current SDK"), clients, strict=True):
             report = json.loads(client.stdout.read())
-            assert report["priorities"][:12].count(9) >= 10
+            assert report["priorities"][:12].count(9) >= 10, name
             for topic, seen in report["seen"].items():
                 steps = defaultdict(list)
                 for key, step, _ in seen:
                     steps[key].append(step)
-                for found in steps.values():
-                    assert (found if topic == "ledger" else sorted(found)) == list(range(report["steps"]))
-                assert {queue for _, _, queue in seen} == {0, 1, 2, 3}
+                for key, found in steps.items():
+                    ordered = found if topic == "ledger" else sorted(found)
+                    assert ordered == list(range(report["steps"])), f"{name} got {found} for {key} of {topic}"
+                assert {queue for _, _, queue in seen} == {0, 1, 2, 3}, f"{name}, {topic}"

@@ -20,8 +20,10 @@ async def main(url: str, group: str) -> None:
         await asyncio.gather(*(producer.publish("jobs", "", priority=9 * (n % 20 == 19)) for n in range(200)))
 
         async def note(message):
-            if message.key.startswith(group):
-                seen[message.topic].append((message.key, message.json(), message.queue))
+            delivery = (message.key, message.json(), message.queue)
+            # Delivery is at least once, so only the first one counts.
+            if message.key.startswith(group) and delivery not in seen[message.topic]:
+                seen[message.topic].append(delivery)
 
         async def work(message):
             priorities.append(message.priority)

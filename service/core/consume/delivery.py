@@ -15,6 +15,7 @@ from itertools import islice
 import structlog
 from msgspec.structs import replace
 
+from tallymq.proto.broker_logic.layout import first_count
 from tallymq.proto.broker_logic.translation import delivery_of, lease_command
 from tallymq.proto.slices import Sliced
 from tallymq.service.core.cluster import Cluster
@@ -75,6 +76,7 @@ class Dispatcher:
         self.topic_id = topic.topic_id
         self.queue = queue
         self._is_ordered = topic.ordered_by_key
+        self._is_in_every_route = queue < first_count(topic)
         self.members: deque[Member] = deque()
         self._cluster = cluster
         self._metrics = metrics
@@ -246,12 +248,15 @@ class Dispatcher:
         await self._cluster.ask(self.shard, Extend(self.group, (leased,), lease_ms, begin_attempt=True))
 
     def _command(self, member: Member, reserved: tuple[int, int]) -> Lease:
-        """Return the member's Lease command, without the options that the topic or an older replica cannot use."""
+        """Return the member's Lease command, without the options that the topic, a replica or the client cannot use."""
         command = lease_command(member.options, self.queue, *reserved)
         if self.is_added:
             command = replace(command, start_at_latest=False)
         if (command.refund_expired or command.no_backoff) and not self._can_refund:
             command = replace(command, refund_expired=False, no_backoff=False)
+        if member.options.drops_unknown_queues and not self._is_in_every_route:
+            # The consumer could discard the start of a lease, learn the route, and handle the rest out of key order.
+            return replace(command, key_records_max=0)
         if command.key_records_max and not (
             self._is_ordered and self._cluster.members_support(self.shard, machine_version([command]))
         ):

@@ -6,6 +6,8 @@ import asyncio
 from collections import deque
 from itertools import islice
 
+from msgspec.structs import replace
+
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.decoding import options_of
 from tallymq.proto.broker_logic.encoding import delivery_message, to_message
@@ -52,6 +54,8 @@ class SubscribeStream:
             raise Refused(Error.STREAM_OUT_OF_ORDER, "start must come first")
         self._joins_deliveries = request.start.accepts_more_deliveries
         options = options_of(request.start, request.start.delivery_records_max)
+        # The first release's SDK is the only one that does not set this flag.
+        options = replace(options, drops_unknown_queues=not request.start.accepts_more_deliveries)
         async with self._broker.subscribe(self._principal, options, self) as subscription:
             with Tasks() as tasks, self._requests:
                 reader, writer = tasks.start(self._read(subscription)), tasks.start(self._write(subscription))

@@ -132,6 +132,30 @@ async def test_a_consumer_gets_several_messages_of_a_key_once_all_members_suppor
             )
 
 
+@pytest.mark.parametrize(("is_first_release", "counts"), [(True, {0: 3, 1: 1}), (False, {0: 3, 1: 3})])
+async def test_the_first_releases_sdk_gets_one_message_of_a_key_at_a_time_from_an_added_queue(
+    instant: Running, is_first_release: bool, counts: dict[int, int]
+) -> None:
+    settings = admin_pb2.TopicSettings(order=admin_pb2.TOPIC_ORDER_KEY)
+    create = admin_pb2.CreateTopicRequest(name="rows", queue_count=1, settings=settings)
+    await instant.admin.CreateTopic(create, timeout=SECONDS)
+    await instant.admin.UpdateTopic(admin_pb2.UpdateTopicRequest(name="rows", queue_count=QUEUES), timeout=SECONDS)
+    for queue in counts:
+        records = keyed(*keys_of_queue(queue, 1) * 3)
+        await instant.messaging.Publish(M.PublishRequest(batches=[batch("rows", records)]), timeout=SECONDS)
+    start = M.SubscribeStart(consumer_group="bank-b", topic="rows", consumer=1, key_records_max=16)
+    start.accepts_more_deliveries = not is_first_release
+    stream = instant.messaging.Subscribe(timeout=SECONDS)
+    await stream.write(M.SubscribeRequest(start=start))
+    await stream.write(M.SubscribeRequest(credit=M.Credit(records=100, record_bytes=1 << 30)))
+    deliveries = []
+    while len(deliveries) < len(counts):
+        reply = await stream.read()
+        deliveries += [reply.delivery, *reply.more_deliveries]
+    stream.cancel()
+    assert {each.queue: each.count for each in deliveries} == counts
+
+
 async def test_an_unreadable_message_holds_back_later_ones_of_its_key(instant: Running) -> None:
     await make(instant)
     key, other = keys_of_queue(0, 2)
