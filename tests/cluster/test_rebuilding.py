@@ -16,6 +16,7 @@ REBUILT_S_MAX = 120.0
 CALLS = 100
 
 
+@pytest.mark.soak
 async def test_a_node_with_a_damaged_log_is_rebuilt_under_load_and_votes_again(tmp_path: Path) -> None:
     # Disable flushes, so that the damaged entry is not in the store either.
     with Cluster.create(tmp_path / "cluster", settings={"flush_interval_ms": 3_600_000}) as cluster:

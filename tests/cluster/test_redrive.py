@@ -14,7 +14,7 @@ COUNT, RATE = 10_000, 1_000
 PAGE = RATE // 10
 
 
-@pytest.mark.long
+@pytest.mark.soak
 async def test_ten_thousand_dead_letters_are_each_requeued_once_and_within_the_rate_although_the_leader_dies(tmp_path):
     with Cluster.create(tmp_path, node_count=3, settings={"balance_interval_ms": 0}) as cluster:
         await asyncio.to_thread(cluster.start)

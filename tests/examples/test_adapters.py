@@ -106,7 +106,7 @@ def test_a_transfer_arrives(
 
 
 def test_every_example_is_run() -> None:
-    others = {"typed_bodies", "devices", "filters", "orders", "pull", "publish_once", "traced"}
+    others = {"typed_bodies", "devices", "filters", "operate", "orders", "pull", "publish_once", "traced"}
     assert {path.stem for path in (EXAMPLES / "python").glob("*.py")} == {*DRIVERS, *others}
 
 
@@ -127,6 +127,12 @@ def test_only_the_imported_orders_are_answered(cluster: Cluster, tmp_path: Path)
         sys.executable, str(EXAMPLES / "python" / "orders.py"), cluster.url, "sqlite:///shop.db", folder=tmp_path
     )
     assert sorted(printed.splitlines()) == ["charged 10", "charged 30"]
+
+
+def test_an_operator_adds_a_user_and_takes_a_backup(cluster: Cluster, tmp_path: Path) -> None:
+    printed = ran(sys.executable, str(EXAMPLES / "python" / "operate.py"), cluster.url, "backups", folder=tmp_path)
+    signed_in, *_, backups = printed.splitlines()
+    assert ("billing" in signed_in, backups) == (True, "backups: 1")
 
 
 def test_a_typed_body_arrives(tmp_path: Path) -> None:

@@ -32,6 +32,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
 
 
+@pytest.mark.soak
 def test_the_module_is_clean_and_computes_what_the_vectors_say() -> None:
     toolchains.go(EXAMPLE, "vet", "./...")
     toolchains.go(EXAMPLE, "test", "-count=1", "./native")

@@ -281,6 +281,7 @@ def test_a_wrong_secret_and_another_namespace_are_rejected(signed_deployment, tm
 
 
 @pytest.mark.parametrize("language", [pytest.param(each, marks=MARKS[each] or pytest.mark.long) for each in MARKS])
+@pytest.mark.sample(1)
 def test_no_transaction_is_lost_or_doubled_when_a_leader_is_killed(open_deployment, tmp_path, language):
     cluster, topic = open_deployment.cluster, f"failover-{language}"
     cluster.create_topic(topic)

@@ -34,8 +34,7 @@ async def is_applied(node: Process, shard: int, index: int) -> None:
 
 
 @pytest.mark.parametrize("victim", ["follower", "leader"])
-@pytest.mark.long
-@pytest.mark.sample(1)
+@pytest.mark.soak
 async def test_kill_in_the_middle_of_a_snapshot_under_load_loses_nothing(tmp_path: Path, victim: str) -> None:
     async with processes(tmp_path, NAMES, snapshot_bytes_per_second=BYTES_PER_S) as nodes:
         await make_queues(nodes)

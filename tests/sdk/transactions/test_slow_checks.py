@@ -60,7 +60,7 @@ def test_hung_connections_block_no_check(
         go_on.set()
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_database_that_hangs_keeps_no_function_from_answering(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -30,6 +30,7 @@ def publish(tally, numbers):
         tally.publish("orders", str(number), key=str(number), tag="ab"[number % 2], timeout_s=SECONDS)
 
 
+@pytest.mark.soak
 def test_filters_and_broadcasts_outlive_the_metadata_leader(tmp_path):
     with Cluster.create(tmp_path, settings=SETTINGS, tls=False) as cluster:
         cluster.start()

@@ -58,7 +58,7 @@ async def test_the_document_lists_every_route_with_the_comments_of_the_proto_fil
     assert (order["enum"], order["description"][:18]) == (["key", "none"], "The order in which")
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_schemathesis_finds_no_difference_between_the_document_and_a_node(tmp_path: Path) -> None:
     import schemathesis  # Only here, because the import takes a second.
 
