@@ -227,7 +227,7 @@ class Binding:
                 for handle in work.handles:
                     self._drive(flows.decide(handle, False, work.timeout_s))
             except BaseException:
-                # The outer transaction must not commit, whoever catches the error.
+                # The outer transaction must not commit, even if the error is caught.
                 bind.invalidate()
                 raise
 

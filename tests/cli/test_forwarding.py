@@ -14,6 +14,8 @@ from tests.support.gateways import running_gateways
 from tests.support.hidden import Hidden, hidden_cluster
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def hidden(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hidden]:
@@ -54,14 +56,12 @@ def expect_all_commands_to_work(run: Tallymq, monkeypatch: pytest.MonkeyPatch) -
         assert (line, done.code, len(done.err.splitlines()) <= 1) == (line, 0, True), done
 
 
-@pytest.mark.long
 def test_all_commands_work_through_a_load_balancer(
     bare: Tallymq, hidden: Hidden, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     expect_all_commands_to_work(through(bare, hidden.proxy.address), monkeypatch)
 
 
-@pytest.mark.long
 def test_all_commands_work_through_a_gateway(bare: Tallymq, hidden: Hidden, monkeypatch: pytest.MonkeyPatch) -> None:
     with running_gateways(hidden.cluster) as (gateway,):
         expect_all_commands_to_work(through(bare, gateway.client_address), monkeypatch)
@@ -94,7 +94,6 @@ def test_forwarding_can_be_forced_and_forbidden(bare: Tallymq, hidden: Hidden, f
     assert run("--forwarding", "never", "cluster", "health").data["nodes_answering"] == 1
 
 
-@pytest.mark.long
 def test_bench_and_a_transfer_of_leadership_are_forwarded(bare: Tallymq, hidden: Hidden) -> None:
     run = through(bare, hidden.proxy.address)
     measured = run("bench", "end-to-end", "--duration", "1s", "--warm-up", "0", "--in-flight", "4")
@@ -103,7 +102,6 @@ def test_bench_and_a_transfer_of_leadership_are_forwarded(bare: Tallymq, hidden:
     wait_for("the transfer", lambda: run("shard", "transfer", "0", name, "--yes").code == 0)
 
 
-@pytest.mark.long
 def test_health_still_finds_a_dead_node(bare: Tallymq, hidden: Hidden) -> None:
     alive, _, dead = hidden.cluster.nodes
     dead.kill()

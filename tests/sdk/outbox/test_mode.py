@@ -91,6 +91,7 @@ def test_both_kinds_of_django_block_use_the_outbox(project, place):  # noqa: F81
         assert bodies(place) == [0, 1]
 
 
+@pytest.mark.long
 def test_a_key_keeps_its_order_across_clients_of_both_modes(cluster, topic, path, monkeypatch):
     """No client polls by itself here, so every row is found through a wake-up or by a lingering relay."""
     monkeypatch.setattr(relay, "PAUSE_S", FOR_EVER_S * 10)

@@ -210,6 +210,7 @@ def test_a_row_that_is_refused_holds_up_no_other(cluster: Cluster, topic: str, b
         assert spend(tally, path, topic, 4, "a") is DeliveryPath.SERVICE
 
 
+@pytest.mark.long
 def test_the_rows_of_a_paused_topic_wait_and_hold_up_no_others(cluster, topic, bank, monkeypatch) -> None:
     monkeypatch.setattr("tallymq._transactions.relay.SKIP_S", 0.1)
     monkeypatch.setattr("tallymq._produce.batcher.RETRY_MARGIN_S", FOR_EVER_S)

@@ -23,6 +23,7 @@ from tests.support.hidden import Hidden, hidden_cluster
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import until, wait_for
 
+pytestmark = pytest.mark.long
 PATIENCE_S = 120.0
 KEYS = [str(number) for number in range(16)]
 """Enough to reach every queue."""
@@ -242,7 +243,6 @@ def publish_while(tally: Tally, topic: str, fault) -> list[str]:
     return [*sent, *KEYS]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("victim_forwards", [True, False])
 def test_a_leader_killed_under_load_loses_and_duplicates_nothing(
     hidden: Hidden, topic: str, victim_forwards: bool
@@ -258,7 +258,6 @@ def test_a_leader_killed_under_load_loses_and_duplicates_nothing(
         collector.expect(publish_while(tally, topic, leader.kill))
 
 
-@pytest.mark.long
 def test_another_address_of_the_url_takes_over_the_forwarding(hidden: Hidden, topic: str) -> None:
     with Tally(hidden.cluster.url, timeout_s=PATIENCE_S) as tally:
         collector = Collector(tally, topic, lease_s=3)
@@ -268,7 +267,6 @@ def test_another_address_of_the_url_takes_over_the_forwarding(hidden: Hidden, to
         collector.expect(publish_while(tally, topic, forwarder.kill))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fault", ["kill", "stop", "freeze"])
 def test_a_dead_leader_causes_no_fallback(
     hidden: Hidden, topic: str, fault: str, caplog: pytest.LogCaptureFixture

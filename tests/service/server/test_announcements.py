@@ -38,6 +38,7 @@ def test_a_node_prints_the_peers_it_waits_for_and_then_the_next_command(tmp_path
         assert f"is ready on {first.client_address}. Type next: tallymq --server {first.client_address}" in ready
 
 
+@pytest.mark.long
 def test_the_printed_command_works_with_tls_on_every_address(tmp_path: Path) -> None:
     files = Authority(tmp_path / "certs").issue("node-1")
     settings = [

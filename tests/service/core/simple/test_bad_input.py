@@ -152,6 +152,7 @@ async def test_damaged_and_forged_receipts_change_nothing(node, stub):
 
 @settings(max_examples=50)
 @given(st.data())
+@pytest.mark.long
 def test_a_token_is_url_safe_and_any_changed_character_is_detected(data):
     tokens, handle = Tokens("c"), Handle(4_095, (1 << 63) - 1, 7, 16_383, (1 << 64) - 1, 9)
     token = tokens.transaction_id("tenant/" + "g" * data.draw(st.integers(1, 248)), handle)
