@@ -1,6 +1,6 @@
 """Uses the topics "plain", "ledger" and "jobs" through whichever SDK is on the path, while a test adds queues.
 
-It prints "started", publishes until its stdin is closed, and then prints what it received as JSON.
+It prints "started", publishes until its stdin is closed and it uses all queues, and prints what it received as JSON.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ from tallymq import AsyncTally
 
 KEYS = [f"key-{number}" for number in range(24)]
 STEPS_AFTER_CHANGE = 5
+QUEUES = 4
 
 
 async def main(url: str, group: str) -> None:
@@ -36,7 +37,12 @@ async def main(url: str, group: str) -> None:
         closed = asyncio.ensure_future(asyncio.to_thread(sys.stdin.read))
         steps, left = 0, STEPS_AFTER_CHANGE
         while left:
-            left -= closed.done()
+            if closed.done():
+                if left > 1 or all(len({queue for *_, queue in found}) == QUEUES for found in seen.values()):
+                    left -= 1
+                else:
+                    # A route from a replica that lagged is corrected only by the node's next reminder, after 30 s.
+                    await asyncio.sleep(0.5)
             await asyncio.gather(*(producer.publish(topic, steps, key=group + key) for topic in seen for key in KEYS))
             steps += 1
             while len(seen["ledger"]) < (steps - 2) * len(KEYS):  # noqa: ASYNC110 - keeps the backlog short
@@ -47,4 +53,4 @@ async def main(url: str, group: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(asyncio.wait_for(main(*sys.argv[1:]), 120))
+    asyncio.run(asyncio.wait_for(main(*sys.argv[1:]), 240))
