@@ -190,7 +190,9 @@ class Bank:
         if count >= IN_FLIGHT_MIN:
             return count
         if self.made >= self.allowed:
-            self.allow(self.allowed + 2 * WORKERS)
+            # A burst can pass between two looks, so the reserve may not be enough either.
+            self.transfers = max(self.transfers, self.allowed + 4 * WORKERS)
+            self.allow(self.allowed + 4 * WORKERS)
         return None
 
     def _node(self, leader: bool) -> Node:
@@ -282,9 +284,9 @@ def run(
                 # Release transfers in stages, so that some remain for each kill however long restarts take.
                 wait_for(f"{before} transfers", lambda before=before: bank.sent() >= before, PROGRESS_S)
                 restart = bank.kill_when_busy(part, after)
-                say(f"kill -9 no. {number}: {part}, at {bank.made} of {transfers} made")
+                say(f"kill -9 no. {number}: {part}, at {bank.made} of {bank.transfers} made")
                 restart()
-            bank.allow(transfers)
+            bank.allow(bank.transfers)
             settled_s = bank.settle(settle_s)
             meddle(bank)
             return bank.outcome(settled_s)
