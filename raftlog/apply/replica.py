@@ -15,7 +15,7 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from tallymq.raftlog.apply.state_format import MORE_NODES_FORMAT, REFUNDS_FORMAT, raised_to
+from tallymq.raftlog.apply.state_format import MORE_NODES_FORMAT, format_for, raised_to
 from tallymq.raftlog.membership import is_configuration
 from tallymq.raftlog.raft.messages import Payload
 from tallymq.raftlog.settings import METADATA_SHARD
@@ -37,7 +37,7 @@ from tallymq.txn import machine
 from tallymq.txn.model.commands import RaiseVersion, needs_more_nodes
 from tallymq.txn.model.keys import SEARCHED
 from tallymq.txn.model.outcomes import Result
-from tallymq.txn.model.types import MACHINE_VERSION_11, Delete, Effect, Put
+from tallymq.txn.model.types import Delete, Effect, Put
 
 PENDING_BYTES_MAX = 32 << 20
 """Maximum size of the overlay. It holds several group commits, enough to hide a stall of a few seconds."""
@@ -222,11 +222,14 @@ class Replica:
             entry = decode_entry(index, payload)
             results, effects = machine.apply(self.view, entry, metadata_shard=self.shard == METADATA_SHARD)
             self.stamped_ms = max(self.stamped_ms, entry.stamped_ms)
+            needed = 0
             if self.shard == METADATA_SHARD and any(map(needs_more_nodes, entry.commands)):
-                more = raised_to(self._store, MORE_NODES_FORMAT)
+                needed = MORE_NODES_FORMAT
             for command in entry.commands:
-                if type(command) is RaiseVersion and command.version >= MACHINE_VERSION_11:
-                    more = raised_to(self._store, REFUNDS_FORMAT)
+                if type(command) is RaiseVersion:
+                    needed = max(needed, format_for(command.version))
+            if needed:
+                more = raised_to(self._store, needed)
         pairs, notices = self._pairs(index, effects, more)
         self._write(pairs, index)
         if notices:

@@ -10,6 +10,10 @@ later format as it is, so no data is migrated.
 - 9: leases may be refunded, groups may have topic policies and frames request ids (version 11). An older version would
   count attempts differently from the other replicas. A store gets this number when one of its shards is raised to
   version 11, or from a snapshot.
+- 10: the state of version 12, which an older version would neither keep nor account for. A store gets this number as it
+  gets 9.
+
+A backup carries the format of the stores that it was taken from. A restore or recovery ends at the newest format.
 """
 
 from __future__ import annotations
@@ -19,11 +23,13 @@ import struct
 from tallymq.raftlog.errors import DirectoryFormatUnknown, LogDamaged, StoreFailed
 from tallymq.raftlog.storage.keys import applied_range, state_format_key
 from tallymq.raftlog.storage.store import Pair, Store
+from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12
 
 STATE_FORMAT = 7
 MORE_NODES_FORMAT = 8
 REFUNDS_FORMAT = 9
-STATE_FORMAT_MAX = REFUNDS_FORMAT
+ACCOUNTING_FORMAT = 10
+STATE_FORMAT_MAX = ACCOUNTING_FORMAT
 STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
 _FORMAT = struct.Struct("<I")
@@ -38,6 +44,13 @@ def format_pair(number: int) -> Pair:
 def format_of(store: Store) -> int:
     """Return the format of a store that `check_format` has checked."""
     return max(_stored_format(store), STATE_FORMAT)
+
+
+def format_for(machine_version: int) -> int:
+    """Return the format that a store needs once one of its shards has recorded this state machine version."""
+    if machine_version >= MACHINE_VERSION_12:
+        return ACCOUNTING_FORMAT
+    return REFUNDS_FORMAT if machine_version >= MACHINE_VERSION_11 else STATE_FORMAT
 
 
 def raised_to(store: Store, number: int) -> list[Pair]:

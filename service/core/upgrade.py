@@ -1,4 +1,4 @@
-"""When a leader may propose the commands of state machine version 11, such as refunds and request ids.
+"""When a leader may propose the commands of state machine version 11 or a later one.
 
 The version is committed to a shard before its first such command. That entry raises the state format of the whole
 store, and with it of every snapshot that the node sends, so all nodes of the cluster must support the version, not only
@@ -15,58 +15,54 @@ from tallymq.txn.model.types import MACHINE_VERSION_11
 from tallymq.txn.queries.cross_shard import recorded_version
 
 
-async def enable_version(cluster: Cluster, shard: Shard) -> bool:
+async def enable_version(cluster: Cluster, shard: Shard, version: int = MACHINE_VERSION_11) -> bool:
     """Commit the version to a shard if all nodes support it; return whether it is in force there. Raises Refused."""
-    if recorded_version(shard.view) >= MACHINE_VERSION_11:
+    if recorded_version(shard.view) >= version:
         return True
     if not shard.is_leader:
         raise cluster.not_leader(shard)
-    if _outdated(cluster, shard):
+    if _outdated(cluster, shard, version):
         return False
-    await cluster.require(shard, RaiseVersion(MACHINE_VERSION_11))
+    await cluster.require(shard, RaiseVersion(version))
     return True
 
 
-def enable_in_order(cluster: Cluster, shard: Shard) -> bool:
+def enable_in_order(cluster: Cluster, shard: Shard, version: int = MACHINE_VERSION_11) -> bool:
     """Like `enable_version`, without waiting: the version is in force for commands that are proposed afterwards."""
-    if recorded_version(shard.view) >= MACHINE_VERSION_11:
+    if recorded_version(shard.view) >= version:
         return True
     if not shard.is_leader:
         raise cluster.not_leader(shard)
-    if _outdated(cluster, shard):
+    if _outdated(cluster, shard, version):
         return False
     # If this proposal fails, so does the next, whose caller gets the error.
-    cluster.propose(shard, RaiseVersion(MACHINE_VERSION_11)).add_done_callback(
-        lambda done: done.cancelled() or done.exception()
-    )
+    cluster.propose(shard, RaiseVersion(version)).add_done_callback(lambda done: done.cancelled() or done.exception())
     return True
 
 
-async def require_version(cluster: Cluster, shard: Shard) -> None:
+async def require_version(cluster: Cluster, shard: Shard, version: int = MACHINE_VERSION_11) -> None:
     """Put the version in force on a shard, for a command that needs it. Raises Refused UPGRADE_UNFINISHED."""
-    if not await enable_version(cluster, shard):
-        raise _unfinished(cluster, shard)
+    if not await enable_version(cluster, shard, version):
+        raise _unfinished(cluster, shard, version)
 
 
-def is_supported(cluster: Cluster, shard: Shard) -> bool:
+def is_supported(cluster: Cluster, shard: Shard, version: int = MACHINE_VERSION_11) -> bool:
     """Return whether the version is in force on a shard, or could be."""
-    return recorded_version(shard.view) >= MACHINE_VERSION_11 or not _outdated(cluster, shard)
+    return recorded_version(shard.view) >= version or not _outdated(cluster, shard, version)
 
 
-def require_support(cluster: Cluster, shard: Shard) -> None:
+def require_support(cluster: Cluster, shard: Shard, version: int = MACHINE_VERSION_11) -> None:
     """Raise Refused UPGRADE_UNFINISHED unless the version is in force on a shard, or could be."""
-    if not is_supported(cluster, shard):
-        raise _unfinished(cluster, shard)
+    if not is_supported(cluster, shard, version):
+        raise _unfinished(cluster, shard, version)
 
 
-def _unfinished(cluster: Cluster, shard: Shard) -> Refused:
-    return Refused(Error.UPGRADE_UNFINISHED, ", ".join(sorted(_outdated(cluster, shard))))
+def _unfinished(cluster: Cluster, shard: Shard, version: int) -> Refused:
+    return Refused(Error.UPGRADE_UNFINISHED, ", ".join(sorted(_outdated(cluster, shard, version))))
 
 
-def _outdated(cluster: Cluster, shard: Shard) -> set[str]:
+def _outdated(cluster: Cluster, shard: Shard, version: int) -> set[str]:
     """Return the nodes that keep the version from a shard. Every node is a member of the metadata shard."""
-    if recorded_version(cluster.metadata.view) >= MACHINE_VERSION_11:
+    if recorded_version(cluster.metadata.view) >= version:
         return set()
-    return {
-        node for each in (cluster.metadata, shard) for node in cluster.members_without_version(each, MACHINE_VERSION_11)
-    }
+    return {node for each in (cluster.metadata, shard) for node in cluster.members_without_version(each, version)}

@@ -170,3 +170,13 @@ def test_a_snapshot_raises_the_format_and_never_lowers_it(sender: int, receiver:
     assert pair.b.store.write([state_format.format_pair(receiver)])
     pair.run(lambda: is_done(pair))
     assert state_format.format_of(pair.b.store) == 9
+
+
+def test_version_12_raises_the_format_beyond_what_the_second_release_opens(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, replica = of_five()
+    replica.apply(6, 1, entry(RaiseVersion(12)))
+    replica.apply(7, 1, entry(RaiseVersion(11)))
+    assert state_format.format_of(store) == 10
+    monkeypatch.setattr(state_format, "STATE_FORMAT_MAX", 9)
+    with pytest.raises(DirectoryFormatUnknown, match="format 10"):
+        check_format(store)

@@ -28,7 +28,7 @@ from tallymq.service.core.simple.model import Message
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState
-from tallymq.txn.model.commands import UpdateGroup
+from tallymq.txn.model.commands import RaiseVersion, UpdateGroup
 from tallymq.txn.model.types import GroupOptions
 from tests.service.bootstrapped import add, join
 from tests.service.core.test_broker import OPTIONS, QueueSink, batches
@@ -435,7 +435,15 @@ async def test_a_node_that_would_ignore_grants_cannot_join(first):
     first.node.parts.authorizer.policy = Policy(revision=1)
     with pytest.raises(Exception, match="users and grants"):
         await join(first)
-    assert (await join(first, machine_version=11)).nodes
+    assert (await join(first, machine_version=12)).nodes
+
+
+async def test_a_node_cannot_join_a_cluster_whose_version_it_does_not_support(first):
+    await add(first)
+    cluster = first.node.parts.cluster
+    await cluster.require(cluster.metadata, RaiseVersion(12))
+    with pytest.raises(Exception, match="was upgraded"):
+        await join(first, machine_version=11)
 
 
 async def test_a_node_reports_that_it_is_open_until_grants_are_enforced(open_node):

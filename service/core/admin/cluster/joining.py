@@ -27,8 +27,9 @@ from tallymq.service.core.replica_queries import members
 from tallymq.service.core.topology import MEMBERS, names_of
 from tallymq.txn.metadata.operation import RECORDS_MAX as OPERATIONS_KEPT
 from tallymq.txn.model.commands import Join
-from tallymq.txn.model.types import MACHINE_VERSION_11, NodeStage
+from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12, NodeStage
 from tallymq.txn.queries import lookup
+from tallymq.txn.queries.cross_shard import recorded_version
 from tallymq.txn.queries.epoch import epoch_of
 
 TOKEN_BYTES_MAX = 512
@@ -121,6 +122,8 @@ class JoinAdmin:
             )
         if self._cluster.layout.version and machine_version < MACHINE_VERSION_11:
             raise Refused(Error.OUT_OF_RANGE, f"this cluster has a stored layout, which TallyMQ {version} cannot read")
+        if machine_version < MACHINE_VERSION_12 <= recorded_version(metadata.view):
+            raise Refused(Error.OUT_OF_RANGE, f"this cluster was upgraded, and TallyMQ {version} is too old")
         if has_joined:
             return self._confirm_membership(parsed.node, signing.key_digest)
         command = Join(parsed.node, parsed.digest, signing.key_digest, str(client), peer.host, peer.port)
