@@ -6,18 +6,16 @@ messages that the handler publishes on its connection commit with them.
 
 from __future__ import annotations
 
-import asyncio
-import inspect
 import logging
-import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Protocol
 
 from tallymq._base.backoff import backoff_s
 from tallymq._consume.key_locks import KeyLocks, SplitBatch
-from tallymq.databases import errors, steps
-from tallymq.databases.adapter import Adapter, begin_unmarked, drive, drive_async, next_call, was_lost
+from tallymq.databases import errors, flows, steps
+from tallymq.databases.adapter import Adapter, begin_unmarked, next_call, was_lost
+from tallymq.databases.flows import ASYNC, BLOCKING, Calls, Flow
 from tallymq.databases.sources import Source
 from tallymq.databases.steps import Plain
 from tallymq.exceptions import TallyError
@@ -83,6 +81,10 @@ class Sender(Protocol):
         """The async form of `commit`."""
 
 
+Work = Callable[[Adapter, Any], Flow[bool]]
+"""The inside of a transaction. It returns whether to commit."""
+
+
 class Inbox:
     """Used by one worker: the blocking methods on its thread, or the async ones on the event loop."""
 
@@ -106,59 +108,51 @@ class Inbox:
 
         There is one call, or one for each message. Raises EndedByHandler if one of several ends the transaction.
         """
-
-        def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            if not drive(adapter, connection, self.claims(adapter.dialect, messages)):
-                return False
-            is_watched = len(calls) > 1 and adapter.in_transaction(connection)
-            with self._collect(adapter, connection) as published:
-                for number, call in enumerate(calls):
-                    if number and is_watched and not next_call(adapter, connection):
-                        drive(adapter, connection, self._unclaim(messages[number:], self._claimed_ms))
-                        break
-                    self._progress = (self._claimed_ms, number + 1)
-                    call(connection)
-            self._published = published
-            drive(adapter, connection, self._still_claimed(adapter.dialect, messages))
-            return True
-
-        self._progress = None
-        try:
-            is_new = self._in_transaction(work)
-        except Exception:
-            if len(calls) > 1 and self._progress:
-                with suppress(Exception):
-                    self.run(lambda _dialect: self._unclaim_if_committed(messages), commit=True)
-                self._require_not_ended()
-            raise
-        self._require_not_ended()
-        return is_new
+        return flows.run(self._handle(BLOCKING, messages, calls))
 
     async def handle_async(self, messages: Sequence[Message], *calls: Callable[[Any], Awaitable[None]]) -> bool:
         """The async form of `handle`."""
+        return await flows.run_async(self._handle(ASYNC, messages, calls))
 
-        async def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            if not await drive_async(adapter, connection, self.claims(adapter.dialect, messages)):
+    def run(self, make: Callable[[str], Plain], commit: bool) -> None:
+        """Run the statements of `make(dialect)` in a transaction, then commit or roll back."""
+        flows.run(self._run(BLOCKING, make, commit=commit))
+
+    async def run_async(self, make: Callable[[str], Plain], commit: bool) -> None:
+        """The async form of `run`."""
+        await flows.run_async(self._run(ASYNC, make, commit=commit))
+
+    def close(self) -> None:
+        """Close the connection that is kept between transactions, if there is one."""
+        flows.run(self._close())
+
+    async def close_async(self) -> None:
+        """The async form of `close`."""
+        await flows.run_async(self._close())
+
+    def _handle(self, io: Calls, messages: Sequence[Message], calls: Sequence[Callable[[Any], object]]) -> Flow[bool]:
+        def work(adapter: Adapter, connection: object) -> Flow[bool]:
+            if not (yield io.drive(adapter, connection, self.claims(adapter.dialect, messages))):
                 return False
-            is_watched = len(calls) > 1 and await _value(adapter.in_transaction(connection))
+            is_watched = len(calls) > 1 and (yield adapter.in_transaction(connection))
             with self._collect(adapter, connection) as published:
                 for number, call in enumerate(calls):
-                    if number and is_watched and not await _value(next_call(adapter, connection)):
-                        await drive_async(adapter, connection, self._unclaim(messages[number:], self._claimed_ms))
+                    if number and is_watched and not (yield next_call(adapter, connection)):
+                        yield io.drive(adapter, connection, self._unclaim(messages[number:], self._claimed_ms))
                         break
                     self._progress = (self._claimed_ms, number + 1)
-                    await call(connection)
+                    yield call(connection)
             self._published = published
-            await drive_async(adapter, connection, self._still_claimed(adapter.dialect, messages))
+            yield io.drive(adapter, connection, self._still_claimed(adapter.dialect, messages))
             return True
 
         self._progress = None
         try:
-            is_new = await self._async_in_transaction(work)
+            is_new = yield from self._in_transaction(io, work)
         except Exception:
             if len(calls) > 1 and self._progress:
                 with suppress(Exception):
-                    await self.run_async(lambda _dialect: self._unclaim_if_committed(messages), commit=True)
+                    yield from self._run(io, lambda _dialect: self._unclaim_if_committed(messages), commit=True)
                 self._require_not_ended()
             raise
         self._require_not_ended()
@@ -185,39 +179,18 @@ class Inbox:
     def _collect(self, adapter: Adapter, connection: object) -> AbstractContextManager[Published | None]:
         return nullcontext() if self._sender is None else self._sender.collect(adapter, connection)
 
-    def run(self, make: Callable[[str], Plain], commit: bool) -> None:
-        """Run the statements of `make(dialect)` in a transaction, then commit or roll back."""
-
-        def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            drive(adapter, connection, make(adapter.dialect))
+    def _run(self, io: Calls, make: Callable[[str], Plain], *, commit: bool) -> Flow[bool]:
+        def work(adapter: Adapter, connection: object) -> Flow[bool]:
+            yield io.drive(adapter, connection, make(adapter.dialect))
             return commit
 
-        self._in_transaction(work)
+        return self._in_transaction(io, work)
 
-    async def run_async(self, make: Callable[[str], Plain], commit: bool) -> None:
-        """The async form of `run`."""
-
-        async def work(adapter: Adapter, connection: Any) -> bool:  # noqa: ANN401 - any driver's
-            await drive_async(adapter, connection, make(adapter.dialect))
-            return commit
-
-        await self._async_in_transaction(work)
-
-    def close(self) -> None:
-        """Close the connection that is kept between transactions, if there is one."""
+    def _close(self) -> Flow[None]:
         if self._kept is not None:
             (adapter, connection), self._kept = self._kept, None
             try:
-                adapter.close(connection)
-            except Exception as error:  # noqa: BLE001 - the connection is discarded either way
-                _log_not_closed(error)
-
-    async def close_async(self) -> None:
-        """The async form of `close`."""
-        if self._kept is not None:
-            (adapter, connection), self._kept = self._kept, None
-            try:
-                await adapter.close(connection)
+                yield adapter.close(connection)
             except Exception as error:  # noqa: BLE001 - the connection is discarded either way
                 _log_not_closed(error)
 
@@ -253,57 +226,57 @@ class Inbox:
         if not found:
             raise RolledBack("its transaction was rolled back, by the handler or with an error that it caught")
 
-    def _in_transaction(self, work: Callable[[Adapter, Any], bool]) -> bool:
+    def _in_transaction(self, io: Calls, work: Work) -> Flow[bool]:
         """Run `work` in a transaction, and commit if it returns True. Retry after a conflict.
 
         Raises ConnectionLost and SendFailed in place of the errors that they stand for.
         """
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
-                return self._try_transaction(work)
+                return (yield from self._try_transaction(io, work))
             except Exception as error:
                 if not _may_retry(error):
                     raise
             self.conflicts += 1
-            time.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
-        return self._try_transaction(work)
+            yield io.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
+        return (yield from self._try_transaction(io, work))
 
-    def _try_transaction(self, work: Callable[[Adapter, Any], bool]) -> bool:
-        adapter, connection = self._kept or self._source.open_blocking()
+    def _try_transaction(self, io: Calls, work: Work) -> Flow[bool]:
+        adapter, connection = self._kept or (yield io.open(self._source))
         self._kept = self._published = None
         try:
-            begin_unmarked(adapter, connection)
-            done = work(adapter, connection)
+            yield begin_unmarked(adapter, connection)
+            done = yield from work(adapter, connection)
             if not done:
-                adapter.rollback(connection)
+                yield adapter.rollback(connection)
             elif sender := self._needed_sender():
-                sender.commit(self._published)
+                yield (sender.commit_async if io.is_async else sender.commit)(self._published)
             else:
-                adapter.commit(connection)
+                yield adapter.commit(connection)
         except BaseException as error:
-            self._explain(error, is_lost=self._discard(adapter, connection))
+            self._explain(error, is_lost=(yield io.finish(self._discard(adapter, connection))))
             raise
-        self._put_away(adapter, connection)
+        if self._source.pooled:
+            yield io.finish(self._give_back(adapter, connection))
+        else:
+            self._kept = (adapter, connection)
         return done
 
-    def _discard(self, adapter: Adapter, connection: object) -> bool:
+    def _discard(self, adapter: Adapter, connection: object) -> Flow[bool]:
         """Roll back after an error and give the connection up. Return whether it was broken."""
         try:
-            adapter.rollback(connection)
+            yield adapter.rollback(connection)
             return was_lost(adapter, connection)
         except Exception:  # noqa: BLE001 - only a broken connection cannot roll back
             return True
         finally:
             try:
-                self._source.give_back(adapter, connection)
+                yield from self._give_back(adapter, connection)
             except Exception as error:  # noqa: BLE001 - the transaction's own error matters more
                 _log_not_closed(error)
 
-    def _put_away(self, adapter: Adapter, connection: object) -> Any:  # noqa: ANN401 - None or an awaitable
-        if self._source.pooled:
-            return self._source.give_back(adapter, connection)
-        self._kept = (adapter, connection)
-        return None
+    def _give_back(self, adapter: Adapter, connection: object) -> Flow[None]:
+        yield self._source.give_back(adapter, connection)
 
     def _needed_sender(self) -> Sender | None:
         return None if self._published is None or self._published.is_plain else self._sender
@@ -316,52 +289,6 @@ class Inbox:
             raise ConnectionLost(f"{type(error).__name__}: {error}") from error
         if self._published is not None and isinstance(error, TallyError) and error.retryable:
             raise SendFailed(str(error)) from error
-
-    async def _async_in_transaction(self, work: Callable[[Adapter, Any], Awaitable[bool]]) -> bool:
-        for retry in range(CONFLICT_RETRIES_MAX):
-            try:
-                return await self._try_async_transaction(work)
-            except Exception as error:
-                if not _may_retry(error):
-                    raise
-            self.conflicts += 1
-            await asyncio.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
-        return await self._try_async_transaction(work)
-
-    async def _try_async_transaction(self, work: Callable[[Adapter, Any], Awaitable[bool]]) -> bool:
-        adapter, connection = self._kept or await self._source.open_async()
-        self._kept = self._published = None
-        try:
-            await begin_unmarked(adapter, connection)
-            done = await work(adapter, connection)
-            if not done:
-                await adapter.rollback(connection)
-            elif sender := self._needed_sender():
-                await sender.commit_async(self._published)
-            else:
-                await adapter.commit(connection)
-        except BaseException as error:
-            self._explain(error, is_lost=await asyncio.shield(self._discard_async(adapter, connection)))
-            raise
-        if inspect.isawaitable(returning := self._put_away(adapter, connection)):
-            await asyncio.shield(returning)
-        return done
-
-    async def _discard_async(self, adapter: Adapter, connection: object) -> bool:
-        try:
-            await adapter.rollback(connection)
-            return was_lost(adapter, connection)
-        except Exception:  # noqa: BLE001 - only a broken connection cannot roll back
-            return True
-        finally:
-            try:
-                await _value(self._source.give_back(adapter, connection))
-            except Exception as error:  # noqa: BLE001 - the transaction's own error matters more
-                _log_not_closed(error)
-
-
-async def _value(result: object) -> object:
-    return await result if inspect.isawaitable(result) else result
 
 
 def _may_retry(error: Exception) -> bool:
