@@ -1002,6 +1002,11 @@ CLIENT: tuple[Refusal, ...] = (
         "If this happens often, handlers run longer than lease_s, or the process is paused for that long.",
         retryable=True,
     ),
+    _row(
+        "SDK-009 SAGA_EXISTS",
+        "A saga with this name and id was started before; no second one was started.",
+        "Let the error roll your transaction back, so that its other changes are not made twice either.",
+    ),
 )
 """The errors that the Python client raises itself. They have no gRPC status, and one may share its name with an error
 of the service. The hint is empty if the raised error's own text says what to do."""

@@ -9,6 +9,7 @@ TallyError
  +- Unavailable          no node or leader was reached in time; it certainly did not happen
  +- OutcomeUnknown       sent, but not answered in time; it may have happened
  +- StaleAttempt         a later delivery of the same key has been handled already
+ +- SagaExists           a saga with this id was started before
  +- DecodeError          a body cannot be decoded as requested
 """
 
@@ -109,6 +110,11 @@ class StaleAttempt(TallyError):
     The consumer was paused or delayed past its lease. The database was not changed. Handlers never see this error: it
     is the reason recorded when the message is returned, if its lease turns out to be still valid.
     """
+
+
+@_row(CLIENT_BY_NAME["SAGA_EXISTS"])
+class SagaExists(TallyError):
+    """A saga with this name and id was started before. No second one was started."""
 
 
 @_row(CLIENT_BY_NAME["DECODE_ERROR"])

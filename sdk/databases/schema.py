@@ -76,6 +76,18 @@ _REJECTED = (
     "CONSTRAINT tallymq_rejected_retry UNIQUE (source_table, refusal, id)){outbox_end}"
 )
 """The constraint is there for its index, which finds the rows to retry. Every dialect accepts this form."""
+_SAGA = (
+    "CREATE TABLE IF NOT EXISTS tallymq_saga (saga_key {id} NOT NULL PRIMARY KEY, producer_group {name} NOT NULL, "
+    "saga_name {name} NOT NULL, saga_id {name} NOT NULL, state {turn} NOT NULL, changed_ms {big} NOT NULL, "
+    "progress {text} NOT NULL, record {bytes} NOT NULL, "
+    "CONSTRAINT tallymq_saga_state UNIQUE (state, changed_ms, saga_key)){outbox_end}"
+)
+"""Only those who start sagas need it. Its constraint is there for the index, too."""
+_BARRIER = (
+    "CREATE TABLE IF NOT EXISTS tallymq_barrier (step_id {name} NOT NULL PRIMARY KEY, "
+    "consumer_group {name} NOT NULL DEFAULT '', state {turn} NOT NULL, detail {text}){end}"
+)
+"""Only the participants of sagas need it."""
 _TYPES = {
     "sqlite": {
         "id": "TEXT",
@@ -174,7 +186,8 @@ def statements(dialect: str) -> list[str]:
             connection.execute(sql)
     """
     types = _TYPES[known_dialect(dialect)]
-    tables = [each.format(**types) for each in (_TXN, _INBOX, _TURN, _OUTBOX, _RELAY, _MESSAGES, _INTAKE, _REJECTED)]
+    templates = (_TXN, _INBOX, _TURN, _OUTBOX, _RELAY, _MESSAGES, _INTAKE, _REJECTED, _SAGA, _BARRIER)
+    tables = [each.format(**types) for each in templates]
     if types["keys"]:
         return tables
     indexes = (_WAITING_INDEX | _OUTBOX_INDEXES).items()
