@@ -7,6 +7,8 @@ MAKEFLAGS += --no-builtin-rules
 
 PYTHON ?= python3
 PYTHON312 ?= python3.12
+# Needs Python 3.12, so only build/python312 has it. constraints.txt pins the Django of .venv.
+DJANGO_LATEST := 6.1.4
 BIN := .venv/bin
 # Tests mostly wait, so several worker processes share a core. TEST_PROCESSES=n overrides their number.
 per_core = $(shell echo $$(( $$(nproc) * $(1) )))
@@ -73,7 +75,8 @@ mysqlclient: .venv/installed ## Add mysqlclient to .venv for its tests (needs a 
 python312: .venv/installed ## Create build/python312 for the tests that need Python 3.12 or newer (PYTHON312=path)
 	@$(PYTHON312) -m venv --clear --without-pip build/python312
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.support.environments build/python312 --constraint constraints.txt \
-		--extras aiosqlite,django,memory,sqlalchemy
+		--extras aiosqlite,memory,sqlalchemy
+	@$(BIN)/pip --python build/python312/bin/python install -qq 'Django==$(DJANGO_LATEST)'
 
 demo: $(or $(wildcard .venv/installed),.venv/runs) ## Transfers between two SQLite banks on one node, with kill -9
 	@PYTHONPATH='$(CURDIR)/examples/bank' $(BIN)/python examples/bank/demo.py

@@ -24,7 +24,7 @@ import pytest
 # Debian keeps servers out of the PATH of ordinary users.
 SERVER_FOLDERS = ("/usr/sbin", "/usr/local/go/bin")
 ROOT = Path(__file__).resolve().parents[1]
-# Created by `make python312`, with the client, SQLAlchemy, Django and aiosqlite installed.
+# Created by `make python312`, with the client, SQLAlchemy, the latest Django and aiosqlite installed.
 PYTHON312 = ROOT / "build" / "python312" / "bin" / "python"
 RELEASES = ("f879a525", "8beba8fb")
 FIRST_RELEASE, LATEST_RELEASE = RELEASES[0], RELEASES[-1]

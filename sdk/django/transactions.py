@@ -294,7 +294,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
     if not connection.in_atomic_block:
         if not connection.get_autocommit():
             raise ConfigurationError("publish() cannot tell when a transaction that is managed by hand ends.")
-        _require_no_other_block(connection)
+        require_no_other_block(connection)
         client.publish(topic, body, timeout_s=timeout_s, **options)
         return
     client._require_checker("publish() in a transaction")
@@ -310,7 +310,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         _store_now(client, connection, sent, client._timeout(timeout_s))
 
 
-def _require_no_other_block(connection: BaseDatabaseWrapper) -> None:
+def require_no_other_block(connection: BaseDatabaseWrapper) -> None:
     """Raise ConfigurationError if a block is open on another alias: the message would not wait for its commit."""
     for other in connections.all(initialized_only=True):
         if _blocks_of_program(other):

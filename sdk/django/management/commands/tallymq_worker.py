@@ -1,20 +1,22 @@
-"""`manage.py tallymq_worker`: runs the consumers of all apps until SIGTERM or Ctrl-C."""
+"""`manage.py tallymq_worker`: runs the consumers of all apps, and the tasks, until SIGTERM or Ctrl-C."""
 
 from __future__ import annotations
 
 from typing import Any
 
+from django.apps import apps
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.utils.module_loading import autodiscover_modules
 
 from tallymq.django.client import tally
+from tallymq.django.tasks.topics import create_topic
 from tallymq.exceptions import TallyError
 
 
 class Command(BaseCommand):
-    """Runs the handlers that each app's consumers.py registers with @consumer."""
+    """Runs the handlers that each app's consumers.py registers with @consumer, and those of the task queues."""
 
-    help = "Run the consumers that the apps register in their consumers.py, until SIGTERM or Ctrl-C."
+    help = "Run the consumers that the apps register in their consumers.py, and the tasks, until SIGTERM or Ctrl-C."
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Add the options that select consumers."""
@@ -24,22 +26,40 @@ class Command(BaseCommand):
         parser.add_argument(
             "--group", action="append", default=[], help="only consumers of this group; may be repeated"
         )
+        parser.add_argument("--queue", action="append", default=[], help="only tasks of this queue; may be repeated")
 
     def handle(self, *_arguments: Any, **options: Any) -> None:  # noqa: ANN401 - Django's own
         """Run the consumers. On SIGTERM, running handlers get SHUTDOWN_TIMEOUT_S to finish."""
+        topics, groups, queues = options["topic"], options["group"], options["queue"]
         autodiscover_modules("consumers")
-        topics, groups = options["topic"], options["group"]
         try:
             client = tally()
+            task_topics = _register_tasks(queues)
             client.consumers[:] = [
                 spec
                 for spec in client.consumers
-                if (not topics or spec.topic in topics) and (not groups or spec.group in groups)
+                if (not topics or spec.topic in topics)
+                and (not groups or spec.group in groups)
+                and (not queues or spec.topic in task_topics)
             ]
             if not client.consumers:
                 raise CommandError("No consumer is registered: put @consumer functions into an app's consumers.py.")
             for spec in client.consumers:
+                if spec.topic in task_topics:
+                    create_topic(client, spec.topic)
                 self.stdout.write(f"{spec.topic}: group {spec.group}, {spec.concurrency} at once")
             client.run()
         except TallyError as error:
             raise CommandError(str(error)) from error
+
+
+def _register_tasks(queues: list[str]) -> list[str]:
+    """Register the consumers of task queues, if the project has tasks. Return their topics."""
+    if not apps.is_installed("tallymq.django.tasks"):
+        if queues:
+            raise CommandError('--queue needs "tallymq.django.tasks" in INSTALLED_APPS.')
+        return []
+    # Its model can be imported only if the app is installed.
+    from tallymq.django.tasks.worker import register
+
+    return register(queues)

@@ -1,0 +1,51 @@
+"""The tasks of test_django_tasks.py. A task needs configured settings, so the tests import this module late."""
+
+from django.db import connections
+from django_tasks import task
+
+from tallymq.django.client import alias
+
+calls = []
+
+
+def _take() -> None:
+    with connections[alias()].cursor() as cursor:
+        cursor.execute("UPDATE account SET balance = balance - 100")
+
+
+@task
+def echo(*args, **kwargs):
+    calls.append(args)
+    return [args, kwargs]
+
+
+@task(takes_context=True)
+def take(context, failures=0):
+    _take()
+    echo.enqueue("follow-up")
+    if context.attempt <= failures:
+        raise LookupError("not yet \0")
+    return context.attempt
+
+
+@task(queue_name="mail")
+async def double(number):
+    return 2 * number
+
+
+@task
+def unencodable():
+    return object()
+
+
+@task
+def break_connection():
+    connections[alias()].ensure_connection()
+    connections[alias()].connection.close()
+
+
+def plain():
+    calls.append("plain")
+
+
+renamed = task(plain)

@@ -1,0 +1,246 @@
+"""The backend for Django's tasks, with the package django-tasks. tests/examples runs it under Django 6."""
+
+import contextlib
+import importlib
+from collections.abc import Iterator
+from datetime import timedelta
+
+import pytest
+from django.core import checks
+from django.core.management import CommandError, call_command
+from django.db import transaction
+from django.test.utils import modify_settings, override_settings
+from django.utils import timezone
+
+from tallymq import ConfigurationError, TallyError
+from tallymq.memory import Broker, SimulatedCrash
+from tests.sdk.databases.test_django import MARIADB, POSTGRES, WAIT_S, World, mariadb, postgres, project  # noqa: F401
+from tests.support.waiting import wait_for
+
+GROUP, TOPIC = "shop.tasks", "shop.tasks.default"
+ALL_DATABASES = pytest.mark.parametrize("alias", ["default", POSTGRES, MARIADB])
+
+
+def backend(**options):
+    told = {"BACKEND": "tallymq.django.tasks.backend.TallyBackend", "QUEUES": ["default", "mail"]}
+    return override_settings(TASKS={"default": {**told, "OPTIONS": {"CONCURRENCY": 1, **options}}})
+
+
+class Shop(World):
+    """A project with tasks."""
+
+    def __init__(self, alias: str, place: Broker) -> None:
+        from tallymq.django.tasks.models import records
+
+        super().__init__(alias, place)
+        self.prepare()
+        call_command("migrate", "tallymq_tasks", database=alias, verbosity=0)
+        self.records = records()
+        self.records.delete()
+        self.jobs = importlib.import_module("tests.sdk.databases.django_jobs")
+        self.jobs.calls.clear()
+
+    def work(self, **options) -> None:
+        from tallymq.django.tasks.topics import create_topic
+        from tallymq.django.tasks.worker import register
+
+        with backend(**options):
+            for topic in register():
+                create_topic(self.tally, topic)
+        self.tally.start()
+        self.advance(0)
+
+    def advance(self, seconds: float, *results) -> list[str]:
+        self.place.wait_until_idle(WAIT_S)
+        self.place.advance(seconds)
+        self.place.wait_until_idle(WAIT_S)
+        for result in results:
+            result.refresh()
+        return [result.status for result in results]
+
+    def reasons(self) -> list[str]:
+        return [letter.reason for letter in self.place.dead_letters(TOPIC, GROUP)]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def apps(project: None) -> Iterator[None]:  # noqa: F811 - a fixture
+    with backend(), modify_settings(INSTALLED_APPS={"append": ["django_tasks", "tallymq.django.tasks"]}):
+        yield
+
+
+@pytest.fixture
+def alias() -> str:
+    return "default"
+
+
+@pytest.fixture
+def mode() -> str:
+    return "half"
+
+
+@pytest.fixture
+def shop(request: pytest.FixtureRequest, alias: str, mode: str) -> Iterator[Shop]:
+    if alias != "default":
+        request.getfixturevalue({"postgresql": "postgres", "mysql": "mariadb"}[alias])
+    told = {"GROUP": "shop", "DATABASE": alias, "MODE": mode}
+    with Broker(make_topics=False) as place, override_settings(TALLYMQ={**told, "URL": place.url}):
+        place.stop_clock()
+        made = Shop(alias, place)
+        yield made
+        made.tally.close()
+        made.tally.consumers.clear()
+
+
+@pytest.mark.parametrize("mode", ["half", "outbox"])
+def test_a_task_runs_if_and_only_if_its_transaction_commits(shop: Shop) -> None:
+    from django_tasks.exceptions import TaskResultDoesNotExist
+
+    echo = shop.jobs.echo
+    with transaction.atomic():
+        kept = echo.enqueue("kept")
+        with contextlib.suppress(KeyError), transaction.atomic():
+            withdrawn = echo.enqueue("withdrawn")
+            raise KeyError
+    with contextlib.suppress(KeyError), transaction.atomic():
+        echo.enqueue("rolled back")
+        raise KeyError
+    assert echo.get_result(kept.id).status == "READY"
+    shop.work()
+    wait_for("the task ran", lambda: shop.advance(7, kept) == ["SUCCESSFUL"])
+    assert (shop.jobs.calls, shop.reasons()) == ([("kept",)], [])
+    for unknown in (withdrawn.id, "", "\0", "é" * 99):
+        with pytest.raises(TaskResultDoesNotExist):
+            echo.get_result(unknown)
+
+
+@pytest.mark.parametrize(("step", "calls"), [("prepared", []), ("database_commit", [()])])
+def test_the_check_decides_after_a_crash_of_the_web_process(shop: Shop, step: str, calls: list) -> None:
+    shop.work()
+    shop.place.crash_after(step)
+    with pytest.raises(SimulatedCrash):
+        shop.jobs.echo.enqueue()
+    shop.advance(7)
+    assert (shop.jobs.calls, shop.records.count()) == (calls, len(calls))
+
+
+@ALL_DATABASES
+def test_a_result_keeps_its_values_and_a_second_delivery_does_not_run_the_task(shop: Shop) -> None:
+    from django_tasks.signals import task_enqueued, task_finished, task_started
+
+    seen = []
+
+    def note(task_result, **_others):
+        seen.append(task_result.status)
+
+    for signal in (task_enqueued, task_started, task_finished):
+        signal.connect(note)
+    shop.place.deliver_twice()
+    result = shop.jobs.echo.enqueue("转账 \0 😀", 2**70, z=0.1, a=None)
+    shop.work()
+    assert shop.advance(60, result) == ["SUCCESSFUL"]
+    assert repr(result.return_value) == repr([["转账 \0 😀", 2**70], {"z": 0.1, "a": None}])
+    assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
+    assert (result.attempts, seen) == (1, ["READY", "RUNNING", "SUCCESSFUL"])
+
+
+@ALL_DATABASES
+@pytest.mark.parametrize(("atomic", "runs"), [(True, 1), (False, 2)])
+def test_a_failed_attempt_is_retried_and_atomic_undoes_it(shop: Shop, atomic: bool, runs: int) -> None:
+    result = shop.jobs.take.enqueue(failures=1)
+    shop.work(ATOMIC=atomic, ATTEMPTS=2)
+    assert shop.advance(0, result) == ["READY"]
+    assert shop.advance(7, result) == ["SUCCESSFUL"]
+    assert (result.return_value, [error.exception_class for error in result.errors]) == (2, [LookupError])
+    assert (shop.balance(), len(shop.jobs.calls)) == (1_000 - 100 * runs, runs)
+
+
+def test_a_failed_task_is_a_dead_letter_and_only_a_redrive_runs_it_again(shop: Shop) -> None:
+    result = shop.jobs.take.enqueue(failures=3)
+    shop.work(ATOMIC=True, ATTEMPTS=2)
+    assert (shop.advance(7, result), result.attempts, shop.reasons()) == (["FAILED"], 2, ["builtins.LookupError"])
+    assert "not yet" in result.errors[-1].traceback
+    shop.tally.admin.reset_group(GROUP, TOPIC, to="earliest")
+    assert (shop.advance(7, result), result.attempts) == (["FAILED"], 2)
+    shop.tally.admin.redrive_dead_letters(GROUP, TOPIC)
+    assert (shop.advance(7, result), result.attempts, shop.balance()) == (["SUCCESSFUL"], 4, 900)
+
+
+def test_a_task_that_has_lost_three_workers_fails(shop: Shop) -> None:
+    from tallymq.django.tasks.worker import WorkerLost
+
+    results = [shop.jobs.echo.enqueue(lost) for lost in (1, 2)]
+    for lost, result in enumerate(results, 1):
+        shop.records.filter(id=result.id).update(status="RUNNING", message_offset=lost - 1, workers_lost=lost)
+    shop.work()
+    assert (shop.advance(0, *results), shop.jobs.calls) == (["SUCCESSFUL", "FAILED"], [(1,)])
+    assert [result.errors[-1].exception_class for result in results] == [WorkerLost, WorkerLost]
+
+
+@pytest.mark.parametrize("alias", [POSTGRES])
+def test_a_result_is_stored_although_the_connection_broke_during_the_task(shop: Shop) -> None:
+    result = shop.jobs.break_connection.enqueue()
+    shop.work()
+    assert (shop.advance(0, result), result.attempts) == (["SUCCESSFUL"], 1)
+
+
+def test_urgent_tasks_run_first_and_deferred_ones_at_their_time(shop: Shop) -> None:
+    later = shop.jobs.double.using(run_after=timezone.now() + timedelta(days=3)).enqueue(21)
+    for priority in (0, -100, 1, 100, -1, 10):
+        shop.jobs.echo.using(priority=priority).enqueue(priority)
+    shop.work()
+    assert shop.jobs.calls == [(100,), (10,), (1,), (0,), (-1,), (-100,)]
+    assert shop.advance(2 * 86_400, later) == ["READY"]
+    assert (shop.advance(86_500, later), later.return_value) == (["SUCCESSFUL"], 42)
+
+
+def test_workers_delete_old_successes_only(shop: Shop) -> None:
+    results = [shop.jobs.echo.using(run_after=timezone.now() + timedelta(days=1)).enqueue() for _ in range(3)]
+    for result, status, days in zip(results, ("SUCCESSFUL", "SUCCESSFUL", "FAILED"), (8, 6, 8), strict=True):
+        shop.records.filter(id=result.id).update(status=status, finished_at=timezone.now() - timedelta(days=days))
+    latest = shop.jobs.echo.enqueue()
+    shop.work()
+    assert {each.id for each in shop.records.all()} == {results[1].id, results[2].id, latest.id}
+
+
+def test_what_a_worker_cannot_run_becomes_a_dead_letter(shop: Shop) -> None:
+    unencodable, changed, deleted = (task.enqueue() for task in (shop.jobs.unencodable, *[shop.jobs.echo] * 2))
+    shop.records.filter(id=changed.id).update(path="tests.sdk.databases.django_jobs.plain")
+    shop.records.filter(id=deleted.id).delete()
+    shop.tally.publish(TOPIC, {"id": "\0"}, priority=3)
+    shop.work()
+    assert (shop.advance(0, unencodable), shop.jobs.calls) == (["FAILED"], [])
+    wanted = ("TypeError", "InvalidTask", "no such task", "does not name a task")
+    assert [part in reason for part, reason in zip(wanted, shop.reasons(), strict=True)] == [True] * 4
+
+
+def test_a_task_that_cannot_be_enqueued_leaves_nothing(shop: Shop) -> None:
+    from django_tasks.exceptions import InvalidTaskError
+
+    echo = shop.jobs.echo
+    with transaction.atomic():
+        with pytest.raises(TypeError):
+            echo.enqueue(object())
+        with pytest.raises(ValueError, match="arguments may take"):
+            echo.enqueue("x" * 2**22)
+        with pytest.raises(InvalidTaskError, match="is not a task"):
+            shop.jobs.renamed.enqueue()
+        with pytest.raises(TallyError, match="366"):
+            echo.using(run_after=timezone.now() + timedelta(days=400)).enqueue()
+    with transaction.atomic(using="other"), pytest.raises(ConfigurationError, match="open on the database 'other'"):
+        echo.enqueue()
+    assert (shop.records.count(), shop.place.transactions()) == (0, [])
+
+
+@pytest.mark.parametrize(
+    "options", [{"RETRIES": 3}, {"ATTEMPTS": 0}, {"ATOMIC": "no"}, {"BACKOFF": "soon"}, {"RESULTS_KEPT": 7}]
+)
+def test_the_system_check_reports_a_bad_option(shop: Shop, options: dict) -> None:
+    with backend(**options):
+        (error,) = checks.run_checks()
+    assert error.msg.startswith("settings.TASKS['default']: ")
+
+
+def test_the_worker_rejects_an_unknown_queue_and_the_migration_is_complete(shop: Shop) -> None:
+    with pytest.raises(CommandError, match="has the queue 'male'"):
+        call_command("tallymq_worker", queue=["male"])
+    call_command("makemigrations", "tallymq_tasks", check=True, dry_run=True, verbosity=0)
