@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tallymq.service.core.broker import Broker
+from tallymq.service.core.clients.registry import Clients
 from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.forwarding.broadcast import Broadcasts
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.forwarding.subscription import ForwardedSubscription
 from tallymq.service.core.identity.authenticator import Authenticator
+from tallymq.service.core.identity.standing import Standing
 from tallymq.service.core.quotas.connections import Connections
 from tallymq.service.core.simple.broker import SimpleBroker
 
@@ -24,11 +26,18 @@ class Core:
         self,
         forwarding: ForwardingBroker,
         authenticator: Authenticator,
+        standing: Standing,
         admin_handlers: Callable[[str], type | None],
         local: Broker | None = None,
     ) -> None:
         self.authenticator = authenticator
         """Identifies the caller of each request."""
+        self.standing = standing
+        """Turns anonymous callers away before a front reads their requests."""
+        self.pools = forwarding.pools
+        """The bounded resources that tenants share, among them the budget of request bytes."""
+        self.clients = Clients(forwarding.node)
+        """The connections, for operators to list and close."""
         self.admin_handlers = admin_handlers
         """Returns the class that handles a method of the Admin service, if that belongs to a feature."""
         self.broker: AnyBroker = local or forwarding

@@ -17,6 +17,7 @@ from tallymq.service.core import current_change
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.host import Host, Shard
 from tallymq.service.core.leaderless import Leaderless
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.time_slices import SharedTimeSlice, answer_of
 from tallymq.txn.model import outcomes
@@ -58,6 +59,8 @@ class Cluster:
     ) -> None:
         """`replication_factor` is the one that the cluster was created with."""
         self.node = node
+        self.pools = Pools()
+        """What tenants share on this node. Set by the server."""
         self.name = name
         self.host = host
         self.initial_replication_factor = replication_factor

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -37,8 +36,6 @@ class Draining:
     begun: asyncio.Event = field(default_factory=asyncio.Event)
     idle: asyncio.Event = field(default_factory=asyncio.Event)
     in_flight: int = 0
-    by_method: Counter[str] = field(default_factory=Counter)
-    """The open calls of each method, for the fronts that limit them."""
 
     def __post_init__(self) -> None:
         self.idle.set()

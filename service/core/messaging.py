@@ -50,12 +50,12 @@ class Messaging:
 
     async def publish(self, principal: Principal, frame: Frame) -> Accepted[StoredBatch]:
         """Store messages that become visible at once."""
-        await self._admit(frame)
+        await self._admit(principal, frame)
         return await self._frames.publish(principal.name, frame).wait()
 
     async def prepare(self, principal: Principal, frame: HalfFrame) -> Accepted[HalfBatchStored]:
         """Store half messages."""
-        await self._admit(frame)
+        await self._admit(principal, frame)
         return await self._frames.prepare(principal.name, frame).wait()
 
     async def decide(self, principal: Principal, group: str, handles: Sequence[Handle], *, commit: bool) -> None:
@@ -118,8 +118,8 @@ class Messaging:
         """Return how long ago these groups had consumers on this node."""
         return self._consumers.presence.usage(groups)
 
-    async def _admit(self, frame: Frame) -> None:
-        await self.metadata_wait.wait(frame, {batch.topic for batch in frame.batches})
+    async def _admit(self, principal: Principal, frame: Frame) -> None:
+        await self.metadata_wait.wait(principal.name, frame, {batch.topic for batch in frame.batches})
         await self.pace.wait(sum([len(batch.records) for batch in frame.batches]))
         if frame.request is not None or frame.record_requests:
             await self._frames.enable_requests(frame)

@@ -19,8 +19,10 @@ from tallymq.service.auth.reloading import Reloader
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.admin.cluster.nodes import GatewayStatus
 from tallymq.service.core.broker import Broker
+from tallymq.service.core.clients.sockets import address_of_peer
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.fronts.grpc.calls import Context, GenericHandler
+from tallymq.service.fronts.grpc.calls import GenericHandler
+from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.gateway.admission import Admission, GatewayHello, GatewayRejected, NodeHello
 from tallymq.service.gateway.backend import Backend
 from tallymq.service.gateway.link import HANDSHAKE_S, PLAIN_METHOD, SERVICE, TLS_METHOD, Link, LinkClosed
@@ -42,6 +44,8 @@ class GatewayAcceptor:
         self._tls = accepting_context(files) if files is not None else None
         self._admission = Admission(settings)
         self._gateways_max = settings.gateways_max
+        self.addresses: set[str] = set()
+        """Where the linked gateways connect from."""
         self._cluster = cluster
         self._make_backend = partial(Backend, broker, cluster, settings.sessions_max)
         self._handshakes: dict[asyncio.Timeout, str] = {}
@@ -92,6 +96,7 @@ class GatewayAcceptor:
             if self._cluster.node in hello.linked_nodes:
                 await link.send_hello(NodeHello(self._cluster.node, self._cluster.name))
             else:
+                self.addresses.add(address_of_peer(address))
                 await self._run(link, hello, has_certificate=is_tls)
         except GatewayRejected as rejection:
             self._failures.note_unaccepted(address, f"as a gateway, {rejection}")
@@ -101,6 +106,8 @@ class GatewayAcceptor:
         except grpc.aio.InternalError:
             # gRPC raises this if the gateway disconnects during a write.
             return
+        finally:
+            self.addresses.discard(address_of_peer(address))
 
     async def _handshake(self, link: Link, address: str, *, is_tls: bool) -> GatewayHello:
         """Return the hello of an acceptable gateway. Raises GatewayRejected, LinkClosed."""

@@ -18,6 +18,7 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.router import TRANSIENT
 from tallymq.service.core.forwarding.rpc import Rpc, Unreachable
+from tallymq.service.core.shares.pool import Shares
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.model import Check, SessionOptions
 from tallymq.service.core.transactions.sessions import CHECKS_MAX, Session, check_options
@@ -33,15 +34,20 @@ class HeldSessions:
         self._broker = broker
         self._rpc = rpc
         self._peer = peer
-        self._sessions_max = sessions_max
+        self._shares = Shares(sessions_max, "sessions of this gateway", Error.TOO_MANY_STREAMS)
         self._sessions: dict[int, Session] = {}
 
     async def hold(self, principal: Principal, hold: int, options: SessionOptions) -> None:
         """Hold a session under the number `hold` until cancelled. Raises Refused, also when the node drains."""
-        if len(self._sessions) >= self._sessions_max or hold in self._sessions:
-            raise Refused(Error.TOO_MANY_STREAMS, f"{len(self._sessions)} sessions of this gateway")
+        if hold in self._sessions:
+            raise Refused(Error.TOO_MANY_STREAMS, f"this gateway already has session {hold}")
         draining = self._broker.draining
-        with draining.call(), self._broker.check_session(principal, options) as session, Tasks() as tasks:
+        with (
+            self._shares.hold(principal.name),
+            draining.call(),
+            self._broker.check_session(principal, options) as session,
+            Tasks() as tasks,
+        ):
             self._sessions[hold] = session
             try:
                 send = partial(self._rpc.call, self._peer, CHECK, CHECK_SIGNATURE, hold)

@@ -16,6 +16,7 @@ from tallymq.service.auth.reloading import Reloader
 from tallymq.service.config.addresses import announced
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
+from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.broker import ForwardingBroker
@@ -23,6 +24,8 @@ from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.shares.memory import MemoryAlarm
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.features import admin_handlers
 from tallymq.service.gateway.admission import PROTOCOL_VERSION, ClientRules, GatewayHello, GatewayRejected, client_rules
 from tallymq.service.gateway.dialer import NodeLinks
@@ -30,6 +33,7 @@ from tallymq.service.gateway.directory import GatewayDirectory
 from tallymq.service.gateway.identities import RemoteVerifier
 from tallymq.service.gateway.link import LinkClosed
 from tallymq.service.gateway.sessions import ClientSessions
+from tallymq.service.gateway.standing import RemoteStanding
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.components import Components, Step, in_background
 from tallymq.service.server.serving import Serving
@@ -58,6 +62,10 @@ class Gateway:
         self._directory = GatewayDirectory(self._rpc, self._links.set_nodes)
         self._directory.on_revocations = self._links.revoke
         self._sessions = ClientSessions(settings.node, self._rpc)
+        self._standing = RemoteStanding(
+            lambda principal: cast("Core", self.core).forwarding.call(AccessAdmin.get_auth_status, principal)
+        )
+        self._pools = Pools(self._standing.is_administrator, settings.request_bytes_max)
         self._components = Components()
         self._metrics.gauge("tallymq_gateway_linked", "Whether the gateway has a link to a node", self._link_samples)
         self._metrics.gauge("tallymq_gateway_ready", "Whether it reaches the cluster", lambda: [({}, self.is_ready)])
@@ -90,6 +98,8 @@ class Gateway:
             self._links,
             in_background(self._directory.run),
             Step(partial(self._wait_for_cluster, on_waiting)),
+            Step(stop=self._standing.close),
+            MemoryAlarm(self.settings.memory_alarm_bytes, self._pools.request_bytes, self._metrics),
             Step(self._build_core, lambda: self.core.forwarding.close() if self.core else None),
             Step(lambda: self._serving.start(cast("Core", self.core)), self._serving.stop),
             in_background(self._publish_readiness),
@@ -163,11 +173,12 @@ class Gateway:
             check_session=self._sessions.open,
             metrics=self._metrics,
             draining=Draining(),
+            pools=self._pools,
             random=SystemRandom(),
         )
         verifier = RemoteVerifier(forwarding.call, has_certificate=self.settings.peer_certificate is not None)
         authenticator = Authenticator(verifier.verify, self.settings.login_failures_per_second)
-        self.core = Core(forwarding, authenticator, admin_handlers)
+        self.core = Core(forwarding, authenticator, self._standing, admin_handlers)
 
     def _use_client_rules(self, rules: ClientRules) -> None:
         self._clients = rules

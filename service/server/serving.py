@@ -11,6 +11,7 @@ from typing import Any
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
+from tallymq.service.core.tasks import Tasks
 from tallymq.service.fronts.http.pages import Pages
 from tallymq.service.observability.loop_lag import LoopLag
 from tallymq.service.observability.metrics import Metrics
@@ -34,6 +35,7 @@ class Serving:
         self.grace_s = 0.0
         self.lag = LoopLag(metrics.note_lag)
         self._core: Core | None = None
+        self._tasks = Tasks()
         frozen = "Objects from startup that the garbage collector skips"
         metrics.gauge("tallymq_collector_spared_objects", frozen, lambda: [({}, gc.get_freeze_count())])
         self._reloader = reloader
@@ -52,6 +54,8 @@ class Serving:
         """Serve clients."""
         self._core = core
         self.lag.start()
+        core.metrics.add_collector(core.pools.collect)
+        self._tasks.start(core.clients.run())
         for front in self._fronts:
             await front.start(core)
 
@@ -72,4 +76,5 @@ class Serving:
             await self.drain(self.grace_s)
         while self._fronts:
             await self._fronts.pop(0).stop(min(self.grace_s, LAST_S))
+        self._tasks.cancel()
         self.lag.stop()

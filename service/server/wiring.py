@@ -47,6 +47,7 @@ from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.identity.secrets import open_secrets
+from tallymq.service.core.identity.standing import LocalStanding
 from tallymq.service.core.identity.verifier import Verifier, open_tokens
 from tallymq.service.core.leaderless import Absences
 from tallymq.service.core.lifecycle import Draining
@@ -57,6 +58,8 @@ from tallymq.service.core.produce.identities import Identities
 from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.service.core.quotas.enforcer import Enforcer
 from tallymq.service.core.quotas.gauges import add_tenant_gauges
+from tallymq.service.core.shares.memory import MemoryAlarm
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.cross_shard import Resolvers
 from tallymq.service.core.transactions.producers import Producers
@@ -99,6 +102,9 @@ class Parts:
     ) -> None:
         self.cluster, self.metrics = cluster, metrics
         self._secrets = open_secrets(settings)
+        self.authorizer = build_authorizer(settings)
+        self._standing = LocalStanding(self.authorizer)
+        cluster.pools = Pools(self._standing.is_administrator, settings.request_bytes_max)
         self._build_broker(settings, random, authority)
         self._build_forwarding(settings, random)
         self._build_controllers(settings, random)
@@ -113,7 +119,10 @@ class Parts:
         metrics.gauge("tallymq_dead_letters", "Dead letters on the shards that this node leads", counts)
         controllers = self.timers, self.retention, self.dead_letters, self.placing.shards
         self._per_shard = self.checks.shards, self.resolvers, *controllers
+        self.memory = MemoryAlarm(settings.memory_alarm_bytes, cluster.pools.request_bytes, metrics)
+        self.memory.on_change = self.admission.set_memory_alarm
         self.components = Components(
+            self.memory,
             self.verifier,
             Step(self._connect_peers, self.rpc.close),
             Step(self.remote_shards.start, self.remote_shards.close),
@@ -145,7 +154,7 @@ class Parts:
         self.resolution_rpc = ResolutionRpc(cluster, random, metrics)
         grace_ms, budget = settings.orphan_after_ms, settings.checks_per_session
         self.checks = Checks(cluster, Sessions(), Producers(now_s), metrics, random, grace_ms=grace_ms, budget=budget)
-        self.admission = Admission(cluster, metrics, settings.overload_delay_ms)
+        self.admission = Admission(cluster, metrics, settings.overload_delay_ms, settings.queue_bytes_max)
         self.pacing = Pacing(cluster, metrics, self.admission.policy)
         self.pacing.wake = self._resume_reads
         self.delivery = Delivery(cluster, metrics, self.pacing)
@@ -154,7 +163,6 @@ class Parts:
         leases = Leases(cluster, self._traffic)
         self.consumers = Consumers(cluster, self.delivery, leases, self.draining)
         self._enforcer = Enforcer(cluster, metrics, self.admission.would_store)
-        self.authorizer = build_authorizer(settings)
         self._absences = Absences(cluster)
         self.group_lags = GroupLags(cluster)
         self.verifier = Verifier(cluster, self.authorizer, open_tokens(settings), self._secrets)
@@ -198,11 +206,12 @@ class Parts:
             check_session=broker.check_session,
             metrics=self.metrics,
             draining=self.draining,
+            pools=cluster.pools,
             random=random,
         )
         broker.use_filter_holds(forwarding.filter_holds)
         authenticator = Authenticator(self.verifier.verify, settings.login_failures_per_second)
-        self.core = Core(forwarding, authenticator, admin_handlers, broker)
+        self.core = Core(forwarding, authenticator, self._standing, admin_handlers, broker)
 
     def _build_controllers(self, settings: ServerSettings, random: Random) -> None:
         cluster, admin, lags, traffic = self.cluster, self.admin, self.group_lags, self._traffic

@@ -19,7 +19,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.config.loading import load
 from tallymq.service.core.access import Principal
 from tallymq.service.fronts.admin.handlers import Admin
-from tallymq.service.fronts.grpc.calls import Context
+from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.fronts.native.messaging import Messaging
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import DOER, HotNode, running, wall_ms

@@ -43,6 +43,8 @@ class DeadLetterReads:
         self._cluster = cluster
         self._leased: dict[str, dict[_Key, float]] = {}
         """By group, the loop time at which each lease ends."""
+        self._groups = cluster.pools.get("dead_letter_groups", GROUPS_MAX, "groups with leased dead letters")
+        """A group counts against its own tenant, whoever reads it."""
 
     async def lease_dead_letters(
         self, principal: Principal, group: str, shard: int, records_max: int, lease_ms: int
@@ -90,6 +92,8 @@ class DeadLetterReads:
             command = DiscardDeadLetters(group, queue.topic, queue.topic_id, queue.queue, (leased.first_offset,))
             await self._cluster.require(shard, command)
             self._leased.get(group, {}).pop(key, None)
+        elif lookup.group(shard.view, group) is None:
+            raise Refused(Error.LEASE_LOST, f"{group} has no such dead letter")
         elif not self._hold(group, key, lease_ms):
             raise Refused(Error.OVERLOADED, "too many dead letters are leased")
 
@@ -110,10 +114,10 @@ class DeadLetterReads:
 
     def _hold(self, group: str, key: _Key, lease_ms: int) -> bool:
         """Begin or change a lease. Return False if the limits leave no room for it."""
-        if group not in self._leased and len(self._leased) >= GROUPS_MAX:
-            for each in list(self._leased):
+        if group not in self._leased:
+            for each in list(self._leased) if self._groups.used >= self._groups.limit else ():
                 self._expire(each)
-            if len(self._leased) >= GROUPS_MAX:
+            if not self._groups.take(group):
                 return False
         leased = self._leased.setdefault(group, {})
         if key not in leased and len(leased) >= LEASED_MAX:
@@ -123,8 +127,10 @@ class DeadLetterReads:
 
     def _expire(self, group: str) -> None:
         now = asyncio.get_running_loop().time()
-        if running := {key: until for key, until in self._leased.pop(group, {}).items() if until > now}:
+        if running := {key: until for key, until in self._leased.get(group, {}).items() if until > now}:
             self._leased[group] = running
+        elif self._leased.pop(group, None) is not None:
+            self._groups.give_back(group)
 
 
 def _token(queue: QueueInfo) -> int:

@@ -13,8 +13,9 @@ from msgspec.structs import replace
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.service.core.access import Principal
-from tallymq.service.core.errors import Error, Refused, from_exception
+from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.lifecycle import deadline
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.tasks import Tasks
 
 POLLER_LIVE_S = 10.0
@@ -45,7 +46,8 @@ class _Hold:
 class FilterHolds:
     """One hold per principal, group, topic and filter. The two calls run `claim_filter` and `hold_filter`."""
 
-    def __init__(self, claim: LeaderCall, hold: LeaderCall) -> None:
+    def __init__(self, claim: LeaderCall, hold: LeaderCall, pools: Pools) -> None:
+        self._shares = pools.get("filters", HELD_MAX, "filters of consumers")
         self.claim = claim
         self._hold = hold
         self._holds: dict[_Key, _Hold] = {}
@@ -90,12 +92,13 @@ class FilterHolds:
         assert options.filter is not None
         key = (principal, options.group, options.topic, options.filter)
         if key not in self._holds:
-            if len(self._holds) >= HELD_MAX:
-                raise Refused(Error.OVERLOADED, f"the consumers here already have {HELD_MAX:,} filters")
-            await self.claim(*key)
-        hold = self._holds.setdefault(key, _Hold())
-        if hold.task is None:
+            with self._shares.hold(principal.name):
+                await self.claim(*key)
+        if (hold := self._holds.get(key)) is None:
+            self._shares.require(principal.name)
+            hold = self._holds[key] = _Hold()
             hold.task = self._tasks.start(self._keep(key, hold))
+            hold.task.add_done_callback(lambda _: self._shares.give_back(principal.name))
         hold.users += 1
         try:
             yield key, hold

@@ -43,6 +43,7 @@ from tallymq.service.core.operations.model import Arguments, Operation
 from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
 from tallymq.service.core.produce.model import Frame, HalfFrame, Handle
 from tallymq.service.core.revocation import until_denied
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.time_slices import Pace
 from tallymq.service.core.transactions.model import SessionOptions
@@ -83,6 +84,7 @@ class ForwardingBroker:
         check_session: OpenSession,
         metrics: Metrics,
         draining: Draining,
+        pools: Pools,
         random: Random,
     ) -> None:
         self.node = node
@@ -93,6 +95,7 @@ class ForwardingBroker:
         """As `Broker.check_session`. A session on any node receives the checks of all shards."""
         self.metrics = metrics
         self.draining = draining
+        self.pools = pools
         self.pace = Pace()
         call = self.call = self.leader(None)
         """Runs any operation, and follows redirects."""
@@ -108,7 +111,9 @@ class ForwardingBroker:
         self.extend = settle.bind(Leases.extend)
         self.renew = settle.bind(Leases.renew)
         self.release = settle.bind(Leases.release)
-        self.filter_holds = FilterHolds(call.bind(FilterClaims.claim_filter), call.bind(FilterClaims.hold_filter))
+        self.filter_holds = FilterHolds(
+            call.bind(FilterClaims.claim_filter), call.bind(FilterClaims.hold_filter), pools
+        )
         self._identities = Identities(random)
         self._described: set[tuple[str, str]] = set()
         """Principals, each with a topic whose route a node has given it."""

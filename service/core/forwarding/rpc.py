@@ -21,8 +21,10 @@ import structlog
 from msgspec import Raw, Struct
 
 from tallymq.proto.refusals import BY_NAME, Error
+from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.forwarding.codec import Signature, encode
+from tallymq.service.core.shares.pool import TenantShares
 
 CALLS_MAX = 65_536
 """Calls in progress for one peer. Further ones fail with OVERLOADED."""
@@ -87,6 +89,7 @@ class _Peer:
     backlog: deque[bytes] = field(default_factory=deque)
     backlog_bytes: int = 0
     flush: asyncio.Handle | None = None
+    shares: TenantShares = field(default_factory=lambda: TenantShares(BACKLOG_BYTES_MAX, "bytes of forwarded calls"))
 
 
 class Rpc:
@@ -120,12 +123,20 @@ class Rpc:
             raise Refused(Error.BATCH_TOO_LARGE)
         if link.backlog_bytes > BACKLOG_BYTES_MAX:
             raise Refused(Error.OVERLOADED, f"the link to {peer} is congested")
+        caller = positional[0] if positional else named.get("principal")
+        # With this least size, the share of the backlog is also one of `CALLS_MAX`.
+        share = (
+            caller.name if isinstance(caller, Principal) else "",
+            max(len(arguments), BACKLOG_BYTES_MAX // CALLS_MAX),
+        )
+        link.shares.require(*share)
         number = next(self._ids)
         reply = link.outgoing[number] = asyncio.get_running_loop().create_future()
         self._queue(peer, link, _Call(number, method, Raw(arguments)))
         try:
             return signature.decode_result(await reply)
         finally:
+            link.shares.give_back(*share)
             if link.outgoing.pop(number, None) is not None:
                 self._queue(peer, link, _Cancel(number))
 

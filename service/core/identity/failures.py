@@ -15,7 +15,7 @@ BURST_S = 5.0
 DELAY_S_MAX = 1.0
 """Less than the SDK's timeout for a route, so that a client still gets the error."""
 SOURCES_MAX = 10_000
-WAITING_MAX = 512
+WAITING_MAX = 128
 """Answers that wait at a time. Further ones go out at once: waiting calls take memory and connections."""
 
 

@@ -1,9 +1,9 @@
-"""Admits or rejects new messages: by their topic's pause and rate, and under overload by its class."""
+"""Admits or rejects new messages: by their topic's pause, rate and tenant, and under overload by its class."""
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from functools import partial
 from time import monotonic, thread_time
@@ -16,13 +16,17 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.policy import INTERVAL_S, OverloadPolicy, Stage
+from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.commands import Command
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Batch, TopicClass
 from tallymq.txn.queries import lookup
 
 SHED_RETRY_MS = 500
+FRAME_BYTES = 512
+"""About what a frame takes in a queue besides its records."""
 BYTES_PER_WORK = 16 << 10
 """So many bytes count as one more message."""
 
@@ -32,7 +36,12 @@ log = structlog.get_logger("tallymq.service.core.overload")
 class Admission:
     """Sees a node's publishes and prepares. Decisions, acknowledgements and check answers never pass through it."""
 
-    def __init__(self, cluster: Cluster, metrics: Metrics, target_ms: int) -> None:
+    def __init__(self, cluster: Cluster, metrics: Metrics, target_ms: int, queue_bytes_max: int) -> None:
+        self._queues = defaultdict[int, TenantShares](
+            lambda: TenantShares(queue_bytes_max, "bytes that wait to be stored")
+        )
+        """What the topics of each tenant have in a shard's queue of proposals."""
+        self._is_short_of_memory = False
         self.policy = OverloadPolicy(target_ms / 1_000)
         self._cluster = cluster
         self._metrics = metrics
@@ -47,12 +56,16 @@ class Admission:
         if self._timer is not None:
             self._timer.cancel()
 
+    def set_memory_alarm(self, is_raised: bool) -> None:
+        """While it is raised, only critical topics get new messages."""
+        self._is_short_of_memory = is_raised
+
     def admit(self, frame: Frame) -> bool:
         """Raise Refused if a frame must be retried later. Return whether to call `proposed` for it.
 
         It runs before validation, so that a rejection costs no parsing of records.
         """
-        is_limited = False
+        is_limited = self._is_short_of_memory
         for batch in frame.batches:
             topic = self._cluster.find_topic(batch.topic)
             if topic is not None and ((options := topic.options).topic_class or options.max_rate or options.paused):
@@ -62,6 +75,20 @@ class Admission:
         if is_limited or (self._timer is not None and self.policy.stage is Stage.SHED_NORMAL):
             self._check(frame)
         return is_limited or self._timer is not None
+
+    def propose_within_share(self, shard: Shard, command: Command, frame: Frame) -> asyncio.Future[Result]:
+        """Propose a frame if its first topic's tenant has room in the shard's queue. Raises Refused."""
+        queue, topic = self._queues[shard.number], frame.batches[0].topic
+        bodies = [batch.records for batch in frame.batches]
+        size = sum(map(len, bodies)) + FRAME_BYTES
+        queue.require(topic, size)
+        try:
+            future = self._cluster.propose(shard, command, bodies)
+        except BaseException:
+            queue.give_back(topic, size)
+            raise
+        future.add_done_callback(lambda _: queue.give_back(topic, size))
+        return future
 
     def proposed(self, shard: Shard, batches: Sequence[Batch], future: asyncio.Future[Result]) -> None:
         """Count a frame against its topics' rates, and measure how long it queues."""
@@ -86,6 +113,10 @@ class Admission:
                 return
             topic_class = TopicClass(topic.options.topic_class)
             error = self._limits.error(topic, now_s)
+            if error is None and self._is_short_of_memory and topic_class != TopicClass.CRITICAL:
+                error = Refused(
+                    Error.LOAD_SHED, "its memory alarm is raised", retry_after_ms=SHED_RETRY_MS, topic=topic.name
+                )
             if error is None and self.policy.sheds(topic_class, now_s):
                 detail = f"{topic.name} is a {topic_class.name.lower()} topic"
                 error = Refused(Error.LOAD_SHED, detail, retry_after_ms=SHED_RETRY_MS, topic=topic.name)

@@ -121,9 +121,11 @@ class Frames:
         elif frame.record_requests:
             command = PublishEach(identity, frame.producer_group, principal, batches, tuple(frame.record_requests))
         self._piggyback.published(batches)
-        future = self._cluster.propose(shard, command, [batch.records for batch in frame.batches])
         if self._quotas.table:
+            future = self._admission.propose_within_share(shard, command, frame)
             self._quotas.count(principal, frame)
+        else:
+            future = self._cluster.propose(shard, command, [batch.records for batch in frame.batches])
         if is_tracked:
             self._admission.proposed(shard, batches, future)
         return Pending(self._cluster, shard, future, partial(self._published, command, shard, monotonic()))
@@ -143,9 +145,11 @@ class Frames:
         elif frame.record_requests:
             requests = tuple(frame.record_requests)
             command = PrepareEach(identity, frame.producer_group, principal, batches, check_after_ms, requests)
-        future = self._cluster.propose(shard, command, [batch.records for batch in frame.batches])
         if self._quotas.table:
+            future = self._admission.propose_within_share(shard, command, frame)
             self._quotas.count(principal, frame)
+        else:
+            future = self._cluster.propose(shard, command, [batch.records for batch in frame.batches])
         if is_tracked:
             self._admission.proposed(shard, batches, future)
         return Pending(self._cluster, shard, future, partial(self._prepared, command, shard, monotonic()))

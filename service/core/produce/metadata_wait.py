@@ -22,22 +22,21 @@ class MetadataWait:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._waiting_bytes = 0
+        self._waiting = cluster.pools.get("metadata_wait_bytes", WAITING_BYTES_MAX, "bytes of waiting frames")
 
     def unknown(self, topics: set[str]) -> list[str]:
         """Return the topics that may exist although this node does not know them."""
         return [name for name in topics if 0 < len(name) <= NAME_BYTES_MAX and self._cluster.may_be_behind(name)]
 
-    async def wait(self, frame: Frame, topics: set[str]) -> None:
+    async def wait(self, principal: str, frame: Frame, topics: set[str]) -> None:
         """Return once the frame's topics are known or the wait has timed out. Raises Refused."""
         unknown = self.unknown(topics)
         if not unknown:
             return
         check_frame(frame.batches, validate_records=False)
         size = frame.request_bytes or sum(len(batch.records) for batch in frame.batches)
-        if self._waiting_bytes + size > WAITING_BYTES_MAX:
+        if not self._waiting.take(principal, size):
             return
-        self._waiting_bytes += size
         loop = asyncio.get_running_loop()
         deadline = loop.time() + TOPIC_WAIT_S
         try:
@@ -47,4 +46,4 @@ class MetadataWait:
                     return
                 await self._cluster.wait_for_topic(name)
         finally:
-            self._waiting_bytes -= size
+            self._waiting.give_back(principal, size)

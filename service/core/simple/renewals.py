@@ -70,9 +70,13 @@ class Renewals:
         self._forwarding = forwarding
         self._tokens = tokens
         self._holders: dict[_Client, _Holder] = {}
-        self.count = 0
-        """The leases that are being renewed."""
+        self._shares = forwarding.pools.get("renewed_leases", LEASES_MAX, "renewed leases")
         self._tasks = Tasks(lambda error: log.error("renewing leases failed", exc_info=error))
+
+    @property
+    def count(self) -> int:
+        """The leases that are being renewed."""
+        return self._shares.used
 
     def add(self, principal: Principal, client: str, messages: Sequence[Received], reply: str) -> None:
         """Renew these leases, which have just begun, until they are settled or the client is gone.
@@ -81,7 +85,9 @@ class Renewals:
         """
         key, now_s = (principal.name, client), asyncio.get_running_loop().time()
         now_ms = self._forwarding.directory.clock_ms()
-        for message in messages[: LEASES_MAX - self.count]:
+        for message in messages:
+            if not self._shares.take(principal.name):
+                break
             if key not in self._holders:
                 self._holders[key] = _Holder()
                 self._tasks.start(self._keep(key, self._holders[key]))
@@ -89,7 +95,6 @@ class Renewals:
             seconds = math.ceil((message.lease_until_ms - now_ms) / 1_000)
             batch = (principal, group, leased.topic, min(max(seconds * 1_000, LEASE_MS_MIN), LEASE_MS_MAX))
             self._holders[key].leases[message.receipt] = _Lease(batch, leased, now_s, now_s, hash(reply))
-            self.count += 1
         self.seen(principal, client)
 
     def remove(self, principal: Principal, client: str, receipt: str) -> None:
@@ -126,8 +131,8 @@ class Renewals:
         await outcomes([self._forwarding.release(principal, batch[1], tuple(each.values())) for batch, each in batches])
 
     def _drop(self, holder: _Holder, receipt: str) -> None:
-        if holder.leases.pop(receipt, None) is not None:
-            self.count -= 1
+        if (lease := holder.leases.pop(receipt, None)) is not None:
+            self._shares.give_back(lease.batch[0].name)
 
     async def _keep(self, key: _Client, holder: _Holder) -> None:
         try:
@@ -135,7 +140,7 @@ class Renewals:
                 await asyncio.sleep(TICK_S)
                 await asyncio.gather(*[self._renew(holder, *each) for each in _batches(holder, self._due(holder))])
         finally:
-            self.count -= len(self._holders.pop(key).leases)
+            self._shares.give_back(key[0], len(self._holders.pop(key).leases))
 
     def _due(self, holder: _Holder) -> list[str]:
         """Return the receipts of the leases that are due, and drop those that are no longer renewed."""

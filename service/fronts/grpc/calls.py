@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Awaitable, Callable, Mapping
 from functools import lru_cache
 from typing import Any, TypeVar
 from urllib.parse import unquote
@@ -19,20 +17,18 @@ from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_nod
 from tallymq.proto.credentials import AUTHORIZATION_KEY
 from tallymq.service.auth.revocation import issue_time_ms
 from tallymq.service.core.access import Principal
+from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, from_exception
-from tallymq.service.core.identity.authenticator import Authenticator, Caller, certified_principal
-from tallymq.service.core.lifecycle import Draining, deadline
+from tallymq.service.core.identity.authenticator import Caller, certified_principal
+from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.retries import for_call
 from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.fronts.grpc.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
+from tallymq.service.fronts.grpc.intake import END, Context, Intake
 from tallymq.service.fronts.grpc.status import abort
-from tallymq.service.observability.metrics import Metrics
 
-Context = grpc.aio.ServicerContext[Any, Any]
 GenericHandler = Any
 """gRPC's generic handler. Its type stubs differ between versions."""
-END: Any = grpc.aio.EOF  # type: ignore[attr-defined]
-"""What a read returns once the client has half-closed the stream."""
 WRITE_S = 1.0
 FIRST_MESSAGE_S = 30.0
 """Timeout for the first message of a stream, which already counts against the stream limit."""
@@ -148,47 +144,32 @@ def serialize(message: Message) -> bytes:
     return message.SerializeToString()
 
 
-@contextmanager
-def counted(draining: Draining, service: str, name: str, limits: Mapping[str, int]) -> Iterator[None]:
-    """Count a call as open. Raises Refused TOO_MANY_STREAMS if its method has a limit, and has reached it."""
-    # Counted before the first read, because a silent call uses resources too.
-    calls, method = draining.by_method, f"{service}/{name}"
-    if calls[method] >= limits.get(name, sys.maxsize):
-        raise Refused(Error.TOO_MANY_STREAMS, f"{calls[method]} calls of {name}")
-    calls[method] += 1
-    try:
-        yield
-    finally:
-        calls[method] -= 1
-
-
 class Calls:
-    """Collects the methods of one gRPC service. `cluster` is the name of this node's cluster.
+    """Collects the methods of one gRPC service.
 
     `concurrent_calls_max` limits the open calls per method. Further calls fail with TOO_MANY_STREAMS. `metric_prefix`
     precedes the methods' names in metrics. `full_text` puts an error's code, name and hint into the status text.
+    With `serves_strangers`, the request of a caller without a credential is read even if the cluster requires one.
     """
 
     def __init__(
         self,
         service: str,
-        cluster: str,
-        metrics: Metrics,
-        draining: Draining,
-        authenticator: Authenticator,
+        core: Core,
         concurrent_calls_max: Mapping[str, int] | None = None,
         *,
         metric_prefix: str = "",
         full_text: bool = False,
+        serves_strangers: bool = False,
     ) -> None:
         self._service = service
         self._metric_prefix = metric_prefix
         self._full_text = full_text
-        self._cluster = cluster
-        self._metrics = metrics
-        self._draining = draining
-        self._authenticate = authenticator.authenticate
-        self._concurrent_calls_max = concurrent_calls_max or {}
+        self._serves_strangers = serves_strangers
+        self._core = core
+        self._metrics = core.metrics
+        self._draining = core.draining
+        self._intake = Intake(core, service, concurrent_calls_max or {})
         self._methods: dict[str, Any] = {}
         self._parsing = SharedTimeSlice()
 
@@ -202,31 +183,33 @@ class Calls:
     ) -> None:
         """Add a method: `handle(request, principal)` returns the reply or raises Refused."""
 
-        async def call(raw: bytes, context: Context) -> Message:
-            request = None
+        async def call(_requests: object, context: Context) -> Message:
+            request, intake = None, self._intake
             try:
-                headers, caller = check_metadata(context, self._cluster), caller_of(context)
-                principal = await self._authenticate(caller, headers) if headers else certified_principal(caller)
-                with self._draining.call(), self._counted(name), deadline(context.time_remaining()):
-                    if len(raw) > SMALL_REQUEST_BYTES:
-                        await self._parsing.pause()
-                    request = decode(request_type, raw, singles, bytes_max)
-                    reply = await handle(request, principal)
+                principal = await self._identify(context)
+                with intake.counted(name, principal):
+                    raw = await intake.request(context, principal)
+                    with self._draining.call(), intake.holding(principal, len(raw)), deadline(context.time_remaining()):
+                        if len(raw) > SMALL_REQUEST_BYTES:
+                            await self._parsing.pause()
+                        request = decode(request_type, raw, singles, bytes_max)
+                        del raw
+                        reply = await handle(request, principal)
             except Exception as error:
                 await self._fail(name, context, error, request)
                 raise
             self._metrics.count_call(self._metric_prefix + name, "OK")
             return reply
 
-        self._methods[name] = grpc.unary_unary_rpc_method_handler(call, None, serialize)
+        self._methods[name] = grpc.stream_unary_rpc_method_handler(call, None, serialize)
 
     def stream(self, name: str, run: Callable[[Context, Principal], Awaitable[None]]) -> None:
         """Add a bidirectional method: `run(context, principal)` reads raw requests and writes encoded replies."""
 
         async def call(_requests: object, context: Context) -> None:
             try:
-                principal = await self._authenticate(caller_of(context), check_metadata(context, self._cluster))
-                with self._draining.call(), self._counted(name):
+                principal = await self._identify(context)
+                with self._draining.call(), self._intake.counted(name, principal):
                     await run(context, principal)
             except grpc.aio.InternalError:
                 # gRPC raises this if the client disconnects during a write, unless it cancels the call first.
@@ -242,8 +225,13 @@ class Calls:
         """Return the handler to register with a gRPC server."""
         return grpc.method_handlers_generic_handler(self._service, self._methods)
 
-    def _counted(self, name: str) -> AbstractContextManager[None]:
-        return counted(self._draining, self._service, name, self._concurrent_calls_max)
+    async def _identify(self, context: Context) -> Principal:
+        core = self._core
+        headers, caller = check_metadata(context, core.cluster_name), caller_of(context)
+        principal = await core.authenticator.authenticate(caller, headers) if headers else certified_principal(caller)
+        if not (self._serves_strangers and core.standing.turns_away(principal)):
+            await self._intake.admit(context, principal)
+        return principal
 
     async def _fail(self, name: str, context: Context, error: Exception, request: Message | None = None) -> None:
         refused = from_exception(error)

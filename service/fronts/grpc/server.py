@@ -25,6 +25,10 @@ GRPC_OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.max_send_message_length", RECEIVE_BYTES_MAX),
     # Fail instead of sharing a port that another process holds.
     ("grpc.so_reuseport", 0),
+    # The window is what a client can make the server buffer for a call that is not being read. Left to itself, gRPC
+    # grows it to 4 MiB and more.
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 1 << 20),
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.keepalive_permit_without_calls", 1),
@@ -62,6 +66,7 @@ class GrpcFront:
         self._settings = settings
         self._services = services
         self._key = key
+        self._connections_max = connections_max
         self._always_tls = always_tls
         files = [file for service in services for file in service.files]
         self._standard = Standard(tuple(service.name for service in services if service.files), files)
@@ -107,6 +112,7 @@ class GrpcFront:
 
     async def start(self, core: Core) -> None:
         """Accept calls."""
+        core.clients.grpc_ports[self.address.port] = self._connections_max
         handlers = tuple(service.handler(core) for service in self._services)
         self._server.add_generic_rpc_handlers(handlers + self._standard.handlers())
         await self._server.start()

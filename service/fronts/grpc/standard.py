@@ -21,14 +21,17 @@ from grpc_reflection.v1alpha import _async as reflection_aio
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from tallymq.service.core.errors import Error, from_exception
-from tallymq.service.fronts.grpc.calls import Context, GenericHandler, serialize
-from tallymq.service.fronts.grpc.fields import decode
+from tallymq.service.core.shares.pool import Shares
+from tallymq.service.fronts.grpc.calls import GenericHandler, serialize
+from tallymq.service.fronts.grpc.fields import WAITING_REQUEST_BYTES_MAX, decode
+from tallymq.service.fronts.grpc.intake import END, Context, StrangerReads
 from tallymq.service.fronts.grpc.status import abort
 
 Status = int
 """A `health_pb2.HealthCheckResponse.ServingStatus`, which protobuf makes a plain number."""
 ERROR_FILES = (any_pb2.DESCRIPTOR, duration_pb2.DESCRIPTOR, status_pb2.DESCRIPTOR, error_details_pb2.DESCRIPTOR)
 """The types of an error's details, dependencies first. Tools such as grpcurl look them up by reflection."""
+WATCHES_MAX = 10_000
 
 log = structlog.get_logger("tallymq.service")
 
@@ -38,6 +41,8 @@ class Standard:
 
     def __init__(self, names: tuple[str, ...], files: Sequence[FileDescriptor]) -> None:
         self._names = names
+        self._reads = StrangerReads()
+        self._watches = Shares(WATCHES_MAX, "health watches", Error.TOO_MANY_STREAMS)
         self._health = health_aio.HealthServicer()
         self._statuses: dict[str, Status] = {}
         pool = DescriptorPool()
@@ -55,9 +60,9 @@ class Standard:
     def handlers(self) -> tuple[GenericHandler, ...]:
         """Return the handlers to register with a gRPC server."""
         of_health = {
-            "Check": grpc.unary_unary_rpc_method_handler(_guarded(self._check), None, serialize),
-            "List": grpc.unary_unary_rpc_method_handler(_guarded(self._list), None, serialize),
-            "Watch": grpc.unary_stream_rpc_method_handler(_guarded(self._watch), None, serialize),
+            "Check": grpc.stream_unary_rpc_method_handler(_guarded(self._check), None, serialize),
+            "List": grpc.stream_unary_rpc_method_handler(_guarded(self._list), None, serialize),
+            "Watch": grpc.stream_stream_rpc_method_handler(_guarded(self._watch), None, serialize),
         }
         of_reflection = {
             "ServerReflectionInfo": grpc.stream_stream_rpc_method_handler(_guarded(self._reflect), None, serialize)
@@ -67,26 +72,30 @@ class Standard:
             grpc.method_handlers_generic_handler(reflection.SERVICE_NAME, of_reflection),
         )
 
-    async def _check(self, raw: bytes, context: Context) -> health_pb2.HealthCheckResponse:
-        request = decode(health_pb2.HealthCheckRequest, raw)
+    async def _check(self, _requests: object, context: Context) -> health_pb2.HealthCheckResponse:
+        request = decode(health_pb2.HealthCheckRequest, await self._reads.request(context))
         status = self._statuses.get(request.service)
         if status is None:
             await context.abort(grpc.StatusCode.NOT_FOUND, "there is no such service")
         return health_pb2.HealthCheckResponse(status=status)
 
-    async def _list(self, raw: bytes, _context: Context) -> health_pb2.HealthListResponse:
-        decode(health_pb2.HealthListRequest, raw)
+    async def _list(self, _requests: object, context: Context) -> health_pb2.HealthListResponse:
+        decode(health_pb2.HealthListRequest, await self._reads.request(context))
         reply = health_pb2.HealthListResponse()
         for service, status in self._statuses.items():
             reply.statuses[service].status = status
         return reply
 
-    async def _watch(self, raw: bytes, context: Context) -> None:
-        await self._health.Watch(decode(health_pb2.HealthCheckRequest, raw), context)
+    async def _watch(self, _requests: object, context: Context) -> None:
+        with self._watches.hold(""):
+            request = decode(
+                health_pb2.HealthCheckRequest, await self._reads.request(context), bytes_max=WAITING_REQUEST_BYTES_MAX
+            )
+            await self._health.Watch(request, context)
 
-    async def _reflect(self, requests: AsyncIterator[bytes], context: Context) -> None:
+    async def _reflect(self, _requests: object, context: Context) -> None:
         async def parsed() -> AsyncIterator[reflection_pb2.ServerReflectionRequest]:
-            async for raw in requests:
+            while (raw := await self._reads.read(context)) is not END:
                 yield decode(reflection_pb2.ServerReflectionRequest, raw)
 
         async for reply in self._reflection.ServerReflectionInfo(parsed(), context):

@@ -3,75 +3,101 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from functools import partial
 
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
+from tallymq.service.core.access import Principal
+from tallymq.service.core.api import Core
+from tallymq.service.core.clients.sockets import address_text
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.fronts.http.problems import malformed
 from tallymq.service.fronts.http.server import HEAD_BYTES_MAX, WRITE_S_MAX, Connection
 
-BUFFERED_BYTES_MAX = 256 << 20
-"""Request and response bodies of all calls together."""
 BODY_S_MAX = 60.0
 BODY_PAUSE_S_MAX = 10.0
+UNCOUNTED_BYTES = 4 << 10
+"""Bodies up to this size are not counted, so that decisions and acknowledgements pass a full budget."""
+STRANGER_BYTES_MAX = 64 << 10
+"""The most that is read from a caller without a credential where one is required: enough for the sign-in form."""
 
 
 class Admission:
-    """Admits up to `calls_max` calls at a time."""
+    """Admits `calls_max` calls at a time, and beyond that by the shares of `pools`."""
 
     def __init__(self, calls_max: int) -> None:
-        self.calls_max = calls_max
-        self._buffered: dict[Connection, int] = {}
-        self._buffered_bytes = 0
+        self._calls_max = calls_max
+        self.use(Pools())
+
+    def use(self, pools: Pools) -> None:
+        """Count new calls in these pools."""
+        self._calls = pools.get("http_requests", self._calls_max, "requests", Error.TOO_MANY_STREAMS)
+        self._bytes = pools.request_bytes
 
     async def serve(
-        self, request: web.Request, body_bytes_max: int, answer: Callable[[bytes], Awaitable[web.Response]]
+        self, request: web.Request, name: str, body_bytes_max: int, answer: Callable[[bytes], Awaitable[web.Response]]
     ) -> web.Response:
-        """Read the body, then send and return the response of `answer(body)`. Raises Refused."""
+        """Read the body that `name` sends, then send and return the response of `answer(body)`. Raises Refused."""
         connection = request.protocol
         assert isinstance(connection, Connection)
         _check_head(request, body_bytes_max)
-        if len(self._buffered) >= self.calls_max:
+        if not self._calls.take(name):
             raise Refused(
                 Error.TOO_MANY_STREAMS,
-                f"{self.calls_max} requests",
+                self._calls.refusal(name).detail,
                 message="The server has reached its limit of HTTP requests in progress.",
                 hint="Retry later, use fewer long polls, or raise `http_requests_max`.",
             )
-        self._buffered[connection], connection.in_call = 0, True
-        try:
-            response = await answer(await self._read(request, connection, body_bytes_max))
-            self._count(connection, response.content_length or 0)
+        connection.in_call = True
+        with ExitStack() as held:
+            held.callback(self._calls.give_back, name)
+            held.callback(setattr, connection, "in_call", False)
+            response = await answer(await self._read(request, name, body_bytes_max, held))
+            if (size := response.content_length or 0) > UNCOUNTED_BYTES:
+                # The call has taken effect, so its response is sent even if the budget is full.
+                self._bytes.charge(name, size)
+                held.callback(self._bytes.give_back, name, size)
             await _send(request, response, connection)
             return response
-        finally:
-            self._buffered_bytes -= self._buffered.pop(connection)
-            connection.in_call = False
 
-    async def _read(self, request: web.Request, connection: Connection, bytes_max: int) -> bytes:
-        body = bytearray()
+    async def _read(self, request: web.Request, name: str, bytes_max: int, held: ExitStack) -> bytes:
+        body, budget, counted = bytearray(), self._bytes, 0
+        held.callback(lambda: budget.give_back(name, counted))
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + BODY_S_MAX
-        while self._buffered_bytes <= BUFFERED_BYTES_MAX:
-            if request.content.at_eof():
-                return bytes(body)
+        while not request.content.at_eof():
             try:
                 async with asyncio.timeout(min(BODY_PAUSE_S_MAX, end_s - now_s())):
-                    chunk = await request.content.readany()
+                    body += await request.content.readany()
             except TimeoutError:
                 raise Refused(Error.REQUEST_TOO_SLOW, f"{len(body)} bytes of the body arrived") from None
             except (web.RequestPayloadError, HttpProcessingError, ConnectionError):
                 raise malformed("the body is cut off, or its chunks are invalid") from None
-            body += chunk
             _check_size(len(body), bytes_max)
-            self._count(connection, len(chunk))
-        raise Refused(Error.OVERLOADED, "too many HTTP bodies are in transit")
+            if len(body) > UNCOUNTED_BYTES:
+                budget.require(name, len(body) - counted)
+                counted = len(body)
+        return bytes(body)
 
-    def _count(self, connection: Connection, size: int) -> None:
-        self._buffered[connection] += size
-        self._buffered_bytes += size
+
+def is_large(request: web.Request) -> bool:
+    """Return whether a request's body may be larger than `STRANGER_BYTES_MAX`."""
+    return request.body_exists and (request.content_length or math.inf) > STRANGER_BYTES_MAX
+
+
+def register(request: web.Request, core: Core, principal: Principal) -> None:
+    """List the connection of a request until it is lost."""
+    connection = request.protocol
+    assert isinstance(connection, Connection)
+    if connection.transport is not None and (peer := connection.transport.get_extra_info("peername")):
+        address = address_text(*peer[:2])
+        core.clients.add(address, "http", principal, connection.abort)
+        connection.on_lost = partial(core.clients.remove, address)
 
 
 def _check_head(request: web.Request, body_bytes_max: int) -> None:

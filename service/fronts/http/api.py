@@ -16,7 +16,7 @@ from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.fronts.http.admin import ADMIN_ROUTES
-from tallymq.service.fronts.http.admission import Admission
+from tallymq.service.fronts.http.admission import Admission, is_large, register
 from tallymq.service.fronts.http.console.mount import Console
 from tallymq.service.fronts.http.guard import CALLER
 from tallymq.service.fronts.http.messaging import MESSAGING_ROUTES
@@ -37,7 +37,7 @@ log = structlog.get_logger("tallymq.service.fronts.http")
 
 
 class Api:
-    """The API of a node or gateway. It answers NOT_READY until `core` is set."""
+    """The API of a node or gateway. It answers NOT_READY until `start`."""
 
     def __init__(self, calls_max: int) -> None:
         self.core: Core | None = None
@@ -45,6 +45,11 @@ class Api:
         self.console = Console(self._admission)
         self._parsing = SharedTimeSlice()
         self._names: dict[web.AbstractRoute, str] = {}
+
+    def start(self, core: Core) -> None:
+        """Serve calls."""
+        self.core = self.console.core = core
+        self._admission.use(core.pools)
 
     def add_to(self, application: web.Application) -> None:
         """Add all routes."""
@@ -63,12 +68,17 @@ class Api:
         async def answer(_body: bytes) -> web.Response:
             return web.Response(body=_document(), content_type="application/json")
 
-        return await self._admission.serve(request, 0, answer)
+        return await self._admission.serve(request, "", 0, answer)
 
     async def _serve(self, route: Route, request: web.Request) -> web.Response:
         if (core := self.core) is None:
             raise Refused(Error.NOT_READY)
         principal = await core.authenticator.authenticate(request[CALLER], request.headers.getall("Authorization", ()))
+        if not core.standing.turns_away(principal):
+            register(request, core, principal)
+        elif is_large(request):
+            # A small request goes on, so that the audit log can name what was denied.
+            await core.standing.admit(principal)
         parameters = route.bind_parameters(request)
 
         async def answer(raw: bytes) -> web.Response:
@@ -78,7 +88,7 @@ class Api:
                 call = Call(request, core, principal, parameters, route.bind_body(request, raw))
                 return _response(await _run(route, call))
 
-        return await self._admission.serve(request, route.body_bytes_max, answer)
+        return await self._admission.serve(request, principal.name, route.body_bytes_max, answer)
 
 
 async def _run(route: Route, call: Call) -> object:

@@ -16,6 +16,7 @@ from tallymq.service.config.settings import Address, ServerSettings
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
+from tallymq.service.core.shares.pool import ceiling
 from tallymq.service.fronts.http.api import Api
 from tallymq.service.fronts.http.console.mount import is_console
 from tallymq.service.fronts.http.guard import CALLER, Guard
@@ -65,7 +66,7 @@ class HttpFront:
     async def start(self, core: Core, /) -> None:
         """Serve the API."""
         assert isinstance(self._api, Api)
-        self._api.core = self._api.console.core = core
+        self._api.start(core)
 
     async def drain(self) -> None:
         """Do nothing: the core rejects new calls, and the pages are served until `stop`."""
@@ -84,7 +85,7 @@ class HttpFront:
             self._api.add_to(application)
         if has_api or not is_loopback(listen.host):
             tls = tls_context(self._settings, for_api=has_api)
-        server = HttpServer(application, self._calls_max if has_api else 0)
+        server = HttpServer(application, ceiling(self._calls_max) if has_api else 0)
         self._servers.append(server)
         try:
             port = await server.start(listen.host, listen.port, tls, allows_plain=has_api)

@@ -66,7 +66,7 @@ class Proxy:
             yield
 
     async def _serve(self, request: web.Request) -> web.Response:
-        return await self._admission.serve(request, MESSAGES_BODY_BYTES_MAX, partial(self._pass_on, request))
+        return await self._admission.serve(request, "", MESSAGES_BODY_BYTES_MAX, partial(self._pass_on, request))
 
     async def _pass_on(self, request: web.Request, body: bytes) -> web.Response:
         try:

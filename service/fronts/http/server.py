@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http import HTTPStatus
 from typing import Any
@@ -117,6 +117,7 @@ class Connection(web.RequestHandler):  # noqa: TID251
             auto_decompress=False,
         )
         self.in_call = False
+        self.on_lost: Callable[[], None] = lambda: None
         self._server = server
         self._socket: Any = None
         self._answered = 0
@@ -149,6 +150,7 @@ class Connection(web.RequestHandler):  # noqa: TID251
         """Cancel the request in progress."""
         self._stop_head_timer()
         self._server.remove(self)
+        self.on_lost()
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:

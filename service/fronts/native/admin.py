@@ -25,7 +25,8 @@ _REQUEST_BYTES_MAX = {
 def handler(admin: Admin, core: Core, browses_max: int) -> GenericHandler:
     """Return the handler to register with a gRPC server. `browses_max` limits concurrent Browse calls."""
     limits = {"Browse": browses_max, "BrowseForMirror": browses_max}
-    calls = Calls(SERVICE, core.cluster_name, core.metrics, core.draining, core.authenticator, limits)
+    # A joining node has no credential, and the audit log names the change that a stranger has tried.
+    calls = Calls(SERVICE, core, limits, serves_strangers=True)
     for method in pb.DESCRIPTOR.services_by_name["Admin"].methods:
         bytes_max = _REQUEST_BYTES_MAX.get(method.name, REQUEST_BYTES_MAX)
         calls.unary(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from functools import partial
 
 from tallymq.proto import frames_pb2, messaging_pb2
@@ -10,13 +11,15 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker, Core
 from tallymq.service.core.routing import ROUTE_TOPICS_MAX
-from tallymq.service.fronts.grpc.calls import Calls, Context, GenericHandler
+from tallymq.service.core.shares.byte_window import ByteWindow
+from tallymq.service.fronts.grpc.calls import Calls, GenericHandler
 from tallymq.service.fronts.grpc.fields import (
     READ_REQUEST_BYTES_MAX,
     RECEIVE_BYTES_MAX,
     WAITING_REQUEST_BYTES_MAX,
     singles_of_frame,
 )
+from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.fronts.native.leases import answer_lease_request
 from tallymq.service.fronts.native.produce import ProduceStream
 from tallymq.service.fronts.native.session import serve_session
@@ -39,14 +42,7 @@ class Messaging:
         broker = self._broker
         concurrent_calls_max = dict.fromkeys(("Produce", "Session"), self._settings.sessions_max)
         concurrent_calls_max |= dict.fromkeys(("Subscribe", "Fetch", "Read"), self._settings.subscriptions_max)
-        calls = Calls(
-            SERVICE,
-            broker.cluster_name,
-            broker.metrics,
-            broker.draining,
-            self._core.authenticator,
-            concurrent_calls_max,
-        )
+        calls = Calls(SERVICE, self._core, concurrent_calls_max)
         calls.unary("Publish", frames_pb2.PublishRequest, self.publish, singles_of_frame, RECEIVE_BYTES_MAX)
         calls.unary("Prepare", frames_pb2.PrepareRequest, self.prepare, singles_of_frame, RECEIVE_BYTES_MAX)
         calls.unary("Commit", messaging_pb2.CommitRequest, self.commit)
@@ -93,9 +89,9 @@ class Messaging:
     async def produce(self, context: Context, principal: Principal) -> None:
         """Serve one stream of frames."""
         frames_max, bytes_max = self._settings.produce_frames_max, self._settings.produce_bytes_max
-        with self._core.connections.stream(principal, context.peer()) as connection:
-            stream = ProduceStream(self._broker, principal, connection, frames_max=frames_max, bytes_max=bytes_max)
-            await stream.run(context)
+        window = ByteWindow(self._core.pools.request_bytes, principal.name, bytes_max)
+        with self._core.connections.stream(principal, context.peer()) as connection, closing(window):
+            await ProduceStream(self._broker, principal, connection, window, frames_max=frames_max).run(context)
 
     async def subscribe(self, context: Context, principal: Principal) -> None:
         """Serve one subscription until its client leaves, its topic is deleted or the node drains."""

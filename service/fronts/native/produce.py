@@ -22,9 +22,11 @@ from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.quotas.connections import Connection
 from tallymq.service.core.retries import Repeat
 from tallymq.service.core.revocation import until_denied
+from tallymq.service.core.shares.byte_window import ByteWindow
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.fronts.grpc.calls import END, Context, log
+from tallymq.service.fronts.grpc.calls import log
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode, singles_of_produce
+from tallymq.service.fronts.grpc.intake import END, Context
 
 _Encode = Callable[[Any], Message]
 
@@ -32,19 +34,20 @@ _ACCEPTS_PIGGYBACK = messaging_pb2.ProduceReply(accepts_piggyback=True).Serializ
 
 
 class ProduceStream:
-    """Reads while fewer than `frames_max` frames and `bytes_max` bytes are in flight. One task writes the replies.
+    """Reads while fewer than `frames_max` frames are in flight, and `window` has room. One task writes the replies.
 
     A frame is in flight until its reply is written, so a client that reads no replies gets backpressure.
     """
 
     def __init__(
-        self, broker: AnyBroker, principal: Principal, connection: Connection, *, frames_max: int, bytes_max: int
+        self, broker: AnyBroker, principal: Principal, connection: Connection, window: ByteWindow, *, frames_max: int
     ) -> None:
         self._connection = connection
         self._broker = broker
         self._principal = principal
         self._frames_max = frames_max
-        self._bytes_max = bytes_max
+        self._window = window
+        window.in_flight = lambda: self._bytes_in_flight
         self._frames_in_flight = 0
         self._bytes_in_flight = 0
         self._replies: deque[tuple[bytes, int]] = deque()
@@ -132,6 +135,8 @@ class ProduceStream:
         is_repeatable = True
         if not self._connection.is_admitted and kind != "decide":
             self._connection.check()
+        if self._window.is_exceeded and kind in ("publish", "prepare"):
+            raise self._window.refusal()
         if kind == "publish":
             frame = frame_of(request.publish, size)
             pending, encode = broker.submit_publish(principal, frame), publish_reply
@@ -216,7 +221,9 @@ class ProduceStream:
     def _count_in_flight(self, frames: int, size: int) -> None:
         self._frames_in_flight += frames
         self._bytes_in_flight += size
-        if self._frames_in_flight >= self._frames_max or self._bytes_in_flight >= self._bytes_max:
+        window = self._window
+        is_full = not window.low <= self._bytes_in_flight < window.high and window.resize(self._bytes_in_flight)
+        if is_full or self._frames_in_flight >= self._frames_max:
             self._may_read.clear()
         else:
             self._may_read.set()

@@ -13,8 +13,9 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.sessions import Session, unless_stalled
-from tallymq.service.fronts.grpc.calls import END, Context, Writer, read_first
+from tallymq.service.fronts.grpc.calls import Writer, read_first
 from tallymq.service.fronts.grpc.fields import decode
+from tallymq.service.fronts.grpc.intake import END, Context
 
 
 async def serve_session(broker: AnyBroker, context: Context, principal: Principal) -> None:

@@ -16,8 +16,9 @@ from tallymq.service.core.api import AnyBroker, AnySubscription
 from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.fronts.grpc.calls import END, Context, Writer, read_first
+from tallymq.service.fronts.grpc.calls import Writer, read_first
 from tallymq.service.fronts.grpc.fields import decode
+from tallymq.service.fronts.grpc.intake import END, Context
 from tallymq.service.fronts.native.leases import answer_lease_request
 
 REQUESTS_MAX = 64

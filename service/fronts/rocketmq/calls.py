@@ -25,16 +25,9 @@ from tallymq.service.core.quotas.connections import Connection
 from tallymq.service.core.retries import for_call
 from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.core.transactions.sessions import unless_stalled
-from tallymq.service.fronts.grpc.calls import (
-    SMALL_REQUEST_BYTES,
-    Context,
-    GenericHandler,
-    Writer,
-    caller_of,
-    counted,
-    serialize,
-)
+from tallymq.service.fronts.grpc.calls import SMALL_REQUEST_BYTES, GenericHandler, Writer, caller_of, serialize
 from tallymq.service.fronts.grpc.fields import REQUEST_BYTES_MAX, decode
+from tallymq.service.fronts.grpc.intake import Context, Intake
 from tallymq.service.fronts.rocketmq.names import Names
 from tallymq.service.fronts.rocketmq.status import Rejected, status_of
 
@@ -72,7 +65,7 @@ class Calls:
 
     def __init__(self, core: Core, limits: Mapping[str, int], *, needs_signature: bool) -> None:
         self._core = core
-        self._limits = limits
+        self._intake = Intake(core, SERVICE, limits, "rocketmq")
         self._needs_signature = needs_signature
         self._methods: dict[str, Any] = {}
         self._parsing = SharedTimeSlice()
@@ -86,10 +79,12 @@ class Calls:
     ) -> None:
         """Add a method: `handle` returns the reply, or raises Refused or Rejected."""
 
-        async def serve(raw: bytes, context: Context) -> Message:
+        async def serve(_requests: object, context: Context) -> Message:
             try:
                 call = await self._identify(context)
-                with self._in_flight(name), deadline(context.time_remaining()):
+                raw = await self._intake.request(context, call.principal)
+                held = self._intake.holding(call.principal, len(raw))
+                with self._in_flight(name, call), held, deadline(context.time_remaining()):
                     if len(raw) > SMALL_REQUEST_BYTES:
                         await self._parsing.pause()
                     reply = await handle(call, decode(request_type, raw, bytes_max=bytes_max))
@@ -98,7 +93,7 @@ class Calls:
             self._count(name, "OK")
             return reply
 
-        self._methods[name] = grpc.unary_unary_rpc_method_handler(serve, None, serialize)
+        self._methods[name] = grpc.stream_unary_rpc_method_handler(serve, None, serialize)
 
     def stream(self, name: str, run: Callable[[Call, Writer], Awaitable[None]]) -> None:
         """Add a method with a stream of replies. `run` reads its own requests; an error becomes the last reply."""
@@ -109,7 +104,7 @@ class Calls:
             with suppress(grpc.aio.InternalError):
                 try:
                     call = await self._identify(context)
-                    with self._in_flight(name):
+                    with self._in_flight(name, call):
                         await run(call, writer)
                     self._count(name, "OK")
                 except grpc.aio.InternalError:
@@ -143,12 +138,13 @@ class Calls:
         client_id = metadata.get("x-mq-client-id", "")
         if not 0 < len(client_id) <= CLIENT_ID_LENGTH_MAX:
             raise Rejected(pb.CLIENT_ID_REQUIRED, f"x-mq-client-id must have 1 to {CLIENT_ID_LENGTH_MAX} characters.")
+        await self._intake.admit(context, principal, client_id)
         self._core.simple.renewals.seen(principal, client_id)
         return Call(principal, client_id, Names(metadata.get("x-mq-namespace", "")), context)
 
     @contextmanager
-    def _in_flight(self, name: str) -> Iterator[None]:
-        with self._core.draining.call(), counted(self._core.draining, SERVICE, name, self._limits):
+    def _in_flight(self, name: str, call: Call) -> Iterator[None]:
+        with self._core.draining.call(), self._intake.counted(name, call.principal):
             yield
 
     def _failure(self, name: str, error: Exception) -> pb.StatusResponse:

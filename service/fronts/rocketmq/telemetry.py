@@ -12,8 +12,9 @@ from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.simple.model import TransactionCheck
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.sessions import unless_stalled
-from tallymq.service.fronts.grpc.calls import END, Writer, read_first, serialize
+from tallymq.service.fronts.grpc.calls import Writer, read_first, serialize
 from tallymq.service.fronts.grpc.fields import decode
+from tallymq.service.fronts.grpc.intake import END
 from tallymq.service.fronts.rocketmq.calls import Call
 from tallymq.service.fronts.rocketmq.messages import encoded
 from tallymq.service.fronts.rocketmq.settings import answer
@@ -32,11 +33,11 @@ waits for more, without a timeout."""
 
 
 class Telemetry:
-    """The open streams of one listener. Together they have at most `sessions_max` check sessions."""
+    """The open streams of one listener. Those of all listeners share `sessions_max` check sessions."""
 
     def __init__(self, core: Core, sessions_max: int) -> None:
         self.core = core
-        self.sessions_left = sessions_max
+        self.sessions = core.pools.get("rocketmq_check_sessions", sessions_max, "check sessions")
         self._streams: dict[tuple[str, str], _Stream] = {}
 
     async def serve(self, call: Call, writer: Writer) -> None:
@@ -97,14 +98,14 @@ class _Stream:
 
     def send_checks_of(self, topic: str) -> None:
         """Open a check session for a topic, unless there is one or the limits are reached."""
-        if self._is_open and topic not in self._topics and len(self._topics) < TOPICS_MAX and self._owner.sessions_left:
+        is_wanted = self._is_open and topic not in self._topics and len(self._topics) < TOPICS_MAX
+        if is_wanted and self._owner.sessions.take(self._call.principal.name):
             self._topics.add(topic)
-            self._owner.sessions_left -= 1
             self._tasks.start(self._check(topic)).add_done_callback(lambda _: self._closed(topic))
 
     def _closed(self, topic: str) -> None:
         self._topics.remove(topic)
-        self._owner.sessions_left += 1
+        self._owner.sessions.give_back(self._call.principal.name)
 
     def _fail(self, error: BaseException) -> None:
         if not self._failed.done():

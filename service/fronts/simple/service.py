@@ -13,8 +13,9 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, TransactionCheck, fields_of
 from tallymq.service.core.transactions.sessions import unless_stalled
-from tallymq.service.fronts.grpc.calls import Calls, Context, GenericHandler, Writer, read_first
+from tallymq.service.fronts.grpc.calls import Calls, GenericHandler, Writer, read_first
 from tallymq.service.fronts.grpc.fields import READ_REQUEST_BYTES_MAX, RECEIVE_BYTES_MAX, WAITING_REQUEST_BYTES_MAX
+from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.fronts.grpc.server import GrpcService
 
 SERVICE = "tallymq.v1.Broker"
@@ -34,16 +35,7 @@ class _Handlers:
         core = self._core
         limits = {"Checks": settings.sessions_max, "Receive": settings.subscriptions_max}
         limits["Read"] = settings.subscriptions_max
-        calls = Calls(
-            SERVICE,
-            core.cluster_name,
-            core.metrics,
-            core.draining,
-            core.authenticator,
-            limits,
-            metric_prefix="Broker.",
-            full_text=True,
-        )
+        calls = Calls(SERVICE, core, limits, metric_prefix="Broker.", full_text=True)
         calls.unary("Send", broker_pb2.SendRequest, self.send, bytes_max=RECEIVE_BYTES_MAX)
         calls.unary("Cancel", broker_pb2.CancelRequest, self.cancel)
         calls.unary("Prepare", broker_pb2.PrepareTransactionRequest, self.prepare, bytes_max=RECEIVE_BYTES_MAX)

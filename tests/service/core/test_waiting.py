@@ -11,7 +11,8 @@ import pytest
 
 from tallymq.raftlog.errors import OutcomeUnknown
 from tallymq.raftlog.node.proposal_future import Answer, outcome_of
-from tallymq.service.fronts.grpc.calls import Context, Writer
+from tallymq.service.fronts.grpc.calls import Writer
+from tallymq.service.fronts.grpc.intake import Context
 from tallymq.txn.model.outcomes import Done
 
 

@@ -10,22 +10,22 @@ from structlog.testing import capture_logs
 from tallymq.proto import CLUSTER_KEY, messaging_pb2
 from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.identity.authenticator import Authenticator
-from tallymq.service.core.lifecycle import Draining
-from tallymq.service.fronts.grpc.calls import Calls, Context
+from tallymq.service.fronts.grpc.calls import Calls
+from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.fronts.grpc.status import abort
-from tallymq.service.observability.metrics import Metrics
 from tests.service.running import Running, error_info
 
 
 @pytest.mark.parametrize(
     ("error", "told"), [(grpc.aio.InternalError("cannot be sent"), []), (ValueError("ours"), ["call failed"])]
 )
-async def test_a_message_in_flight_to_a_disconnected_client_is_no_error(error: Exception, told: list[str]) -> None:
+async def test_a_message_in_flight_to_a_disconnected_client_is_no_error(
+    instant: Running, error: Exception, told: list[str]
+) -> None:
     async def run(_context: Context, _principal: str) -> None:
         raise error
 
-    calls = Calls("tallymq.Test", "tests", Metrics(), Draining(), Authenticator(None, 0))
+    calls = Calls("tallymq.Test", instant.node.parts.core)
     calls.stream("Talk", run)
     server = grpc.aio.server()
     server.add_generic_rpc_handlers((calls.handler(),))

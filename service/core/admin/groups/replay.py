@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 
 import structlog
@@ -34,7 +33,7 @@ class ReplayAdmin:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._scans = asyncio.Semaphore(SCANS_MAX)
+        self._scans = cluster.pools.get("searches", SCANS_MAX, "searches")
 
     async def reset_group(self, principal: Principal, request: ResetRequest) -> ResetResult:
         """Plan a reset and, unless it is a dry run, log it and wait until every shard has carried it out.
@@ -66,7 +65,7 @@ class ReplayAdmin:
         shard = self._cluster.shard_of_queue(self._cluster.topic(search.topic), search.queue)
         await self._cluster.catch_up(shard)
         found = Found()
-        async with self._scans:
+        async with self._scans.queue(principal.name):
             for _ in scan(lambda: shard.view, shard.read, search, found):
                 await self._cluster.query_slice.pause()
         return found

@@ -6,8 +6,7 @@ import asyncio
 import math
 import secrets
 from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, ExitStack, suppress
 
 import structlog
 
@@ -31,26 +30,23 @@ PACKET_S = 60.0
 """The time for the rest of a packet that has begun."""
 RECEIVE_MAX = 256
 CLIENT_ID_BYTES_MAX = 256
-PARTIAL_BYTES_MAX = 256 << 20
 
 log = structlog.get_logger("tallymq.service.features.mqtt.front")
 
 
-@dataclass
-class PartialPackets:
-    """The size of the incomplete packets of all connections."""
-
-    size: int = 0
+Admit = Callable[["Connection", Principal, str], AbstractContextManager[None]]
+"""Counts the connection of a principal and a client ID within a `with` block. Raises Refused."""
 
 
 class Connection:
     """Implements `model.Client`. With `needs_password`, neither anonymity nor a certificate suffices."""
 
-    def __init__(self, hub: Hub, stream: Stream, caller: Caller, partial: PartialPackets, needs_password: bool) -> None:
+    def __init__(self, hub: Hub, stream: Stream, caller: Caller, admit: Admit, needs_password: bool) -> None:
         self._hub = hub
         self._stream = stream
         self._caller = caller
-        self._partial = partial
+        self._admit = admit
+        self._name = ""
         self._needs_password = needs_password
         self._decoder = Decoder()
         self._encoder: Encoder
@@ -63,7 +59,8 @@ class Connection:
         """Serve the client until either side ends the connection. The caller closes the stream."""
         try:
             async with asyncio.timeout(None) as self._scope:
-                await self._serve(on_connected)
+                with ExitStack() as held:
+                    await self._serve(on_connected, held)
         except Exception as error:  # noqa: BLE001 - it ends this connection only, and `_report` logs it
             self._error = self._error or error
         finally:
@@ -103,19 +100,25 @@ class Connection:
 
     # Internals
 
-    async def _serve(self, on_connected: Callable[[], object]) -> None:
+    async def _serve(self, on_connected: Callable[[], object], held: ExitStack) -> None:
         asked, _ = await self._next_packet(CONNECT_S)
         assert isinstance(asked, Connect), "the decoder accepts no other first packet"
         self._asked, self._encoder = asked, Encoder(self._decoder.is_v5, asked.properties)
         login, metrics = _login_of(asked, self._encoder.is_v5), self._hub.core.metrics
-        async with self._hub.connect(await self._authenticate(asked), login, self) as session:
+        principal = await self._authenticate(asked)
+        self._name = principal.name
+        held.enter_context(self._admit(self, principal, login.client_id))
+        async with self._hub.connect(principal, login, self) as session:
             self._stream.write(self._encoder.accept(session.is_resumed, _granted(asked, session)))
             self._is_connected = True
             on_connected()
             metrics.count_call("Mqtt.Connect", "OK")
             session.start()
             with Tasks(self.end) as tasks:
-                requests = Requests(session, self._encoder, self._stream.write, tasks, metrics)
+                requests = Requests(
+                    session, self._encoder, self._stream.write, tasks, metrics, self._hub.core.pools.request_bytes
+                )
+                held.callback(requests.close)
                 with suppress(EOFError):
                     await self._receive(session, requests, 1.5 * asked.keep_alive_s or math.inf)
                 self._has_left = True
@@ -158,23 +161,24 @@ class Connection:
     async def _next_packet(self, wait_s: float) -> tuple[Packet, int]:
         """Return a packet and its size. Raises Violation, or EOFError once the client has closed."""
         buffer, now_s = self._decoder.buffer, asyncio.get_running_loop().time
-        until_s = now_s() + wait_s
+        until_s, budget = now_s() + wait_s, self._hub.core.pools.request_bytes
         while True:
             size = len(buffer)
             if (packet := self._decoder.decode()) is not None:
                 return packet, size - len(buffer)
             if size:
                 until_s = min(until_s, now_s() + PACKET_S)
-            if self._stream.is_flooded or (size > READ_BYTES and self._partial.size > PARTIAL_BYTES_MAX):
+            counted = size if size > READ_BYTES else 0
+            if self._stream.is_flooded or (counted and not budget.take(self._name, counted)):
                 raise Violation("too many bytes are in transit", Reason.SERVER_BUSY)
-            self._partial.size += size
             try:
                 async with asyncio.timeout_at(None if until_s == math.inf else until_s):
                     data = await self._stream.read()
             except TimeoutError:
                 raise Violation("no complete packet arrived in time", Reason.KEEP_ALIVE_TIMEOUT) from None
             finally:
-                self._partial.size -= size
+                if counted:
+                    budget.give_back(self._name, counted)
             if not data:
                 raise EOFError
             buffer += data
@@ -190,6 +194,9 @@ class Connection:
         outcome = error.name if isinstance(error, Refused) else reason.name
         self._hub.core.metrics.count_call("Mqtt.Disconnect" if self._is_connected else "Mqtt.Connect", outcome)
         log.debug("closing an MQTT connection", source=self._caller.source, reason=str(error))
+        if reason is Reason.ADMINISTRATIVE_ACTION and not self._is_connected:
+            # CONNACK has no such code.
+            reason = Reason.SERVER_UNAVAILABLE
         encoder = self._encoder if self._asked else Encoder(self._decoder.is_v5, {})
         self._stream.write((encoder.disconnect if self._is_connected else encoder.reject)(reason, str(error)))
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 
 import structlog
 from aiohttp import web
@@ -14,13 +16,17 @@ from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
 from tallymq.raftlog.transport.tls import why
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.settings import ServerSettings
+from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
+from tallymq.service.core.clients.sockets import address_text
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
+from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mqtt import CATCH_ALL, LISTEN
-from tallymq.service.features.mqtt.front.connection import CONNECT_S, Connection, PartialPackets
+from tallymq.service.features.mqtt.front.connection import CONNECT_S, Connection
 from tallymq.service.features.mqtt.front.packets import PACKET_BYTES_MAX
+from tallymq.service.features.mqtt.front.reasons import Reason, Violation
 from tallymq.service.features.mqtt.front.streams import Stream, Tcp, Transport, WebSocket
 from tallymq.service.features.mqtt.hub import Hub
 from tallymq.service.fronts.http.front import ServeWebSocket
@@ -44,7 +50,7 @@ class MqttFront:
         self._is_draining = False
         self._open: set[Connection] = set()
         self._connecting: dict[Connection, str] = {}
-        self._partial = PartialPackets()
+        self._shares = TenantShares(connections_max, "MQTT connections", Error.TOO_MANY_STREAMS)
         self._tasks = Tasks(lambda error: log.error("MQTT connection failed", exc_info=error))
 
     async def bind(self) -> None:
@@ -65,6 +71,7 @@ class MqttFront:
         """Serve clients."""
         catch_all = CATCH_ALL.of(self._settings)
         self._hub = Hub(core, "" if catch_all == NO_CATCH_ALL else catch_all)
+        core.pools.by_name["mqtt_connections"] = self._shares
         core.metrics.gauge("tallymq_mqtt_connections", "Open MQTT connections", lambda: [({}, len(self._open))])
         log.info("serving MQTT", port=self._acceptor.port, tls=self._acceptor.tls is not None)
 
@@ -132,7 +139,10 @@ class MqttFront:
             raw.abort()
             return
         stream = Stream(transport)
-        connection = Connection(self._hub, stream, caller, self._partial, needs_password)
+        address = address_text(*(raw.get_extra_info("peername") or ("", 0))[:2])
+        connection = Connection(
+            self._hub, stream, caller, partial(self._admitted, self._hub.core, address), needs_password
+        )
         self._open.add(connection)
         self._connecting[connection] = f"{caller.source}:"
         try:
@@ -143,6 +153,16 @@ class MqttFront:
             self._open.remove(connection)
             self._connecting.pop(connection, None)
             raw.abort()
+
+    @contextmanager
+    def _admitted(
+        self, core: Core, address: str, connection: Connection, principal: Principal, client_id: str
+    ) -> Iterator[None]:
+        close = partial(
+            connection.end, Violation("an administrator closed the connection", Reason.ADMINISTRATIVE_ACTION)
+        )
+        with self._shares.hold(principal.name), core.clients.connected(address, "mqtt", principal, close, client_id):
+            yield
 
     def _make_space(self, core: Core) -> bool:
         """Return whether another connection may begin, if need be at the cost of one that has no session yet."""

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable
 from itertools import groupby
 from typing import Any
 
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.shares.byte_window import ByteWindow
+from tallymq.service.core.shares.pool import Shares
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mqtt.front import reasons
 from tallymq.service.features.mqtt.front.messages import publication_of
 from tallymq.service.features.mqtt.front.packets import Ack, Encoder, Kind, Publish, Subscribe, Unsubscribe
-from tallymq.service.features.mqtt.front.reasons import Reason
+from tallymq.service.features.mqtt.front.reasons import Reason, Violation
 from tallymq.service.features.mqtt.session import Session
 from tallymq.service.observability.metrics import Metrics
 
@@ -26,7 +29,13 @@ class Requests:
     """Works in one of `tasks`, which fails if the connection must end."""
 
     def __init__(
-        self, session: Session, encoder: Encoder, write: Callable[[bytes], None], tasks: Tasks, metrics: Metrics
+        self,
+        session: Session,
+        encoder: Encoder,
+        write: Callable[[bytes], None],
+        tasks: Tasks,
+        metrics: Metrics,
+        budget: Shares,
     ) -> None:
         self._session = session
         self._encoder = encoder
@@ -35,11 +44,25 @@ class Requests:
         self._metrics = metrics
         self._waiting: list[Request] = []
         self._waiting_bytes = 0
+        self._held_bytes = 0
+        """The size of the requests that wait or are being served."""
+        self._window = ByteWindow(budget, session.principal.name, sys.maxsize)
+        self._window.in_flight = lambda: self._held_bytes
         self._is_working = False
         self._taken = asyncio.Event()
 
+    def close(self) -> None:
+        """Give back the connection's part of the byte budget."""
+        self._window.close()
+
     async def add(self, request: Request, size: int) -> None:
         """Queue a request of so many bytes, and wait if the queue is full."""
+        while self._held_bytes + size >= self._window.high and self._window.resize(self._held_bytes + size):
+            if not self._held_bytes:
+                raise Violation("too many bytes are in transit", Reason.SERVER_BUSY)
+            self._taken.clear()
+            await self._taken.wait()
+        self._held_bytes += size
         self._waiting.append(request)
         self._waiting_bytes += size
         if not self._is_working:
@@ -51,10 +74,12 @@ class Requests:
 
     async def _work(self) -> None:
         while self._waiting:
-            batch, self._waiting, self._waiting_bytes = self._waiting, [], 0
+            batch, size, self._waiting, self._waiting_bytes = self._waiting, self._waiting_bytes, [], 0
             self._taken.set()
             for handler, run in groupby(batch, self._handler):
                 await handler(list(run))
+            self._held_bytes -= size
+            self._taken.set()
         self._is_working = False
 
     def _handler(self, request: Request) -> Callable[[list[Any]], Awaitable[None]]:

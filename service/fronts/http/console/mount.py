@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from tallymq.service.core.api import Core
-from tallymq.service.fronts.http.admission import Admission
+from tallymq.service.fronts.http.admission import STRANGER_BYTES_MAX, Admission
 
 if TYPE_CHECKING:
     from tallymq.service.fronts.http.console.site import Site
@@ -37,12 +37,12 @@ class Console:
         application.router.add_post(CONSOLE_PATHS, self._serve)
 
     async def _serve(self, request: web.Request) -> web.Response:
-        return await self._admission.serve(request, FORM_BYTES_MAX, partial(self._answer, request))
-
-    async def _answer(self, request: web.Request, body: bytes) -> web.Response:
         if self._site is None:
             self._site = asyncio.ensure_future(asyncio.to_thread(_load_site))
-        return await (await asyncio.shield(self._site)).answer(self.core, request, body)
+        site = await asyncio.shield(self._site)
+        name = await site.name_of(self.core, request)
+        bytes_max = STRANGER_BYTES_MAX if name is None else FORM_BYTES_MAX
+        return await self._admission.serve(request, name or "", bytes_max, partial(site.answer, self.core, request))
 
 
 def _load_site() -> Site:

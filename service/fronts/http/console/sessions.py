@@ -9,6 +9,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
+from tallymq.service.core.shares.pool import holder_of
+
 SESSION_S = 12 * 3_600
 SESSIONS_MAX = 1_000
 
@@ -20,7 +22,7 @@ class _Session(NamedTuple):
 
 
 class Sessions:
-    """At its limit, the user with the most sessions loses the oldest one."""
+    """At its limit, the busiest user of the tenant with the most sessions loses the oldest one."""
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s = now_s
@@ -31,7 +33,9 @@ class Sessions:
         now_s = self._now_s()
         self._open = {key: each for key, each in self._open.items() if each.ends_s > now_s}
         if len(self._open) >= SESSIONS_MAX:
-            busiest = Counter(each.user for each in self._open.values()).most_common(1)[0][0]
+            users = [each.user for each in self._open.values()]
+            holder = Counter(map(holder_of, users)).most_common(1)[0][0]
+            busiest = Counter(each for each in users if holder_of(each) == holder).most_common(1)[0][0]
             del self._open[next(key for key, each in self._open.items() if each.user == busiest)]
         token = secrets.token_urlsafe(32)
         self._open[_key(token)] = _Session(user, credential, now_s + SESSION_S)
@@ -41,6 +45,10 @@ class Sessions:
         """Return the credential of a session, or "" if it is unknown or has ended."""
         found = self._open.get(_key(token))
         return found.credential if found and found.ends_s > self._now_s() else ""
+
+    def user_of(self, token: str) -> str:
+        """Return the user of a session, or "" if it is unknown or has ended."""
+        return self._open[_key(token)].user if self.credential_of(token) else ""
 
     def close(self, token: str) -> None:
         """End a session."""

@@ -7,6 +7,7 @@ import hmac
 import re
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TypeVar
 from urllib.parse import parse_qsl, quote, unquote
 
@@ -46,6 +47,19 @@ class Site:
     def __init__(self) -> None:
         self._routes = {url(route.path): route for route in ROUTES}
         self._sessions = Sessions()
+
+    async def name_of(self, core: Core | None, request: web.Request) -> str | None:
+        """Return the caller's name before its form is read, or None if it has yet to sign in."""
+        if core is None:
+            return None
+        if user := self._sessions.user_of(_Exchange(request, core).cookie("session")):
+            return user
+        with suppress(Refused):
+            principal = await core.authenticator.authenticate(
+                request[CALLER], request.headers.getall("Authorization", ())
+            )
+            return None if core.standing.turns_away(principal) else principal.name
+        return None
 
     async def answer(self, core: Core | None, request: web.Request, body: bytes) -> web.Response:
         """Return the response to a request that has passed the guard."""

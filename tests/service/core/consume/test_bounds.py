@@ -15,8 +15,10 @@ from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.model import ConsumerOptions
 from tallymq.service.core.consume.unsent import Unsent
 from tallymq.service.core.quotas.connections import Connection
+from tallymq.service.core.shares.byte_window import ByteWindow
+from tallymq.service.core.shares.pool import Shares
 from tallymq.service.core.transactions.sessions import OpenCheck
-from tallymq.service.fronts.grpc.calls import END
+from tallymq.service.fronts.grpc.intake import END
 from tallymq.service.fronts.native.produce import ProduceStream
 from tallymq.service.fronts.native.subscription import REQUESTS_MAX, SubscribeStream
 from tests.service.running import Running, batch, bodies
@@ -61,7 +63,9 @@ async def test_a_producer_that_reads_no_replies_gets_backpressure(instant: Runni
     ]
     client: Any = Deaf([frame.SerializeToString() for frame in frames])
     connection = Connection(instant.node.parts.core.connections, Principal())
-    stream = ProduceStream(instant.node.parts.broker, Principal(), connection, frames_max=4, bytes_max=1 << 20)
+    stream = ProduceStream(
+        instant.node.parts.broker, Principal(), connection, ByteWindow(Shares(1 << 30), "", 1 << 20), frames_max=4
+    )
     serving = asyncio.create_task(stream.run(client))
     await turns()
     assert client.read_count <= 5

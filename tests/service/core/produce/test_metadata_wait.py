@@ -84,7 +84,7 @@ async def test_waiting_bytes_are_bounded_and_the_excess_is_answered_at_once(
 ) -> None:
     wait_at_most(10 * SECONDS, monkeypatch)
     first, other = frame("just-made"), frame("invented")
-    monkeypatch.setattr(metadata_wait, "WAITING_BYTES_MAX", first.ByteSize())
+    instant.node.parts.core.pools.by_name["metadata_wait_bytes"].limit = first.ByteSize()
     waiting = asyncio.ensure_future(instant.messaging.Publish(first, timeout=SECONDS))
     await until(lambda: waited == ["just-made"])
     assert await refusal(instant.messaging.Publish(other, timeout=SECONDS)) == "METADATA_BEHIND"

@@ -219,8 +219,8 @@ async def test_a_fenced_prepare_is_tried_again(stub, monkeypatch):
 
 async def test_one_message_wakes_exactly_one_of_a_thousand_long_polls(node, stub):
     polls = [asyncio.ensure_future(receive(stub, wait_ms=60_000)) for _ in range(1_000)]
-    open_calls = node.node.parts.core.draining.by_method
-    await until(lambda: open_calls["tallymq.v1.Broker/Receive"] == 1_000)
+    open_calls = node.node.parts.core.pools.by_name["Broker.Receive"]
+    await until(lambda: open_calls.used == 1_000)
     # Each call has a task in the client and a few in the server, and none for each shard.
     assert len(asyncio.all_tasks()) < 6_000
     await send(stub, message("one"))

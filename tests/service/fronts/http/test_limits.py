@@ -133,11 +133,12 @@ async def test_a_slow_or_cut_off_body_stores_nothing(http: Http, monkeypatch: py
     assert await http.receive() == []
 
 
-async def test_bodies_in_transit_share_one_budget(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "BUFFERED_BYTES_MAX", 1_000)
-    assert (await http.send(PUBLISH, data=bytes(1_001))).problem == (429, "OVERLOADED")
-    for _ in range(3):
-        await http.ok(PUBLISH, data=bytes(900))
+async def test_bodies_in_transit_share_one_budget(http: Http) -> None:
+    budget = http.node.node.parts.core.pools.request_bytes
+    with budget.hold("", budget.limit - 10_000):
+        assert (await http.send(PUBLISH, data=bytes(10_001))).problem == (429, "OVERLOADED")
+        for _ in range(3):
+            await http.ok(PUBLISH, data=bytes(9_000))
 
 
 async def test_a_call_ends_at_its_deadline(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,57 @@
+"""Finds and closes the connections that gRPC has accepted. grpcio offers neither, so this goes by the open files."""
+
+from __future__ import annotations
+
+import os
+import socket
+import stat
+from collections.abc import Container
+from contextlib import suppress
+from functools import lru_cache
+from urllib.parse import unquote
+
+_OPEN_FILES = "/dev/fd"
+
+
+@lru_cache(16_384)
+def address_of_peer(peer: str) -> str:
+    """Return HOST:PORT for gRPC's name of a peer, such as ipv4:10.0.0.1:5000 or ipv6:%5B::1%5D:5000."""
+    host, _, port = unquote(peer).partition(":")[2].rpartition(":")
+    return address_text(host.strip("[]"), port)
+
+
+def address_text(host: str, port: int | str) -> str:
+    """Return HOST:PORT, in the same form whether or not an IPv4 client reached an IPv6 socket."""
+    host = host.partition("%")[0].removeprefix("::ffff:" if "." in host else "")
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def open_file_count() -> int:
+    """Return how many files this process has open, which bounds its connections."""
+    return len(os.listdir(_OPEN_FILES))
+
+
+def scan(ports: Container[int], closing: Container[str] = ()) -> dict[str, int]:
+    """Return the local port of each connection to these ports, by the client's address, and shut down `closing`.
+
+    It takes a few system calls for each open file, so run it in a thread. gRPC takes a shutdown for a lost client.
+    """
+    found = {}
+    for number in map(int, os.listdir(_OPEN_FILES)):
+        with suppress(OSError):
+            if not stat.S_ISSOCK(os.fstat(number).st_mode):
+                continue
+            # A duplicate stays the same socket even if its owner closes the number and it is reused.
+            duplicate = os.dup(number)
+            try:
+                opened = socket.socket(fileno=duplicate)
+            except OSError:
+                os.close(duplicate)
+                raise
+            with opened:
+                if opened.family in (socket.AF_INET, socket.AF_INET6) and (port := opened.getsockname()[1]) in ports:
+                    if (address := address_text(*opened.getpeername()[:2])) in closing:
+                        opened.shutdown(socket.SHUT_RDWR)
+                    else:
+                        found[address] = port
+    return found

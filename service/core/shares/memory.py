@@ -1,0 +1,98 @@
+"""The memory alarm: a server that nears its memory limit sheds load, so that the kernel does not kill it."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+
+import structlog
+
+from tallymq.service.core.shares.pool import Shares
+from tallymq.service.observability.metrics import Metrics
+
+INTERVAL_S = 0.1
+TRIM_S = 5.0
+"""The interval at which freed memory is returned to the system while the alarm is raised."""
+DEFAULT_PART = 0.8
+"""Of the memory that the process may use. The rest is for what is in flight when the alarm is raised."""
+CLEAR_PART = 0.9
+"""The alarm ends below this part of its threshold."""
+BUDGET_DIVISOR = 16
+_STATM = Path("/proc/self/statm")
+
+log = structlog.get_logger("tallymq.service.core.shares")
+
+
+def available_bytes(root: Path = Path("/")) -> int:
+    """Return the least of the machine's memory and the limits of this process's control groups, v1 or v2."""
+    limits = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
+    with suppress(OSError):
+        for line in (root / "proc/self/cgroup").read_text().splitlines():
+            _, controllers, group = line.split(":", 2)
+            if controllers and "memory" not in controllers.split(","):
+                continue
+            mount, name = ("memory", "memory.limit_in_bytes") if controllers else ("", "memory.max")
+            own = PurePosixPath(group.lstrip("/"))
+            for each in (own, *own.parents):
+                with suppress(OSError, ValueError):
+                    limits.append(int((root / "sys/fs/cgroup" / mount / each / name).read_text()))
+    return min(limits)
+
+
+def used_bytes() -> int:
+    """Return this process's resident memory without file pages, which the kernel can reclaim; 0 if it is unknown."""
+    try:
+        _, resident, shared, *_ = map(int, _STATM.read_text().split())
+    except OSError:
+        return 0
+    return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
+
+
+class MemoryAlarm:
+    """While it is raised, the byte `budget` is a sixteenth. `on_change` gets each new state."""
+
+    def __init__(self, threshold_bytes: int, budget: Shares, metrics: Metrics) -> None:
+        """A threshold of 0 means `DEFAULT_PART` of the available memory."""
+        self.threshold_bytes = threshold_bytes or int(DEFAULT_PART * available_bytes())
+        self.is_raised = False
+        self.on_change: Callable[[bool], None] = lambda _: None
+        self._budget = budget
+        self._budget_bytes = budget.limit
+        self._timer: asyncio.TimerHandle | None = None
+        self._trim_s = 0.0
+        metrics.gauge("tallymq_memory_alarm", "1 while memory is short", lambda: [({}, self.is_raised)])
+        metrics.gauge("tallymq_memory_used_bytes", "Resident memory without files", lambda: [({}, used_bytes())])
+        metrics.gauge("tallymq_memory_alarm_bytes", "Where the alarm begins", lambda: [({}, self.threshold_bytes)])
+
+    def start(self) -> None:
+        """Measure now, and then at every interval."""
+        loop, used = asyncio.get_running_loop(), used_bytes()
+        self._timer = loop.call_later(INTERVAL_S, self.start)
+        is_short = used >= self.threshold_bytes * (CLEAR_PART if self.is_raised else 1)
+        # Without a free file, nothing can be measured.
+        if used and is_short != self.is_raised:
+            self.is_raised = is_short
+            self._budget.limit = self._budget_bytes // (BUDGET_DIVISOR if is_short else 1)
+            self.on_change(is_short)
+            if is_short:
+                log.warning("memory alarm: shedding load", used_bytes=used, memory_alarm_bytes=self.threshold_bytes)
+            else:
+                log.info("memory alarm has ended", used_bytes=used)
+        if self.is_raised and loop.time() >= self._trim_s:
+            self._trim_s = loop.time() + TRIM_S
+            loop.run_in_executor(None, _return_freed_memory)
+
+    def stop(self) -> None:
+        """Stop measuring."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+def _return_freed_memory() -> None:
+    """glibc keeps freed memory for reuse, which would keep the alarm raised. Other libraries lack the function."""
+    with suppress(AttributeError):
+        ctypes.CDLL(None).malloc_trim(0)

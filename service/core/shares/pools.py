@@ -1,0 +1,41 @@
+"""The shared pools of one node or gateway, by name, and their metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from tallymq.service.core.errors import Error
+from tallymq.service.core.shares.pool import Shares
+
+REQUEST_BYTES_DEFAULT = 512 << 20
+
+
+class Pools:
+    """`is_administrator` takes a principal's name, and is asked only when a pool is full."""
+
+    def __init__(
+        self, is_administrator: Callable[[str], bool] = lambda _: False, request_bytes_max: int = REQUEST_BYTES_DEFAULT
+    ) -> None:
+        self.by_name: dict[str, Shares] = {}
+        self._is_administrator = is_administrator
+        self.request_bytes = self.get("request_bytes", request_bytes_max, "bytes of requests in progress")
+        """The budget of all fronts together. A front holds a request's size from reading it until it has answered."""
+
+    def get(self, name: str, limit: int, what: str, error: Error = Error.OVERLOADED) -> Shares:
+        """Return a pool, and create it at the first call. `name` is its label in metrics."""
+        if name not in self.by_name:
+            self.by_name[name] = Shares(limit, what, error, self._is_administrator)
+        return self.by_name[name]
+
+    def collect(self) -> Iterable[Metric]:
+        """Return the metrics of all pools."""
+        used = GaugeMetricFamily("tallymq_pool_used", "What a shared pool holds", labels=["pool"])
+        limit = GaugeMetricFamily("tallymq_pool_limit", "The level from which a pool applies shares", labels=["pool"])
+        rejections = CounterMetricFamily("tallymq_pool_rejections", "Requests beyond a share", labels=["pool"])
+        for name, pool in self.by_name.items():
+            used.add_metric([name], pool.used)
+            limit.add_metric([name], pool.limit)
+            rejections.add_metric([name], pool.rejections)
+        return used, limit, rejections

@@ -1,0 +1,103 @@
+"""Takes in a gRPC call whose caller is known: its place among the open calls, then its request, within the budgets.
+
+Every method is registered with a stream of requests, which is the same on the wire. Otherwise gRPC would read the
+request, of up to 8 MiB, before the handler could look at the credential.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+import grpc
+
+from tallymq.raftlog.transport.acceptor import first_of_busiest
+from tallymq.service.core.access import Principal
+from tallymq.service.core.api import Core
+from tallymq.service.core.clients.sockets import address_of_peer
+from tallymq.service.core.errors import Error, Refused
+
+Context = grpc.aio.ServicerContext[Any, Any]
+END: Any = grpc.aio.EOF  # type: ignore[attr-defined]
+"""What a read returns once the client has half-closed the stream."""
+READS_MAX = 128
+"""Requests that are being read at a time; further ones wait. gRPC tells a request's size only once it has all of it."""
+STRANGERS_MAX = 64
+"""The same for callers without a credential. They do not wait: the busiest host loses its oldest call."""
+REQUEST_S_MAX = 60.0
+UNCOUNTED_BYTES = 4 << 10
+"""A request of this size is less than its call costs anyway. So decisions and acknowledgements pass a full budget."""
+
+
+class StrangerReads:
+    """Reads for the methods that need no credential."""
+
+    def __init__(self) -> None:
+        self._reading: dict[asyncio.Timeout, str] = {}
+
+    async def read(self, context: Context) -> Any:  # noqa: ANN401 - bytes or END
+        """Return the next message or `END`. Raises Refused."""
+        if len(self._reading) >= STRANGERS_MAX:
+            evicted = first_of_busiest(self._reading)
+            del self._reading[evicted]
+            evicted.reschedule(0)
+        try:
+            async with asyncio.timeout(None) as timeout:
+                self._reading[timeout] = context.peer()
+                try:
+                    return await context.read()
+                finally:
+                    self._reading.pop(timeout, None)
+        except TimeoutError:
+            raise Refused(Error.TOO_MANY_STREAMS, f"{STRANGERS_MAX} calls without a credential are waiting") from None
+
+    async def request(self, context: Context) -> bytes:
+        """Return the request of a unary call. Raises Refused."""
+        return _present(await self.read(context))
+
+
+class Intake:
+    """Serves one gRPC service. `limits` bounds the open calls of its methods, and `protocol` labels its connections."""
+
+    def __init__(self, core: Core, service: str, limits: Mapping[str, int], protocol: str = "grpc") -> None:
+        self._core = core
+        self._protocol = protocol
+        self._reads = core.pools.get("grpc_reads", READS_MAX, "requests that are being read")
+        self._strangers = StrangerReads()
+        short = service.rpartition(".")[2]
+        self._calls = {
+            name: core.pools.get(f"{short}.{name}", most, f"calls of {name}", Error.TOO_MANY_STREAMS)
+            for name, most in limits.items()
+        }
+
+    async def admit(self, context: Context, principal: Principal, client_id: str = "") -> None:
+        """Register the caller's connection. Raises Refused if it is anonymous and the cluster requires an identity."""
+        await self._core.standing.admit(principal)
+        self._core.clients.add(address_of_peer(context.peer()), self._protocol, principal, None, client_id)
+
+    def counted(self, name: str, principal: Principal) -> AbstractContextManager[None]:
+        """Count a call as open within a `with` block. Raises Refused TOO_MANY_STREAMS."""
+        return self._calls[name].hold(principal.name) if name in self._calls else nullcontext()
+
+    async def request(self, context: Context, principal: Principal) -> bytes:
+        """Return the request of a unary call. Raises Refused."""
+        if self._core.standing.turns_away(principal):
+            return await self._strangers.request(context)
+        try:
+            async with self._reads.queue(principal.name), asyncio.timeout(REQUEST_S_MAX):
+                return _present(await context.read())
+        except TimeoutError:
+            raise Refused(Error.REQUEST_TOO_SLOW, f"no request within {REQUEST_S_MAX:g} s") from None
+
+    def holding(self, principal: Principal, size: int) -> AbstractContextManager[None]:
+        """Count a request against the byte budget within a `with` block. Raises Refused OVERLOADED."""
+        return self._core.pools.request_bytes.hold(principal.name, size) if size > UNCOUNTED_BYTES else nullcontext()
+
+
+def _present(raw: Any) -> bytes:  # noqa: ANN401 - bytes or END
+    if raw is END:
+        raise Refused(Error.MALFORMED_REQUEST, "the call ended before its request")
+    request: bytes = raw
+    return request
