@@ -15,7 +15,7 @@ per_core = $(shell echo $$(( $$(nproc) * $(1) )))
 # How long `make long` runs the simulator, in real minutes.
 SIMULATED_MINUTES ?= 0.5
 PACKAGES := proto raftlog service sdk txn
-OURS := $(PACKAGES) tests examples benchmarks
+OURS := $(PACKAGES) tests examples benchmarks docs/site
 # Without it `python -m` would put this folder first on the path, and each package would be importable under two names.
 export PYTHONSAFEPATH := 1
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
@@ -24,7 +24,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE soak long-tests \
-	demo-console long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator soak-chaos
+	demo-console docs long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator soak-chaos
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -224,6 +224,12 @@ verify-stubs: .venv/installed $(PROTOC)
 
 mutants: .venv/installed ## Check that the tests catch each deliberate bug (ARGS="--only raft")
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.mutants $(ARGS)
+
+docs: .venv/installed ## Build the manual into build/docs/html; a broken link fails
+	@$(BIN)/python docs/site/stage.py build/docs/source
+	@$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir docs/site \
+		--doctree-dir build/docs/doctrees build/docs/source build/docs/html
+	@echo "Open build/docs/html/index.html"
 
 bench: .venv/installed ## Benchmark this machine (ARGS="--seconds 10"); writes build/bench/
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m benchmarks $(ARGS)

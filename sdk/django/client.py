@@ -45,13 +45,13 @@ def tally() -> Tally:
     """Return this process's client, configured by the dict settings.TALLYMQ.
 
     Its keys:
-        URL, GROUP: The address and the producer group.
-        DATABASE: The alias that holds the tables and whose transactions carry the messages. "default" if not set.
-        TLS: A dict with CA, CERTIFICATE and KEY.
-        TIMEOUT_S, SHUTDOWN_TIMEOUT_S, CHECK_AFTER_S, CHECK_BY, MODE, FALLBACK, FALLBACK_AFTER_S, COMPRESSION, CLUSTER,
-            ENCODER, FORWARDING, CREDENTIAL_FILE: The arguments of `Tally` with these names. ENCODER may be a dotted
-            path.
-        SECRET: The argument `credential`, under a name that Django's error pages hide.
+
+    - URL, GROUP: The address and the producer group.
+    - DATABASE: The alias that holds the tables and whose transactions carry the messages. "default" if not set.
+    - TLS: A dict with CA, CERTIFICATE and KEY.
+    - SECRET: The argument `credential`, under a name that Django's error pages hide.
+    - Any other is the argument of `Tally` with that name, in upper case: see docs/guides/django.md. ENCODER may be a
+      dotted path.
 
     Raises:
         ConfigurationError: The setting is invalid.

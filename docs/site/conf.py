@@ -1,0 +1,36 @@
+"""Sphinx's settings for the manual. `make docs` runs it on the pages that stage.py has prepared."""
+
+import importlib.metadata
+
+project = "TallyMQ"
+release = importlib.metadata.version("tallymq")
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+
+myst_heading_anchors = 4
+# Docstrings put code between single backticks.
+default_role = "code"
+autodoc_member_order = "bysource"
+autodoc_typehints_format = "short"
+autodoc_inherit_docstrings = False
+napoleon_use_ivar = True
+python_maximum_signature_line_length = 100
+toc_object_entries_show_parents = "hide"
+# Pygments has no lexer for some languages of the guides, and cannot parse every fragment.
+suppress_warnings = ["misc.highlighting_failure"]
+
+html_theme = "furo"
+html_title = f"TallyMQ {release}"
+html_copy_source = False
+html_show_copyright = False
+
+
+def _examples_as_code(
+    _app: object, _kind: str, _name: str, _member: object, _options: object, lines: list[str]
+) -> None:
+    """Show a docstring's `Example:` section as code. Napoleon expects prose or a doctest there."""
+    lines[:] = [part for line in lines for part in (["", "Example::", ""] if line == "Example:" else [line])]
+
+
+def setup(app) -> None:  # noqa: ANN001 - Sphinx's application
+    """Run before Napoleon reads the docstring."""
+    app.connect("autodoc-process-docstring", _examples_as_code, priority=400)
