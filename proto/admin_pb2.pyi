@@ -358,18 +358,20 @@ class GroupTopicSettings(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ...) -> None: ...
 
 class GroupOptions(_message.Message):
-    __slots__ = ("paused", "expires_after_ms", "max_rate", "tags", "where")
+    __slots__ = ("paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms")
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_RATE_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_KEPT_MS_FIELD_NUMBER: _ClassVar[int]
     paused: bool
     expires_after_ms: int
     max_rate: int
     tags: str
     where: str
-    def __init__(self, paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ...) -> None: ...
+    dead_letters_kept_ms: int
+    def __init__(self, paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ...) -> None: ...
 
 class GroupTopicOptions(_message.Message):
     __slots__ = ("topic", "options")
@@ -1302,20 +1304,22 @@ class ListWebhooksReply(_message.Message):
     def __init__(self, webhooks: _Optional[_Iterable[_Union[Webhook, _Mapping]]] = ...) -> None: ...
 
 class Quotas(_message.Message):
-    __slots__ = ("messages_per_second", "bytes_per_second", "stored_bytes", "topics", "connections", "in_doubt")
+    __slots__ = ("messages_per_second", "bytes_per_second", "stored_bytes", "topics", "connections", "in_doubt", "groups")
     MESSAGES_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     BYTES_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
     IN_DOUBT_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
     messages_per_second: int
     bytes_per_second: int
     stored_bytes: int
     topics: int
     connections: int
     in_doubt: int
-    def __init__(self, messages_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., topics: _Optional[int] = ..., connections: _Optional[int] = ..., in_doubt: _Optional[int] = ...) -> None: ...
+    groups: int
+    def __init__(self, messages_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., topics: _Optional[int] = ..., connections: _Optional[int] = ..., in_doubt: _Optional[int] = ..., groups: _Optional[int] = ...) -> None: ...
 
 class Account(_message.Message):
     __slots__ = ("name", "quotas", "usage")

@@ -18,7 +18,7 @@ class Entry(_message.Message):
     def __init__(self, format_version: _Optional[int] = ..., machine_version: _Optional[int] = ..., stamped_ms: _Optional[int] = ..., commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ("barrier", "publish", "prepare", "decide", "record_checks", "lease", "acknowledge", "negative_acknowledge", "extend", "expire", "create_topic", "delete_topic", "undelete_topic", "remove_topic", "ensure_queue", "drop_queue", "put_group", "confirm_delete", "trim_queue", "put_node", "begin_add", "join", "begin_remove", "begin_replace", "cancel_operation", "end_operation", "prepare_coordinator", "prepare_participant", "inquire", "resolve", "confirm", "raise_version", "delete_group", "drop_group", "drop_dead_letters", "release", "filtered_lease", "put_topic_policy", "join_group", "publish_once", "prepare_once", "publish_each", "prepare_each", "update_topic", "update_group", "expire_group", "put_layout", "create_webhook", "update_webhook", "delete_webhook", "put_quotas", "delete_tenant", "cancel_delayed", "open_mqtt_session", "save_mqtt_session", "close_mqtt_session", "drop_mqtt_server", "retain_mqtt_message", "sweep_mqtt", "record_audit", "begin_reset", "end_reset", "reset_queue", "put_mirror", "delete_mirror", "store_copies", "advance_group", "discard_dead_letters", "redrive_dead_letters", "create_user", "add_key", "delete_key", "delete_user", "change_grants", "set_auth_mode", "recover_administrator")
+    __slots__ = ("barrier", "publish", "prepare", "decide", "record_checks", "lease", "acknowledge", "negative_acknowledge", "extend", "expire", "create_topic", "delete_topic", "undelete_topic", "remove_topic", "ensure_queue", "drop_queue", "put_group", "confirm_delete", "trim_queue", "put_node", "begin_add", "join", "begin_remove", "begin_replace", "cancel_operation", "end_operation", "prepare_coordinator", "prepare_participant", "inquire", "resolve", "confirm", "raise_version", "delete_group", "drop_group", "drop_dead_letters", "release", "filtered_lease", "put_topic_policy", "join_group", "publish_once", "prepare_once", "publish_each", "prepare_each", "update_topic", "update_group", "expire_group", "put_layout", "create_webhook", "update_webhook", "delete_webhook", "put_quotas", "delete_tenant", "cancel_delayed", "open_mqtt_session", "save_mqtt_session", "close_mqtt_session", "drop_mqtt_server", "retain_mqtt_message", "sweep_mqtt", "record_audit", "begin_reset", "end_reset", "reset_queue", "put_mirror", "delete_mirror", "store_copies", "advance_group", "discard_dead_letters", "redrive_dead_letters", "create_user", "add_key", "delete_key", "delete_user", "change_grants", "set_auth_mode", "recover_administrator", "compact_dead_letters", "count_usage", "delete_mqtt_session")
     BARRIER_FIELD_NUMBER: _ClassVar[int]
     PUBLISH_FIELD_NUMBER: _ClassVar[int]
     PREPARE_FIELD_NUMBER: _ClassVar[int]
@@ -95,6 +95,9 @@ class Command(_message.Message):
     CHANGE_GRANTS_FIELD_NUMBER: _ClassVar[int]
     SET_AUTH_MODE_FIELD_NUMBER: _ClassVar[int]
     RECOVER_ADMINISTRATOR_FIELD_NUMBER: _ClassVar[int]
+    COMPACT_DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    COUNT_USAGE_FIELD_NUMBER: _ClassVar[int]
+    DELETE_MQTT_SESSION_FIELD_NUMBER: _ClassVar[int]
     barrier: Barrier
     publish: Publish
     prepare: Prepare
@@ -171,7 +174,10 @@ class Command(_message.Message):
     change_grants: ChangeGrants
     set_auth_mode: SetAuthMode
     recover_administrator: RecoverAdministrator
-    def __init__(self, barrier: _Optional[_Union[Barrier, _Mapping]] = ..., publish: _Optional[_Union[Publish, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., record_checks: _Optional[_Union[RecordChecks, _Mapping]] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., acknowledge: _Optional[_Union[Acknowledge, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledge, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., remove_topic: _Optional[_Union[RemoveTopic, _Mapping]] = ..., ensure_queue: _Optional[_Union[EnsureQueue, _Mapping]] = ..., drop_queue: _Optional[_Union[DropQueue, _Mapping]] = ..., put_group: _Optional[_Union[PutGroup, _Mapping]] = ..., confirm_delete: _Optional[_Union[ConfirmDelete, _Mapping]] = ..., trim_queue: _Optional[_Union[TrimQueue, _Mapping]] = ..., put_node: _Optional[_Union[PutNode, _Mapping]] = ..., begin_add: _Optional[_Union[BeginAdd, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., begin_remove: _Optional[_Union[BeginRemove, _Mapping]] = ..., begin_replace: _Optional[_Union[BeginReplace, _Mapping]] = ..., cancel_operation: _Optional[_Union[CancelOperation, _Mapping]] = ..., end_operation: _Optional[_Union[EndOperation, _Mapping]] = ..., prepare_coordinator: _Optional[_Union[PrepareCoordinator, _Mapping]] = ..., prepare_participant: _Optional[_Union[PrepareParticipant, _Mapping]] = ..., inquire: _Optional[_Union[Inquire, _Mapping]] = ..., resolve: _Optional[_Union[Resolve, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., raise_version: _Optional[_Union[RaiseVersion, _Mapping]] = ..., delete_group: _Optional[_Union[DeleteGroup, _Mapping]] = ..., drop_group: _Optional[_Union[DropGroup, _Mapping]] = ..., drop_dead_letters: _Optional[_Union[DropDeadLetters, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., filtered_lease: _Optional[_Union[FilteredLease, _Mapping]] = ..., put_topic_policy: _Optional[_Union[PutTopicPolicy, _Mapping]] = ..., join_group: _Optional[_Union[JoinGroup, _Mapping]] = ..., publish_once: _Optional[_Union[PublishOnce, _Mapping]] = ..., prepare_once: _Optional[_Union[PrepareOnce, _Mapping]] = ..., publish_each: _Optional[_Union[PublishEach, _Mapping]] = ..., prepare_each: _Optional[_Union[PrepareEach, _Mapping]] = ..., update_topic: _Optional[_Union[UpdateTopic, _Mapping]] = ..., update_group: _Optional[_Union[UpdateGroup, _Mapping]] = ..., expire_group: _Optional[_Union[ExpireGroup, _Mapping]] = ..., put_layout: _Optional[_Union[PutLayout, _Mapping]] = ..., create_webhook: _Optional[_Union[CreateWebhook, _Mapping]] = ..., update_webhook: _Optional[_Union[UpdateWebhook, _Mapping]] = ..., delete_webhook: _Optional[_Union[DeleteWebhook, _Mapping]] = ..., put_quotas: _Optional[_Union[PutQuotas, _Mapping]] = ..., delete_tenant: _Optional[_Union[DeleteTenant, _Mapping]] = ..., cancel_delayed: _Optional[_Union[CancelDelayed, _Mapping]] = ..., open_mqtt_session: _Optional[_Union[OpenMqttSession, _Mapping]] = ..., save_mqtt_session: _Optional[_Union[SaveMqttSession, _Mapping]] = ..., close_mqtt_session: _Optional[_Union[CloseMqttSession, _Mapping]] = ..., drop_mqtt_server: _Optional[_Union[DropMqttServer, _Mapping]] = ..., retain_mqtt_message: _Optional[_Union[RetainMqttMessage, _Mapping]] = ..., sweep_mqtt: _Optional[_Union[SweepMqtt, _Mapping]] = ..., record_audit: _Optional[_Union[RecordAudit, _Mapping]] = ..., begin_reset: _Optional[_Union[BeginReset, _Mapping]] = ..., end_reset: _Optional[_Union[EndReset, _Mapping]] = ..., reset_queue: _Optional[_Union[ResetQueue, _Mapping]] = ..., put_mirror: _Optional[_Union[PutMirror, _Mapping]] = ..., delete_mirror: _Optional[_Union[DeleteMirror, _Mapping]] = ..., store_copies: _Optional[_Union[StoreCopies, _Mapping]] = ..., advance_group: _Optional[_Union[AdvanceGroup, _Mapping]] = ..., discard_dead_letters: _Optional[_Union[DiscardDeadLetters, _Mapping]] = ..., redrive_dead_letters: _Optional[_Union[RedriveDeadLetters, _Mapping]] = ..., create_user: _Optional[_Union[CreateUser, _Mapping]] = ..., add_key: _Optional[_Union[AddKey, _Mapping]] = ..., delete_key: _Optional[_Union[DeleteKey, _Mapping]] = ..., delete_user: _Optional[_Union[DeleteUser, _Mapping]] = ..., change_grants: _Optional[_Union[ChangeGrants, _Mapping]] = ..., set_auth_mode: _Optional[_Union[SetAuthMode, _Mapping]] = ..., recover_administrator: _Optional[_Union[RecoverAdministrator, _Mapping]] = ...) -> None: ...
+    compact_dead_letters: CompactDeadLetters
+    count_usage: CountUsage
+    delete_mqtt_session: DeleteMqttSession
+    def __init__(self, barrier: _Optional[_Union[Barrier, _Mapping]] = ..., publish: _Optional[_Union[Publish, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., record_checks: _Optional[_Union[RecordChecks, _Mapping]] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., acknowledge: _Optional[_Union[Acknowledge, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledge, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., remove_topic: _Optional[_Union[RemoveTopic, _Mapping]] = ..., ensure_queue: _Optional[_Union[EnsureQueue, _Mapping]] = ..., drop_queue: _Optional[_Union[DropQueue, _Mapping]] = ..., put_group: _Optional[_Union[PutGroup, _Mapping]] = ..., confirm_delete: _Optional[_Union[ConfirmDelete, _Mapping]] = ..., trim_queue: _Optional[_Union[TrimQueue, _Mapping]] = ..., put_node: _Optional[_Union[PutNode, _Mapping]] = ..., begin_add: _Optional[_Union[BeginAdd, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., begin_remove: _Optional[_Union[BeginRemove, _Mapping]] = ..., begin_replace: _Optional[_Union[BeginReplace, _Mapping]] = ..., cancel_operation: _Optional[_Union[CancelOperation, _Mapping]] = ..., end_operation: _Optional[_Union[EndOperation, _Mapping]] = ..., prepare_coordinator: _Optional[_Union[PrepareCoordinator, _Mapping]] = ..., prepare_participant: _Optional[_Union[PrepareParticipant, _Mapping]] = ..., inquire: _Optional[_Union[Inquire, _Mapping]] = ..., resolve: _Optional[_Union[Resolve, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., raise_version: _Optional[_Union[RaiseVersion, _Mapping]] = ..., delete_group: _Optional[_Union[DeleteGroup, _Mapping]] = ..., drop_group: _Optional[_Union[DropGroup, _Mapping]] = ..., drop_dead_letters: _Optional[_Union[DropDeadLetters, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., filtered_lease: _Optional[_Union[FilteredLease, _Mapping]] = ..., put_topic_policy: _Optional[_Union[PutTopicPolicy, _Mapping]] = ..., join_group: _Optional[_Union[JoinGroup, _Mapping]] = ..., publish_once: _Optional[_Union[PublishOnce, _Mapping]] = ..., prepare_once: _Optional[_Union[PrepareOnce, _Mapping]] = ..., publish_each: _Optional[_Union[PublishEach, _Mapping]] = ..., prepare_each: _Optional[_Union[PrepareEach, _Mapping]] = ..., update_topic: _Optional[_Union[UpdateTopic, _Mapping]] = ..., update_group: _Optional[_Union[UpdateGroup, _Mapping]] = ..., expire_group: _Optional[_Union[ExpireGroup, _Mapping]] = ..., put_layout: _Optional[_Union[PutLayout, _Mapping]] = ..., create_webhook: _Optional[_Union[CreateWebhook, _Mapping]] = ..., update_webhook: _Optional[_Union[UpdateWebhook, _Mapping]] = ..., delete_webhook: _Optional[_Union[DeleteWebhook, _Mapping]] = ..., put_quotas: _Optional[_Union[PutQuotas, _Mapping]] = ..., delete_tenant: _Optional[_Union[DeleteTenant, _Mapping]] = ..., cancel_delayed: _Optional[_Union[CancelDelayed, _Mapping]] = ..., open_mqtt_session: _Optional[_Union[OpenMqttSession, _Mapping]] = ..., save_mqtt_session: _Optional[_Union[SaveMqttSession, _Mapping]] = ..., close_mqtt_session: _Optional[_Union[CloseMqttSession, _Mapping]] = ..., drop_mqtt_server: _Optional[_Union[DropMqttServer, _Mapping]] = ..., retain_mqtt_message: _Optional[_Union[RetainMqttMessage, _Mapping]] = ..., sweep_mqtt: _Optional[_Union[SweepMqtt, _Mapping]] = ..., record_audit: _Optional[_Union[RecordAudit, _Mapping]] = ..., begin_reset: _Optional[_Union[BeginReset, _Mapping]] = ..., end_reset: _Optional[_Union[EndReset, _Mapping]] = ..., reset_queue: _Optional[_Union[ResetQueue, _Mapping]] = ..., put_mirror: _Optional[_Union[PutMirror, _Mapping]] = ..., delete_mirror: _Optional[_Union[DeleteMirror, _Mapping]] = ..., store_copies: _Optional[_Union[StoreCopies, _Mapping]] = ..., advance_group: _Optional[_Union[AdvanceGroup, _Mapping]] = ..., discard_dead_letters: _Optional[_Union[DiscardDeadLetters, _Mapping]] = ..., redrive_dead_letters: _Optional[_Union[RedriveDeadLetters, _Mapping]] = ..., create_user: _Optional[_Union[CreateUser, _Mapping]] = ..., add_key: _Optional[_Union[AddKey, _Mapping]] = ..., delete_key: _Optional[_Union[DeleteKey, _Mapping]] = ..., delete_user: _Optional[_Union[DeleteUser, _Mapping]] = ..., change_grants: _Optional[_Union[ChangeGrants, _Mapping]] = ..., set_auth_mode: _Optional[_Union[SetAuthMode, _Mapping]] = ..., recover_administrator: _Optional[_Union[RecoverAdministrator, _Mapping]] = ..., compact_dead_letters: _Optional[_Union[CompactDeadLetters, _Mapping]] = ..., count_usage: _Optional[_Union[CountUsage, _Mapping]] = ..., delete_mqtt_session: _Optional[_Union[DeleteMqttSession, _Mapping]] = ...) -> None: ...
 
 class Configuration(_message.Message):
     __slots__ = ("format_version", "voters", "learners")
@@ -928,20 +934,22 @@ class PutTopicPolicy(_message.Message):
     def __init__(self, name: _Optional[str] = ..., policy: _Optional[_Union[TopicPolicy, _Mapping]] = ..., remove: bool = ...) -> None: ...
 
 class GroupOptions(_message.Message):
-    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where")
+    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_RATE_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_KEPT_MS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     paused: bool
     expires_after_ms: int
     max_rate: int
     tags: str
     where: str
-    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ...) -> None: ...
+    dead_letters_kept_ms: int
+    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ...) -> None: ...
 
 class UpdateGroup(_message.Message):
     __slots__ = ("name", "options", "changed")
@@ -1028,20 +1036,22 @@ class DeleteWebhook(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class Quotas(_message.Message):
-    __slots__ = ("messages_per_second", "bytes_per_second", "stored_bytes", "topics", "connections", "in_doubt")
+    __slots__ = ("messages_per_second", "bytes_per_second", "stored_bytes", "topics", "connections", "in_doubt", "groups")
     MESSAGES_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     BYTES_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
     IN_DOUBT_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
     messages_per_second: int
     bytes_per_second: int
     stored_bytes: int
     topics: int
     connections: int
     in_doubt: int
-    def __init__(self, messages_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., topics: _Optional[int] = ..., connections: _Optional[int] = ..., in_doubt: _Optional[int] = ...) -> None: ...
+    groups: int
+    def __init__(self, messages_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., topics: _Optional[int] = ..., connections: _Optional[int] = ..., in_doubt: _Optional[int] = ..., groups: _Optional[int] = ...) -> None: ...
 
 class PutQuotas(_message.Message):
     __slots__ = ("subject", "quotas", "changed", "create")
@@ -1198,6 +1208,28 @@ class CancelDelayed(_message.Message):
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     message_id: bytes
     def __init__(self, message_id: _Optional[bytes] = ...) -> None: ...
+
+class CompactDeadLetters(_message.Message):
+    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "batches")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    BATCHES_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    topic: str
+    topic_id: int
+    queue: int
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    batches: _containers.RepeatedCompositeFieldContainer[Batch]
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ...) -> None: ...
+
+class CountUsage(_message.Message):
+    __slots__ = ("limit",)
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    limit: int
+    def __init__(self, limit: _Optional[int] = ...) -> None: ...
 
 class DiscardDeadLetters(_message.Message):
     __slots__ = ("group", "topic", "topic_id", "queue", "offsets")
@@ -1408,7 +1440,7 @@ class Grant(_message.Message):
     def __init__(self, permission: _Optional[str] = ..., kind: _Optional[str] = ..., pattern: _Optional[str] = ...) -> None: ...
 
 class OpenMqttSession(_message.Message):
-    __slots__ = ("session", "tenant", "server", "connection", "clean_start", "expiry_ms", "will", "will_delay_ms")
+    __slots__ = ("session", "tenant", "server", "connection", "clean_start", "expiry_ms", "will", "will_delay_ms", "principal", "client_id")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     TENANT_FIELD_NUMBER: _ClassVar[int]
     SERVER_FIELD_NUMBER: _ClassVar[int]
@@ -1417,6 +1449,8 @@ class OpenMqttSession(_message.Message):
     EXPIRY_MS_FIELD_NUMBER: _ClassVar[int]
     WILL_FIELD_NUMBER: _ClassVar[int]
     WILL_DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
     session: bytes
     tenant: str
     server: int
@@ -1425,7 +1459,15 @@ class OpenMqttSession(_message.Message):
     expiry_ms: int
     will: bytes
     will_delay_ms: int
-    def __init__(self, session: _Optional[bytes] = ..., tenant: _Optional[str] = ..., server: _Optional[int] = ..., connection: _Optional[int] = ..., clean_start: bool = ..., expiry_ms: _Optional[int] = ..., will: _Optional[bytes] = ..., will_delay_ms: _Optional[int] = ...) -> None: ...
+    principal: str
+    client_id: str
+    def __init__(self, session: _Optional[bytes] = ..., tenant: _Optional[str] = ..., server: _Optional[int] = ..., connection: _Optional[int] = ..., clean_start: bool = ..., expiry_ms: _Optional[int] = ..., will: _Optional[bytes] = ..., will_delay_ms: _Optional[int] = ..., principal: _Optional[str] = ..., client_id: _Optional[str] = ...) -> None: ...
+
+class DeleteMqttSession(_message.Message):
+    __slots__ = ("session",)
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    session: bytes
+    def __init__(self, session: _Optional[bytes] = ...) -> None: ...
 
 class SaveMqttSession(_message.Message):
     __slots__ = ("server", "connection", "sequence", "progress")

@@ -17,7 +17,7 @@ from tallymq.txn.consumption import (
     reset,
     reset_log,
 )
-from tallymq.txn.maintenance import ownership, timer, trimming
+from tallymq.txn.maintenance import counting, ownership, timer, trimming
 from tallymq.txn.messages import (
     cancellation,
     check_schedule,
@@ -42,8 +42,10 @@ from tallymq.txn.model.commands import (
     CancelOperation,
     ChangeGrants,
     CloseMqttSession,
+    CompactDeadLetters,
     Confirm,
     ConfirmDelete,
+    CountUsage,
     CreateTopic,
     CreateUser,
     CreateWebhook,
@@ -51,6 +53,7 @@ from tallymq.txn.model.commands import (
     DeleteGroup,
     DeleteKey,
     DeleteMirror,
+    DeleteMqttSession,
     DeleteTenant,
     DeleteTopic,
     DeleteUser,
@@ -125,6 +128,7 @@ def _refuse(draft: Draft, command: Any) -> Rejection:  # noqa: ANN401 - any comm
 _FRAMES: dict[type[Any], Callable[[Draft, Any, int], Result]] = {
     Publish: publication.publish,
     StoreCopies: copies.store,
+    CompactDeadLetters: dead_letter.compact,
     Prepare: transaction.prepare,
     PrepareCoordinator: transaction.prepare,
     PrepareParticipant: transaction.prepare,
@@ -161,6 +165,7 @@ _COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     DiscardDeadLetters: redrive.discard,
     CancelDelayed: cancellation.cancel,
     TrimQueue: trimming.trim,
+    CountUsage: counting.count,
 }
 
 _METADATA_COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
@@ -195,6 +200,7 @@ _METADATA_COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     OpenMqttSession: sessions.open_session,
     SaveMqttSession: sessions.save,
     CloseMqttSession: sessions.close,
+    DeleteMqttSession: sessions.delete,
     DropMqttServer: sessions.drop_server,
     RetainMqttMessage: retained.retain,
     SweepMqtt: cleanup.sweep,

@@ -16,6 +16,8 @@ from tallymq.txn.model.commands import UpdateGroup
 from tallymq.txn.model.types import GroupOptions
 
 EXPIRES_AFTER_MS_MIN, EXPIRES_AFTER_MS_MAX = 60_000, 3_153_600_000_000
+KEPT_MS_MIN, KEPT_MS_MAX = 60_000, 3_153_600_000_000
+"""For dead letters. The maximum, a hundred years, stands for ever."""
 
 
 def update_of(request: pb.UpdateGroupRequest) -> UpdateGroup:
@@ -34,6 +36,7 @@ def check_update(update: UpdateGroup) -> None:
     if not set(update.changed) <= set(pb.GroupOptions.DESCRIPTOR.fields_by_name):
         raise Refused(Error.MALFORMED_REQUEST, "unknown group option")
     check_range(options.expires_after_ms, EXPIRES_AFTER_MS_MIN, EXPIRES_AFTER_MS_MAX, "expires_after_ms", zero=True)
+    check_range(options.dead_letters_kept_ms, KEPT_MS_MIN, KEPT_MS_MAX, "dead_letters_kept_ms", zero=True)
     check_range(options.max_rate, 0, RATE_MAX, "max_rate")
     if options.topic and "expires_after_ms" in update.changed:
         raise Refused(Error.OUT_OF_RANGE, "expires_after_ms applies to the whole group, so the topic must be empty")

@@ -15,7 +15,7 @@ from tallymq.proto.broker_logic.validation import check_range
 from tallymq.txn.model.types import Quotas
 
 TENANT_BYTES_MAX = 63
-TOPICS_MAX = 100_000
+TOPICS_MAX = GROUPS_MAX = 100_000
 MAXIMA = {
     "messages_per_second": RATE_MAX,
     "bytes_per_second": 1 << 40,
@@ -23,6 +23,7 @@ MAXIMA = {
     "topics": TOPICS_MAX,
     "connections": 1_000_000,
     "in_doubt": 1_000_000_000,
+    "groups": GROUPS_MAX,
 }
 _TENANT = re.compile(r"[A-Za-z0-9._-]+")
 

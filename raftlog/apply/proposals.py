@@ -18,6 +18,7 @@ import msgspec
 from tallymq.txn.model.commands import (
     CloseMqttSession,
     Command,
+    CompactDeadLetters,
     Decide,
     OpenMqttSession,
     Prepare,
@@ -144,6 +145,8 @@ def command_bytes(command: Command) -> int:
         each = 2 * _PART_BYTES + len(command.topic) + len(command.site)
         parts_bytes = sum(each + 8 * len(batch.key_hashes) for batch in command.batches)
         return each + parts_bytes + _PART_BYTES * len(command.checkpoints)
+    if type(command) is CompactDeadLetters:
+        return _COMMAND_BYTES + (2 * _PART_BYTES + len(command.topic)) * len(command.batches)
     if type(command) in _WITH_VALUES:
         return _COMMAND_BYTES + len(encode(command))
     parts = (getattr(command, name, ()) for name in ("ranges", "checks", "offsets", "queue_shards"))

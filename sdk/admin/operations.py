@@ -41,6 +41,7 @@ RATE_MAX = 1_000_000_000
 QUEUES_MAX = 1_024
 RETENTION_BYTES_MAX = 1 << 62
 LEASE_MS_MIN, LEASE_MS_MAX = 1_000, 43_200_000
+FOREVER_MS = 36_500 * 86_400_000
 EXPIRES_AFTER_MS_MIN = 60_000
 UnknownGroup = REFUSAL_CLASSES[Error.UNKNOWN_GROUP]
 
@@ -276,6 +277,7 @@ class Operations(
         lease: Duration | None = None,
         paused: bool | None = None,
         expire_after: Duration | Literal["never"] | None = None,
+        keep_dead_letters: Duration | Literal["forever", "default"] | None = None,
         max_rate: int | None = None,
         timeout_s: float | None = None,
     ) -> Group:
@@ -287,6 +289,7 @@ class Operations(
             lease: The lease of consumers that ask for none, 1 s to 12 h.
             paused: True stops new deliveries, and False resumes them. Consumers stay connected and can acknowledge.
             expire_after: Delete the group once it has had no consumer for this long (at least a minute), or "never".
+            keep_dead_letters: How long all its dead letters are kept (at least a minute), "forever" or "default".
             max_rate: The most messages that the cluster delivers to the group per second; 0 removes the limit.
             timeout_s: Overrides the client's timeout.
 
@@ -297,7 +300,10 @@ class Operations(
             tally.admin.create_group("bank-b", retry=Retry(5, "1s..1m"))
         """
         check_name(name, "Consumer group")
-        changes, options = _group_settings(retry, lease), _group_options(paused, expire_after, max_rate)
+        changes, options = (
+            _group_settings(retry, lease),
+            _group_options(paused, expire_after, keep_dead_letters, max_rate),
+        )
         if options.ListFields():
             request = pb.UpdateGroupRequest(name=name, create=True, settings=changes, options=options)
             return await self._update_group(request, timeout_s)
@@ -317,6 +323,7 @@ class Operations(
         lease: Duration | None = None,
         paused: bool | None = None,
         expire_after: Duration | Literal["never"] | None = None,
+        keep_dead_letters: Duration | Literal["forever", "default"] | None = None,
         max_rate: int | None = None,
         tags: str | None = None,
         where: str | None = None,
@@ -331,6 +338,7 @@ class Operations(
             lease: The lease of consumers that ask for none, 1 s to 12 h.
             paused: True stops new deliveries, and False resumes them. Consumers stay connected and can acknowledge.
             expire_after: Delete the group once it has had no consumer for this long (at least a minute), or "never".
+            keep_dead_letters: How long all its dead letters are kept (at least a minute), "forever" or "default".
             max_rate: The most messages that the cluster delivers to the group per second; 0 removes the limit.
             tags: With `topic`: deliver only messages with one of these tags, as in "a || b"; "*" for any.
             where: With `topic`: deliver only messages whose headers meet this SQL-92 condition; "" for all.
@@ -352,7 +360,10 @@ class Operations(
         if topic is not None:
             check_name(topic, "Topic")
         check_name(name, "Consumer group")
-        changes, options = _group_settings(retry, lease), _group_options(paused, expire_after, max_rate)
+        changes, options = (
+            _group_settings(retry, lease),
+            _group_options(paused, expire_after, keep_dead_letters, max_rate),
+        )
         for field, text in (("tags", tags), ("where", where)):
             if text is not None:
                 setattr(options, field, filter_text(field, text))
@@ -583,7 +594,9 @@ def _set_limits(message: pb.UpdateTopicRequest | pb.GroupOptions, paused: bool |
         message.max_rate = max_rate
 
 
-def _group_options(paused: bool | None, expire_after: Duration | None, max_rate: int | None) -> pb.GroupOptions:
+def _group_options(
+    paused: bool | None, expire_after: Duration | None, keep_dead_letters: Duration | None, max_rate: int | None
+) -> pb.GroupOptions:
     """Validate the given options. Those that were not given are absent."""
     options = pb.GroupOptions()
     _set_limits(options, paused, max_rate)
@@ -593,6 +606,14 @@ def _group_options(paused: bool | None, expire_after: Duration | None, max_rate:
         if (after_ms := duration_ms("expire_after", expire_after)) < EXPIRES_AFTER_MS_MIN:
             raise ConfigurationError(f'expire_after is at least a minute, or "never", not {expire_after}.')
         options.expires_after_ms = after_ms
+    if keep_dead_letters in ("forever", "default"):
+        options.dead_letters_kept_ms = FOREVER_MS if keep_dead_letters == "forever" else 0
+    elif keep_dead_letters is not None:
+        if not EXPIRES_AFTER_MS_MIN <= (kept_ms := duration_ms("keep_dead_letters", keep_dead_letters)) <= FOREVER_MS:
+            raise ConfigurationError(
+                f'keep_dead_letters is a minute to 100 years, "forever" or "default", not {keep_dead_letters}.'
+            )
+        options.dead_letters_kept_ms = kept_ms
     return options
 
 

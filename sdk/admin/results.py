@@ -140,6 +140,7 @@ class GroupOptions:
         max_rate: The most messages delivered per second; None for no limit.
         tags: The tags of the filter on a topic; empty for any.
         where: Its condition on headers; empty for none.
+        keep_dead_letters: How long dead letters are kept, where 100 years stand for ever; None for the default.
     """
 
     paused: bool
@@ -147,6 +148,7 @@ class GroupOptions:
     max_rate: int | None
     tags: str = ""
     where: str = ""
+    keep_dead_letters: timedelta | None = None
 
 
 @result
@@ -377,4 +379,5 @@ def _group_options_of(options: pb.GroupOptions) -> GroupOptions:
         max_rate=options.max_rate or None,
         tags=options.tags,
         where=options.where,
+        keep_dead_letters=timedelta(milliseconds=options.dead_letters_kept_ms) or None,
     )

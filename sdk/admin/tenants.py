@@ -16,10 +16,11 @@ class Quotas:
     Attributes:
         messages_per_second: Messages that are published or prepared.
         bytes_per_second: Their encoded size.
-        stored_bytes: The size of one replica of the tenant's messages, also for a user.
+        stored_bytes: One replica of the tenant's messages, dead letters and MQTT state, also for a user.
         topics: The tenant's topics, also for a user.
         connections: Connections that produce or subscribe, on each node or gateway.
         in_doubt: Half messages that are not decided yet.
+        groups: The tenant's consumer groups. Only a tenant has this limit.
     """
 
     messages_per_second: int
@@ -28,6 +29,7 @@ class Quotas:
     topics: int
     connections: int
     in_doubt: int
+    groups: int = 0
 
 
 class QuotaChanges(TypedDict, total=False):
@@ -39,6 +41,7 @@ class QuotaChanges(TypedDict, total=False):
     topics: int | None
     connections: int | None
     in_doubt: int | None
+    groups: int | None
 
 
 @result

@@ -14,6 +14,7 @@ from tallymq.cli.values import duration, rate, valid_text
 from tallymq.proto import admin_pb2 as admin
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+_FOREVER_MS = 36_500 * 86_400_000
 
 
 def _between(low_ms: int, high_ms: int) -> Callable[[str], int]:
@@ -26,7 +27,18 @@ def _between(low_ms: int, high_ms: int) -> Callable[[str], int]:
 
 
 def _expiry(text: str) -> int:
-    return 0 if text.strip().lower() in ("never", "off") else _between(60_000, 36_500 * 86_400_000)(text)
+    return 0 if text.strip().lower() in ("never", "off") else _between(60_000, _FOREVER_MS)(text)
+
+
+def _kept(text: str) -> int:
+    words = {"forever": _FOREVER_MS, "default": 0}
+    return words[word] if (word := text.strip().lower()) in words else _between(60_000, _FOREVER_MS)(text)
+
+
+def _kept_text(kept_ms: object) -> str:
+    if not kept_ms or not isinstance(kept_ms, int):
+        return "-"
+    return "forever" if kept_ms == _FOREVER_MS else duration_text(kept_ms)
 
 
 def _duration_flag(flag: str, field: str, kind: Callable[[str], int], text: str) -> Callable[[Function], Function]:
@@ -44,6 +56,12 @@ group_flags = parameters(
     _duration_flag(
         "--expire-after", "expires_after_ms", _expiry, "Delete it after so long without consumers, or `never`."
     ),
+    _duration_flag(
+        "--keep-dead-letters",
+        "dead_letters_kept_ms",
+        _kept,
+        "Keep all its dead letters so long, `forever` or `default`.",
+    ),
     click.option(
         "--tags", type=valid_text, metavar="TAGS", help="With --topic: only these tags, `a || b`; `*` clears."
     ),
@@ -60,6 +78,7 @@ OPTION_COLUMNS = (
     Column("PAUSED", "paused"),
     Column("MAX RATE", "max_rate", show_rate),
     Column("EXPIRES AFTER", "expires_after_ms", lambda ms: duration_text(ms) if ms and isinstance(ms, int) else "-"),
+    Column("KEEPS DEAD LETTERS", "dead_letters_kept_ms", _kept_text),
 )
 FILTER_COLUMNS = (Column("TAGS", "tags"), Column("WHERE", "where"))
 

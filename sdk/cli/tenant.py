@@ -49,10 +49,11 @@ _number = "{:,}".format
 _QUOTAS = (
     _Quota("messages_per_second", "--max-rate", "N", rate, "MESSAGES/S", _number, "New messages per second"),
     _Quota("bytes_per_second", "--max-byte-rate", "SIZE", _byte_rate, "BYTES/S", size_text, "New bytes per second"),
-    _Quota("stored_bytes", "--max-stored", "SIZE", _size, "STORED", size_text, "Size of the tenant's messages"),
+    _Quota("stored_bytes", "--max-stored", "SIZE", _size, "STORED", size_text, "All that the tenant stores"),
     _Quota("topics", "--max-topics", "N", _count, "TOPICS", _number, "The tenant's topics"),
     _Quota("connections", "--max-connections", "N", _count, "CONNECTIONS", _number, "Connections per node or gateway"),
     _Quota("in_doubt", "--max-in-doubt", "N", _count, "IN DOUBT", _number, "Undecided half messages"),
+    _Quota("groups", "--max-groups", "N", _count, "GROUPS", _number, "Consumer groups, for a tenant only"),
 )
 QUOTA_COLUMNS = (Column("NAME", "name"), *(Column(each.title, each.field, each.show, right=True) for each in _QUOTAS))
 USAGE_COLUMNS = (Column("NAME", "name"), *(Column(each.title, each.field, right=True) for each in _QUOTAS))

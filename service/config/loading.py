@@ -80,8 +80,17 @@ def load(file: Path | None, environment: Mapping[str, str], options: Mapping[str
         defaults["node"] = _gateway_name(given["listen"].value if "listen" in given else defaults["listen"])
     values = {**defaults, **{key: each.value for key, each in given.items()}}
     warnings = tuple(each.warning for each in given.values() if each.warning)
+    explicit, kept = frozenset(given), given.get("dead_letters_kept_ms")
+    if (
+        values["joins"]
+        and kept
+        and kept.value == defaults["dead_letters_kept_ms"]
+        and kept.where.startswith(f"{file}, ")
+    ):
+        # Joining writes the cluster's value into the file, even if nobody has set it.
+        explicit -= {"dead_letters_kept_ms"}
     of_features = {setting.key: values.pop(setting.key) for setting in FEATURE_SETTINGS}
-    settings = ServerSettings(**values, of_features=of_features, explicit_keys=frozenset(given), warnings=warnings)
+    settings = ServerSettings(**values, of_features=of_features, explicit_keys=explicit, warnings=warnings)
     if "heartbeat_ms" not in given:
         # Shortening the election timeout should not require changing the heartbeat too.
         settings = replace(settings, heartbeat_ms=min(settings.heartbeat_ms, settings.election_ms_min // 2))

@@ -176,7 +176,12 @@ CORE_SETTINGS: tuple[Setting, ...] = (
     ),
     _integer("trim_batches_max", 1_000, "batches", 1, 100_000, "Batches removed per trim of a queue, capped at 4,096."),
     _integer(
-        "dead_letters_kept_ms", 1_209_600_000, "ms", 0, 3_153_600_000_000, "Time dead letters are kept; 0: for ever."
+        "dead_letters_kept_ms",
+        1_209_600_000,
+        "ms",
+        0,
+        3_153_600_000_000,
+        "Time dead letters are kept; 0: for ever. Unless it is set, those of transactions never expire.",
     ),
     _integer("audit_kept_ms", 7_776_000_000, "ms", 60_000, 3_153_600_000_000, "Time audit records are kept."),
     _integer("audit_records_max", 50_000, "records", 100, 1_000_000, "Audited changes kept, and as many denials."),

@@ -1,75 +1,159 @@
-"""Deletes dead letters after their retention time. Each shard's leader scans for them periodically.
+"""Expires dead letters, warns before that, and compacts those that outlive their topic's retention.
 
-The state machine decides what a command deletes. This module only decides when to propose one, and its size.
+Each shard's leader scans its dead letters periodically. The state machine knows no retention time: the leader names the
+offsets to delete.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from time import monotonic
 
 import structlog
 
+from tallymq.service.controllers.dead_letter_compaction import compact
+from tallymq.service.controllers.dead_letter_counts import SHOWN_MAX
 from tallymq.service.core.admin.groups.handlers import DROPPED_AT_ONCE
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import POSITIONS_AT_ONCE
+from tallymq.service.core.upgrade import enable_version
+from tallymq.service.observability.metrics import Samples
+from tallymq.txn.consumption.group_options import dead_letters_kept_ms, expires_after_ms
 from tallymq.txn.model.answers import GroupPosition
-from tallymq.txn.model.commands import DropDeadLetters, machine_version
-from tallymq.txn.model.outcomes import DeadLettersDropped
-from tallymq.txn.queries import lookup
+from tallymq.txn.model.commands import DiscardDeadLetters
+from tallymq.txn.model.outcomes import DeadLettersRemoved
+from tallymq.txn.model.state import DeadState
+from tallymq.txn.queries import dead_letters, lookup
 
 INTERVAL_MS = 300_000
 """Interval between scans. It can be long, because dead letters are kept for days."""
+WARNING_MS = 3 * 86_400_000
+"""A dead letter counts as expiring for this long before it is deleted."""
+PAGE = 256
+NEVER_MS = 1 << 63
 
 log = structlog.get_logger("tallymq.service.controllers.dead_letters")
 
 
-class ShardDeadLetters:
-    """Scans one shard while this node leads it. All shards are due at the same times, so `lock` serializes them.
+@dataclass
+class Expiry:
+    """What the shards of a node share. `kept_ms` is the cluster's setting, where 0 means for ever.
 
-    `kept_ms` counts from when a message became a dead letter; 0 keeps them forever.
+    Unless that `is_explicit`, it applies only to messages that were published outside a transaction.
     """
 
-    def __init__(self, cluster: Cluster, shard: Shard, kept_ms: int, lock: asyncio.Lock) -> None:
+    kept_ms: int
+    is_explicit: bool
+    expired: int = 0
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """All shards are due at the same times, so they read in turn."""
+
+    def due_ms(self, dead: DeadState, group_kept_ms: int) -> int:
+        """Return when dead letters expire."""
+        kept_ms = group_kept_ms or (self.kept_ms if self.is_explicit or dead.entry.source.is_plain else 0)
+        return dead.time_ms + kept_ms if kept_ms else NEVER_MS
+
+    def note(self, count: int, group: str, **details: object) -> None:
+        """Log and count dead letters that were deleted for their age, or with an expired group."""
+        if count:
+            self.expired += count
+            log.warning("dead letters expired and were deleted", group=group, count=count, **details)
+
+
+class ShardDeadLetters:
+    """Scans one shard while this node leads it."""
+
+    def __init__(self, cluster: Cluster, shard: Shard, expiry: Expiry) -> None:
         self._cluster = cluster
         self._shard = shard
-        self._kept_ms = kept_ms
-        self._lock = lock
+        self._expiry = expiry
         self._after = b""
+        self._found: dict[GroupPosition, int] = {}
+        self._expiring: dict[GroupPosition, int] = {}
         self.alarm = Alarm(lambda: shard.clock_ms, self._scan, log.bind(work="dead letters", shard=shard.number))
+
+    @property
+    def expiring(self) -> Mapping[GroupPosition, int]:
+        """The dead letters that expire within `WARNING_MS`, as of the last scan."""
+        return self._expiring if self._shard.is_leader else {}
 
     async def _scan(self) -> None:
         """Scan all group positions. After an error the next scan resumes from the same page."""
-        if not self._kept_ms:
-            return
-        until_ms = self._shard.clock_ms - self._kept_ms
         after: bytes | None = self._after
         while after is not None and self._shard.is_leader:
             self._after = after
-            async with self._lock:
-                await asyncio.sleep(0)
-                positions, after = lookup.dead_letters_past(self._shard.view, until_ms, after, POSITIONS_AT_ONCE)
+            await self._take_turn()
+            positions, after = dead_letters.positions(self._shard.view, after, POSITIONS_AT_ONCE)
             for position in positions:
-                await self._drop(position, until_ms)
-        self._after = b""
+                if expiring := await self._visit(position):
+                    self._found[position] = expiring
+        self._after, self._expiring, self._found = b"", self._found, {}
         self.alarm.set_due(self._shard.clock_ms + INTERVAL_MS)
 
-    async def _drop(self, position: GroupPosition, until_ms: int) -> None:
-        """Delete the expired dead letters of one group on one queue, if all members support the command.
+    async def _take_turn(self) -> None:
+        async with self._expiry.lock:
+            await asyncio.sleep(0)
+
+    async def _visit(self, position: GroupPosition) -> int:
+        """Expire or compact the dead letters of one group on one queue. Return how many will expire soon."""
+        shard, start, expiring = self._shard, 0, 0
+        while shard.is_leader and (page := dead_letters.stored(shard.view, position, start, PAGE)):
+            group, now_ms = lookup.group(shard.view, position.group), shard.clock_ms
+            assert group is not None, "`stored` finds nothing of a deleted group"
+            kept_ms, expired, kept = dead_letters_kept_ms(group, position.topic), list[int](), list[DeadState]()
+            # An abandoned group takes its dead letters with it.
+            group_ends_ms = (
+                lookup.kept_until_ms(self._cluster.metadata.view, group.name) if expires_after_ms(group) else NEVER_MS
+            )
+            for dead in page:
+                due_ms, offsets = self._expiry.due_ms(dead, kept_ms), dead_letters.offsets_of(dead)
+                if due_ms <= now_ms:
+                    expired += offsets
+                else:
+                    kept.append(dead)
+                    expiring += len(offsets) if min(due_ms, group_ends_ms) <= now_ms + WARNING_MS else 0
+                start = offsets[-1] + 1
+            await self._expire(position, expired)
+            await self._compact(position, kept)
+            await self._take_turn()
+        return expiring
+
+    async def _expire(self, position: GroupPosition, offsets: Sequence[int]) -> None:
+        """Delete dead letters, if all nodes support the command.
 
         There may be millions and no client waits, so pause after each command for as long as it took.
         """
-        command = DropDeadLetters(
-            position.group, position.topic, position.topic_id, position.queue, until_ms, DROPPED_AT_ONCE
-        )
-        if not self._cluster.members_support(self._shard, machine_version([command])):
+        if not offsets or not await enable_version(self._cluster, self._shard):
             return
-        now_s = asyncio.get_running_loop().time
-        began_s = now_s()
-        # The command is rejected if the group or topic is being deleted, which also deletes its dead letters.
-        while isinstance(result := await self._cluster.ask(self._shard, command), DeadLettersDropped):
-            if result.complete:
-                return
-            await asyncio.sleep(now_s() - began_s)
-            began_s = now_s()
+        group, topic, queue = position.group, position.topic, position.queue
+        for start in range(0, len(offsets), DROPPED_AT_ONCE):
+            began_s, part = monotonic(), tuple(offsets[start : start + DROPPED_AT_ONCE])
+            result = await self._cluster.ask(
+                self._shard, DiscardDeadLetters(group, topic, position.topic_id, queue, part)
+            )
+            # The command is rejected if the group or topic is being deleted, which also deletes its dead letters.
+            if isinstance(result, DeadLettersRemoved):
+                self._expiry.note(result.count, group, topic=topic, queue=queue, offsets=f"{part[0]}-{part[-1]}")
+            await asyncio.sleep(monotonic() - began_s)
+
+    async def _compact(self, position: GroupPosition, kept: Sequence[DeadState]) -> None:
+        """A full disk or a damaged body must not stop the expiry of other dead letters. The next scan tries again."""
+        try:
+            await compact(self._cluster, self._shard, position, kept)
+        except Refused as refused:
+            log.info("cannot compact dead letters yet", group=position.group, topic=position.topic, error=refused.name)
+
+
+def expiring_samples(shards: Mapping[int, ShardDeadLetters]) -> Samples:
+    """Return the largest counts of dead letters that expire soon, by group and topic."""
+    counts = Counter[tuple[str, str]]()
+    for shard in shards.values():
+        for position, count in shard.expiring.items():
+            counts[position.group, position.topic] += count
+    return [({"group": group, "topic": topic}, count) for (group, topic), count in counts.most_common(SHOWN_MAX)]

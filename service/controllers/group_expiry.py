@@ -10,6 +10,7 @@ import asyncio
 
 import structlog
 
+from tallymq.service.controllers.dead_letters import Expiry
 from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
@@ -17,7 +18,7 @@ from tallymq.service.core.consume.presence import Usage
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.messaging import Messaging
-from tallymq.service.core.replica_queries import group_pages
+from tallymq.service.core.replica_queries import group_pages, group_queues
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.model.commands import ExpireGroup
 from tallymq.txn.queries import lookup
@@ -35,7 +36,8 @@ log = structlog.get_logger("tallymq.service.controllers.group_expiry")
 class GroupExpiry:
     """Scans periodically while some group can expire."""
 
-    def __init__(self, cluster: Cluster, router: Router) -> None:
+    def __init__(self, cluster: Cluster, router: Router, dead_letters: Expiry) -> None:
+        self._dead_letters = dead_letters
         self._cluster = cluster
         self._router = router
         self.alarm = Alarm(cluster.now_ms, self._scan, log.bind(work="group expiry"))
@@ -85,6 +87,17 @@ class GroupExpiry:
         if needed_ms > max(kept_ms, now_ms):
             await self._cluster.ask(metadata, ExpireGroup(name, needed_ms + lifetime_ms // SLACK_DIVISOR))
         elif max(kept_ms, self._settled_ms) <= now_ms:
+            dead_letters = await self._count_dead_letters(name)
             await self._cluster.ask(metadata, ExpireGroup(name, 0))
             if lookup.group(metadata.view, name) is None:
                 log.warning("abandoned group expired and was deleted", group=name, expires_after_ms=lifetime_ms)
+                self._dead_letters.note(dead_letters, name)
+
+    async def _count_dead_letters(self, name: str) -> int:
+        count = 0
+        for shard in [*self._cluster.shards.values()]:
+            after = "", 0
+            while page := await self._cluster.query_time_sliced(group_queues, shard, name, *after):
+                count += sum(position.dead_letters for _, position in page if position is not None)
+                after = page[-1][0].topic, page[-1][0].queue
+        return count

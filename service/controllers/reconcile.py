@@ -22,7 +22,7 @@ from tallymq.service.controllers.removal import Removal
 from tallymq.service.core import leaderless
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.consume.groups import ensure_on_shard, is_unknown_to_metadata, put_group
+from tallymq.service.core.consume.groups import copy_to_shard, is_unknown_to_metadata, put_group
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import group_pages, group_pages_of, has_group_remnants, topic_pages
@@ -30,7 +30,7 @@ from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.topic_groups import groups_of, is_deleted
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.model.answers import GroupInfo, GroupRecord, TopicInfo
-from tallymq.txn.model.commands import Command, PutGroup
+from tallymq.txn.model.commands import Command, PutGroup, machine_version
 from tallymq.txn.model.types import NO_OPTIONS
 from tallymq.txn.queries import lookup
 
@@ -148,7 +148,7 @@ class Reconciler:
             for group in groups if number not in joined else ():
                 # A group that was deleted meanwhile must not be created again.
                 if not is_deleted(self._cluster, group):
-                    await ensure_on_shard(self._cluster, shard, group)
+                    await copy_to_shard(self._cluster, shard, group)
             joined.add(number)
             commands.append((shard, ensure_command(topic, queue, metadata_index, groups)))
         # A queue can be split only once the queues that it splits into exist.
@@ -171,7 +171,7 @@ class Reconciler:
                     ]
                     if any(command.sets_policies or command.options_version for command in differing):
                         # The policies or options were committed, so all nodes support them.
-                        await enable_version(self._cluster, shard)
+                        await enable_version(self._cluster, shard, machine_version(differing))
                     await self._propose_all([(shard, command) for command in differing])
                     await asyncio.sleep(0)
             synced.groups.update({record.name: record for record in groups})

@@ -44,6 +44,25 @@ class RemoteQueries(Protocol):
         """Return the answer of a shard's leader. Raises Refused."""
 
 
+class Charges(Protocol):
+    """Applies the quotas on what tenants store. Implemented, and described, in `quotas.charges`."""
+
+    def admit(self, shard: Shard, command: Command) -> Sequence[tuple[str, int]]:
+        """Return the bytes that a command stores, by tenant. Raises Refused."""
+
+    def count(self, sizes: Sequence[tuple[str, int]]) -> None:
+        """Count what `admit` returned."""
+
+    def full(self, name: str, principal: str) -> str:
+        """Return the subject whose quota keeps a principal from storing more under a name, or ""."""
+
+    def require_space(self, name: str, principal: str) -> None:
+        """Raise Refused if `full` finds a subject."""
+
+    def admit_group(self, name: str) -> None:
+        """Raise Refused unless a group exists or may be created."""
+
+
 class Cluster:
     """Looks up shards, nodes and topics, and proposes commands."""
 
@@ -67,6 +86,8 @@ class Cluster:
         self.layout = Layout()
         """The newest layout that this node has applied. The wiring keeps this current."""
         self.remote_shards: RemoteQueries | None = None
+        self.charges: Charges | None = None
+        """Set while there are tenants or quotas."""
         self.leaderless = Leaderless(host)
         self.query_slice = SharedTimeSlice()
         self.nodes: tuple[NodeAddress, ...] = ()
@@ -281,12 +302,16 @@ class Cluster:
         """Propose a command. Raises Refused if it certainly was not proposed; the future may raise raftlog errors."""
         if not shard.is_leader:
             raise self.not_leader(shard)
+        sizes = () if self.charges is None else self.charges.admit(shard, command)
         try:
-            return shard.propose(command, bodies)
+            future = shard.propose(command, bodies)
         except raftlog_errors.NotLeader:
             raise self.not_leader(shard) from None
         except raftlog_errors.RaftLogError as error:
             raise from_exception(error) from error
+        if sizes and self.charges is not None:
+            self.charges.count(sizes)
+        return future
 
     def error_of(self, shard: Shard, error: BaseException) -> Refused:
         """Return the error to report when a proposal to `shard` failed with `error`."""

@@ -14,7 +14,7 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.access import PolicyKeeper
 from tallymq.service.controllers.balancing import LeaderBalancer
 from tallymq.service.controllers.dead_letter_counts import DeadLetterCounts
-from tallymq.service.controllers.dead_letters import ShardDeadLetters
+from tallymq.service.controllers.dead_letters import Expiry, ShardDeadLetters, expiring_samples
 from tallymq.service.controllers.group_expiry import GroupExpiry
 from tallymq.service.controllers.monitor import Monitor, disk_full_ms
 from tallymq.service.controllers.node_drain import NodeDrain
@@ -223,16 +223,20 @@ class Parts:
         self.retention = PerShard(
             cluster.shards, lambda shard: ShardRetention(cluster, shard, interval_ms, batches_max)
         )
-        kept_ms, lock = settings.dead_letters_kept_ms, asyncio.Lock()
-        self.dead_letters = PerShard(cluster.shards, lambda shard: ShardDeadLetters(cluster, shard, kept_ms, lock))
+        expiry = Expiry(settings.dead_letters_kept_ms, "dead_letters_kept_ms" in settings.explicit_keys)
+        self.dead_letters = PerShard(cluster.shards, lambda shard: ShardDeadLetters(cluster, shard, expiry))
+        self.metrics.total("tallymq_dead_letters_expired", "Dead letters that expired", lambda: expiry.expired)
+        expiring = partial(expiring_samples, self.dead_letters)
+        self.metrics.gauge("tallymq_dead_letters_expiring", "Dead letters that expire within three days", expiring)
         self.dead_letter_counts = DeadLetterCounts(cluster)
         self.registry = Registry(cluster, cluster.nodes, has_members=bool(settings.members))
         self.placing = PlacementController(cluster, self._absences)
         self.balancing = LeaderBalancer(cluster, settings.balance_interval_ms, settings.election_ms_min, random)
         self.node_drain = NodeDrain(cluster, has_ca_key=settings.peer_ca_key is not None)
         self.resets = Resets(cluster)
-        self.quotas = Exchange(cluster, self._enforcer, admin.tenants.accounts.ledger, connections, self.rpc)
-        self.group_expiry = GroupExpiry(cluster, router)
+        ledger = admin.tenants.accounts.ledger
+        self.quotas = Exchange(cluster, self._enforcer, self.metrics, ledger, connections, self.rpc)
+        self.group_expiry = GroupExpiry(cluster, router, expiry)
         self.policy_keeper = PolicyKeeper(cluster, self.authorizer, self.rpc)
         self.monitor = Monitor(cluster, traffic, lags, self.dead_letter_counts, admin.monitoring)
         self.stalled_groups = StalledGroups(cluster, self.checks.producers, lags, router, self.metrics, traffic)

@@ -14,10 +14,10 @@ from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.draft import decode
 from tallymq.txn.model.state import GroupState
 from tallymq.txn.model.types import View
-from tallymq.txn.queries import lookup
+from tallymq.txn.queries import lookup, quotas
 from tests.simulator.handle import Handle
 from tests.simulator.node import Node
-from tests.support.reference_counts import count_all
+from tests.support.reference_counts import count_all, wrong_usage
 
 PLENTY = 1 << 30
 AT_A_PLACE = (*(kind.letter for kind in OF_QUEUE), keys.WAITING)
@@ -80,3 +80,5 @@ def _of_groups(view: View) -> Iterator[str]:
 def _of_bodies(view: View) -> Iterator[str]:
     if view.range(keys.BODIES, keys.end_of(keys.BODIES), PLENTY) != count_all(view):
         yield "the bodies that are kept are not those that something refers to"
+    if quotas.is_counted(view) and wrong_usage(view):
+        yield "the usage counters are not the sum of what is stored"

@@ -2,7 +2,8 @@
 
 The group "giving-up" turns many deliveries into dead letters, and an operator redrives them run after run, repeating
 every call whose outcome is unknown. In the end that group must have acknowledged every stored message. The group
-"bystander" must notice nothing.
+"bystander" must notice nothing. Between the runs, the operator trims the queues, has the leaders compact the dead
+letters, counts the shards' usage, and opens and deletes MQTT sessions, which count too.
 """
 
 from collections import defaultdict
@@ -15,7 +16,15 @@ from tallymq.proto.broker_logic.dead_letters import PLACE, Place
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.errors import Refused
-from tallymq.txn.model.commands import Acknowledge, LeasedRange, NegativeAcknowledge
+from tallymq.txn.model.commands import (
+    Acknowledge,
+    CountUsage,
+    DeleteMqttSession,
+    LeasedRange,
+    NegativeAcknowledge,
+    OpenMqttSession,
+    TrimQueue,
+)
 from tallymq.txn.model.outcomes import RangesDone
 from tests.simulator.calls import Script
 from tests.simulator.growth import WHO, GrowthClient, Ledger, Steps
@@ -88,8 +97,19 @@ class RedriveClient(GrowthClient):
         while not ledger.is_finished(WORKER):
             for _ in range(8):
                 yield self._think()
+            yield from self._maintain(made.topic.topic_id)
             ledger.runs += 1
             yield from self._redrive()
+
+    def _maintain(self, topic_id: int) -> Steps:
+        chance, name = self.chance, self.ledger.name
+        for queue, shard in enumerate(self.ledger.layouts[0]):
+            yield from self.submit(shard, TrimQueue(name, topic_id, queue, 1 << 40, 100))
+            yield from self._ask(shard, lambda service, shard=shard: service.dead_letters[shard]._scan())
+            yield from self.submit(shard, CountUsage(chance.choice((1, 3, 1_000))))
+        opened = OpenMqttSession(bytes([chance.randrange(3)]), "acme/", 1, self.ledger.runs, False, 1, b"will", 1)
+        for command in (opened, CountUsage(3), DeleteMqttSession(bytes([chance.randrange(3)]))):
+            yield from self.submit(METADATA_SHARD, command)
 
     def _redrive(self) -> Steps:
         # The service would choose a random run id, and a seed must repeat exactly.

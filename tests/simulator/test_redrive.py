@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallymq.txn.consumption import redrive, skipping
+from tallymq.txn.consumption import dead_letter, redrive, skipping
 from tests.simulator.run import run_with
 from tests.simulator.shape import SECOND_US, Shape, draw_faults
 from tests.simulator.world import World
@@ -11,10 +11,13 @@ pytestmark = pytest.mark.long
 SHAPE = Shape(chaos_us=20 * SECOND_US, producers=1, consumers=2, think_us=600_000, topics=1, redrives=True)
 
 
-def test_dead_letters_are_requeued_once_while_nodes_fail():
+def test_dead_letters_are_requeued_once_while_nodes_fail(monkeypatch):
+    compacted, runs_of = [], dead_letter.runs_of
+    monkeypatch.setattr(dead_letter, "runs_of", lambda dead: compacted.append(dead) or runs_of(dead))
     world = World(3, SHAPE, draw_faults(3, SHAPE))
     world.run()
     assert world.redrivers[0].ledger.redriven >= 5
+    assert compacted
 
 
 def test_a_message_that_is_requeued_twice_is_noticed(monkeypatch):

@@ -17,7 +17,7 @@ from tallymq.raftlog.node.shard import LeaderHint
 from tallymq.raftlog.settings import Member
 from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
 from tallymq.txn import machine
-from tallymq.txn.model.commands import Command, Entry, Prepare, Publish, StoreCopies
+from tallymq.txn.model.commands import Command, CompactDeadLetters, Entry, Prepare, Publish, StoreCopies
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, Delete, Effect, Put, Reference
 from tests.support.view import SortedView
@@ -142,7 +142,7 @@ class InstantShard:
         self.applied_index += 1
         self.stamped_ms = max(self.stamped_ms, self._host.now_ms())
         self.commands.append(command)
-        if isinstance(command, Publish | Prepare | StoreCopies):
+        if isinstance(command, Publish | Prepare | StoreCopies | CompactDeadLetters):
             assert len(bodies) == len(command.batches)
             for number, (batch, body) in enumerate(zip(command.batches, bodies, strict=True)):
                 assert batch.length == len(body)

@@ -1,12 +1,22 @@
-"""An independent count of the references to each Raft entry's bodies."""
+"""An independent count of the references to each Raft entry's bodies, and of the stored bytes."""
 
 from collections import Counter
 from collections.abc import Iterator
 
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import decode, encode
-from tallymq.txn.model.state import BodyState, DeadState, DelayedState, HalfState, HeldState, QueueEntry
-from tallymq.txn.model.types import View
+from tallymq.txn.model.state import (
+    BodyState,
+    DeadState,
+    DelayedState,
+    HalfState,
+    HeldState,
+    QueueEntry,
+    QueueState,
+    StoredBytes,
+)
+from tallymq.txn.model.types import Reference, View
+from tallymq.txn.mqtt import layout
 
 _CHUNK = 1_024
 
@@ -22,9 +32,43 @@ def count_all(view: View) -> list[tuple[bytes, bytes]]:
     return [(keys.body_key(index), encode(BodyState(count))) for index, count in sorted(counts.items())]
 
 
+def wrong_usage(view: View) -> dict[bytes, tuple[int, int]]:
+    """Recompute the usage counters from scratch. Return the stored and the right value of those that differ."""
+    wanted: Counter[bytes] = Counter()
+
+    def share(reference: Reference, packed: bytes) -> int:
+        return reference.length * int.from_bytes(packed, "little").bit_count() // reference.count
+
+    for key, dead in _pairs(view, keys.DEAD_LETTERS, DeadState):
+        wanted[keys.QUEUE_USAGE + key[1:13]] += share(dead.entry.source.reference, dead.outstanding)
+    for key, state in (*_pairs(view, keys.DELAYED, DelayedState), *_pairs(view, keys.HELD, HeldState)):
+        wanted[keys.QUEUE_USAGE + key[1:13]] += share(state.source.reference, state.selected)
+    for half in _all(view, keys.HALVES, HalfState):
+        reference, decided = half.source.reference, int.from_bytes(half.committed + half.rolled_back, "little")
+        if count := reference.count - decided.bit_count():
+            queue = decode(view.get(keys.queue_key(half.topic, half.queue)), QueueState)
+            place = keys.QUEUE_USAGE + keys.queue_id_of(queue.topic_id, half.queue)
+            wanted[place] += reference.length * count // reference.count
+    wills: Counter[bytes] = Counter()
+    for attached in _all(view, layout.ATTACHMENTS, layout.Attachment):
+        wills[attached.session] += len(attached.will)
+    for key, pending in _pairs(view, layout.WILLS, layout.PendingWill):
+        wills[key[2:-16]] += len(pending.will)
+    for key, session in _pairs(view, layout.SESSIONS, layout.Session):
+        if session.tenant:
+            wanted[keys.SESSION_USAGE + session.tenant.encode()] += 1_024 + len(session.progress) + wills[key[2:]]
+    prefixes = keys.QUEUE_USAGE, keys.SESSION_USAGE
+    stored = Counter({key: each.size for prefix in prefixes for key, each in _pairs(view, prefix, StoredBytes)})
+    return {key: (stored[key], wanted[key]) for key in {*stored, *wanted} if stored[key] != wanted[key]}
+
+
 def _all(view: View, letter: bytes, kind: type) -> Iterator:
+    return (value for _, value in _pairs(view, letter, kind))
+
+
+def _pairs(view: View, letter: bytes, kind: type) -> Iterator:
     start, end = letter, keys.end_of(letter)
     while pairs := view.range(start, end, _CHUNK):
-        for _, value in pairs:
-            yield decode(value, kind)
+        for key, value in pairs:
+            yield key, decode(value, kind)
         start = pairs[-1][0] + b"\0"

@@ -1,20 +1,25 @@
-"""Dead-letter expiry. A dead letter pins the bodies of its Raft entry until it is deleted.
+"""Deleting and compacting dead letters. A deleted one counts as acknowledged, even under one of its old leases.
 
-Dead letters are deleted from the lowest offset up, once they are as old as the command requires. After that they count
-as acknowledged, even for a consumer that still uses one of their old leases.
+A dead letter pins all the bodies of its Raft entry. Compaction points it to a copy of its own record instead, so that
+the rest can be reclaimed.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from msgspec.structs import replace
 
 from tallymq.txn.consumption.group import find_cursor
+from tallymq.txn.consumption.in_flight import span, spanning
 from tallymq.txn.consumption.removal import DEAD_LETTERS
+from tallymq.txn.messages import usage
 from tallymq.txn.model import bits, keys
-from tallymq.txn.model.commands import DropDeadLetters
+from tallymq.txn.model.commands import CompactDeadLetters, DropDeadLetters
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import DeadLettersDropped, Rejection
-from tallymq.txn.model.state import DeadState
+from tallymq.txn.model.outcomes import DeadLettersDropped, Done, Rejection
+from tallymq.txn.model.state import DeadState, QueueEntry
+from tallymq.txn.model.types import Reference
 
 
 def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Rejection:
@@ -39,8 +44,53 @@ def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Rejecti
     return DeadLettersDropped(dropped, left, complete=gone < wanted or left == 0)
 
 
-def first_dead_letter_ms(draft: Draft, cursor_id: bytes) -> int | None:
-    """Return when a group's lowest dead letter on a queue was dead-lettered, or None if it has none."""
-    start = keys.dead_key(cursor_id, 0)
-    first = draft.range(start, keys.end_of(start[:-8]), 1, DeadState)
-    return first[0][1].time_ms if first else None
+def compact(draft: Draft, command: CompactDeadLetters, batch_first: int) -> Done | Rejection:
+    """Point runs of dead letters to the command's batches. A run that has changed meanwhile is skipped."""
+    found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
+    if isinstance(found, Rejection):
+        return found
+    cursor_id = found[2]
+    for number, (batch, offset) in enumerate(zip(command.batches, command.offsets, strict=False), batch_first):
+        for last_offset, dead in list(spanning(draft, keys.dead_key(cursor_id, offset), offset + 1, DeadState)):
+            # Only the first run may be split off, because the spans of two values must not overlap.
+            first, record, count = next(runs_of(dead))
+            if (first, count) != (offset, batch.count):
+                continue
+            run, source = bits.full(count), dead.entry.source
+            reduce(draft, keys.dead_key(cursor_id, last_offset), dead, bits.unpack(dead.outstanding) ^ run)
+            reference = Reference(draft.index, number, batch.start, batch.length, batch.crc32c, count)
+            source = replace(source, reference=reference, first_position=source.first_position + record)
+            entry = replace(dead.entry, first_offset=offset, count=count, selected=b"", source=source)
+            copy = replace(dead, outstanding=bits.pack(run), entry=entry, is_compacted=True)
+            usage.put(draft, keys.dead_key(cursor_id, offset + count - 1), None, copy)
+            draft.need_body(draft.index)
+    return Done()
+
+
+def runs_of(dead: DeadState) -> Iterator[tuple[int, int, int]]:
+    """Yield the first offset, first record and length of each run in which both are consecutive."""
+    entry = dead.entry
+    for start, length in bits.runs(bits.unpack(dead.outstanding)):
+        offset = dead.first_offset + start
+        while length:
+            record = record_at(entry, offset)
+            count = min(length, next(bits.runs(bits.unpack(entry.selected) >> record))[1]) if entry.selected else length
+            yield offset, record, count
+            offset, length = offset + count, length - count
+
+
+def record_at(entry: QueueEntry, offset: int) -> int:
+    """Return the number within its batch of the record at one of an entry's offsets."""
+    rank = offset - entry.first_offset
+    return bits.find(bits.unpack(entry.selected), rank) if entry.selected else rank
+
+
+def reduce(draft: Draft, key: bytes, dead: DeadState, kept: int) -> None:
+    """Reduce the dead letters at a key to the bits `kept`."""
+    if not kept:
+        DEAD_LETTERS.remove(draft, key, dead)
+        return
+    usage.put(draft, key, dead, None)
+    first_offset, last_offset, kept = span(dead.first_offset, kept)
+    rest = replace(dead, first_offset=first_offset, outstanding=bits.pack(kept))
+    usage.put(draft, keys.dead_key(key[1:21], last_offset), None, rest)

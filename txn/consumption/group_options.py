@@ -62,3 +62,8 @@ def filter_on(group: GroupState | GroupInfo, topic: str) -> tuple[str, str]:
     """Return the tags and the condition of the group's filter on a topic. Both are empty if it has none."""
     options = options_of(group, topic)
     return options.tags, options.where
+
+
+def dead_letters_kept_ms(group: GroupState | GroupInfo, topic: str) -> int:
+    """Return how long a group keeps its dead letters on a topic; 0 if it leaves that to the cluster."""
+    return options_of(group, topic).dead_letters_kept_ms or options_of(group).dead_letters_kept_ms

@@ -15,8 +15,9 @@ from itertools import groupby
 
 from msgspec.structs import replace
 
+from tallymq.txn.consumption.dead_letter import record_at, reduce
 from tallymq.txn.consumption.group import find_cursor
-from tallymq.txn.consumption.in_flight import span, spanning
+from tallymq.txn.consumption.in_flight import spanning
 from tallymq.txn.consumption.replay_epoch import epoch_at
 from tallymq.txn.messages import hold_queue
 from tallymq.txn.messages.queue import append
@@ -58,12 +59,6 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
     return _remove(draft, command, requeue)
 
 
-def record_at(entry: QueueEntry, offset: int) -> int:
-    """Return the number within its batch of the record at one of an entry's offsets."""
-    rank = offset - entry.first_offset
-    return bits.find(bits.unpack(entry.selected), rank) if entry.selected else rank
-
-
 def _remove(
     draft: Draft, command: DiscardDeadLetters | RedriveDeadLetters, removed: _Removed
 ) -> DeadLettersRemoved | Rejection:
@@ -83,19 +78,9 @@ def _remove(
             named = offsets[bisect_left(offsets, offset) : done]
             if taken := [each for each in named if letters >> (each - dead.first_offset) & 1]:
                 removed(group.number, cursor, dead.entry, taken)
-                _keep(draft, cursor_id, last_offset, dead, letters ^ bits.of(e - dead.first_offset for e in taken))
+                kept = letters ^ bits.of(each - dead.first_offset for each in taken)
+                reduce(draft, keys.dead_key(cursor_id, last_offset), dead, kept)
                 count += len(taken)
     if count:
         draft.put(keys.cursor_key(cursor_id), replace(cursor, dead_letters=cursor.dead_letters - count))
     return DeadLettersRemoved(count)
-
-
-def _keep(draft: Draft, cursor_id: bytes, last_offset: int, dead: DeadState, kept: int) -> None:
-    """Reduce the dead letters from one queue entry to the bits `kept`."""
-    draft.delete(keys.dead_key(cursor_id, last_offset))
-    if not kept:
-        draft.release_body(dead.entry.source.reference.index)
-        return
-    first_offset, last_offset, kept = span(dead.first_offset, kept)
-    rest = replace(dead, first_offset=first_offset, outstanding=bits.pack(kept))
-    draft.put(keys.dead_key(cursor_id, last_offset), rest)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from tallymq.txn.consumption.in_flight import delete_range
-from tallymq.txn.messages import delayed_index
+from tallymq.txn.messages import delayed_index, usage
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.mirror import MirrorPosition
@@ -46,18 +46,18 @@ def _in_flight(draft: Draft, key: bytes, in_flight: InFlightRange) -> None:
 def _delayed(draft: Draft, key: bytes, delayed: DelayedState) -> None:
     delayed_index.forget_at(draft, draft.stamped_ms, delayed.source, bits.unpack(delayed.selected))
     due_ms, (index, batch) = keys.number_at(key, 13), keys.half_name(key)
-    draft.delete(key)
+    usage.put(draft, key, delayed, None)
     draft.release_body(index)
     draft.delete(keys.timer_key(due_ms, keys.Timer.DELAYED, key[1:13] + keys.half_part(index, batch)))
 
 
-def _held(draft: Draft, key: bytes, _: HeldState) -> None:
-    draft.delete(key)
+def _held(draft: Draft, key: bytes, held: HeldState) -> None:
+    usage.put(draft, key, held, None)
     draft.release_body(keys.half_name(key)[0])
 
 
 def _dead(draft: Draft, key: bytes, dead: DeadState) -> None:
-    draft.delete(key)
+    usage.put(draft, key, dead, None)
     draft.release_body(dead.entry.source.reference.index)
 
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import growth, key_lock, removal
+from tallymq.txn.consumption import dead_letter, growth, key_lock, removal
 from tallymq.txn.consumption.group import present
-from tallymq.txn.consumption.in_flight import has_in_flight, span
+from tallymq.txn.consumption.in_flight import has_in_flight
 from tallymq.txn.consumption.replay_epoch import with_epoch
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, keys
@@ -73,12 +73,7 @@ def _clear(draft: Draft, cursor_id: bytes, cursor: CursorState, limit: int) -> i
         letters = bits.unpack(dead.outstanding)
         kept = letters & bits.full(max(cursor.next_offset - dead.first_offset, 0))
         dropped.append((letters ^ kept).bit_count())
-        if not kept:
-            removal.DEAD_LETTERS.remove(draft, key, dead)
-            return
-        draft.delete(key)
-        _, last_offset, kept = span(dead.first_offset, kept)
-        draft.put(keys.dead_key(cursor_id, last_offset), replace(dead, outstanding=bits.pack(kept)))
+        dead_letter.reduce(draft, key, dead, kept)
 
     left_from = cursor.clearing_from
     if left_from:

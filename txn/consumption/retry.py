@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from tallymq.txn.consumption import key_lock
 from tallymq.txn.consumption.group import backoff_ms, on_topic
 from tallymq.txn.consumption.in_flight import entries_at, in_runs, put_range, span
+from tallymq.txn.messages import usage
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlightRange
@@ -97,5 +98,5 @@ def store_dead_letters(draft: Draft, cursor_id: bytes, in_flight: InFlightRange,
         dead_first, dead_last, here = span(first_offset, here)
         kept = replace(entry, key_hashes=b"") if entry.key_hashes else entry
         dead = DeadState(dead_first, bits.pack(here), in_flight.attempt, reason, draft.stamped_ms, kept)
-        draft.put(keys.dead_key(cursor_id, dead_last), dead)
+        usage.put(draft, keys.dead_key(cursor_id, dead_last), None, dead)
         draft.need_body(entry.source.reference.index)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.messages import delayed_index, queue
+from tallymq.txn.messages import delayed_index, queue, usage
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import CancelDelayed
 from tallymq.txn.model.draft import Draft
@@ -66,9 +66,9 @@ def _take_out(draft: Draft, entry: DelayedId, delayed: DelayedState, record: int
     if left:
         at = (left & bits.full(record)).bit_count() << 3
         key_hashes = delayed.key_hashes[:at] + delayed.key_hashes[at + 8 :]
-        draft.put(key, replace(delayed, selected=bits.pack(left), key_hashes=key_hashes))
+        usage.put(draft, key, delayed, replace(delayed, selected=bits.pack(left), key_hashes=key_hashes))
         return
-    draft.delete(key)
+    usage.put(draft, key, delayed, None)
     draft.release_body(entry.index)
     rest = entry.queue_id + keys.half_part(entry.index, entry.batch)
     draft.delete(keys.timer_key(entry.due_ms, keys.Timer.DELAYED, rest))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.messages import delayed_index, hold_queue, placement
+from tallymq.txn.messages import delayed_index, hold_queue, placement, usage
 from tallymq.txn.messages.queue import append, load
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
@@ -43,7 +43,7 @@ def delay(draft: Draft, topic: str, number: int, source: Source, later: dict[int
         known = bits.unpack(before.selected) if before is not None else 0
         packed = _merged(before.key_hashes if before is not None else b"", known, selected, key_hashes)
         stored = placement.narrowed(source, known | selected) if len(source.priorities) > 1 else source
-        draft.put(key, DelayedState(topic, bits.pack(known | selected), stored, packed))
+        usage.put(draft, key, before, DelayedState(topic, bits.pack(known | selected), stored, packed))
         if before is None:
             draft.need_body(reference.index)
             rest = queue_id + keys.half_part(reference.index, reference.batch)
@@ -78,7 +78,7 @@ def release(draft: Draft, due_ms: int, rest: bytes) -> None:
     delayed = draft.get(key, DelayedState)
     if delayed is None:
         return
-    draft.delete(key)
+    usage.put(draft, key, delayed, None)
     draft.release_body(index)
     number = int.from_bytes(queue_id[8:], "big")
     selected = bits.unpack(delayed.selected)

@@ -15,7 +15,14 @@ from msgspec.structs import replace
 from tallymq.txn.messages import delayed_index
 from tallymq.txn.messages.queue import find_for_frame
 from tallymq.txn.model import keys
-from tallymq.txn.model.commands import Prepare, PrepareCoordinator, PrepareParticipant, Publish
+from tallymq.txn.model.commands import (
+    Prepare,
+    PrepareCoordinator,
+    PrepareParticipant,
+    Publish,
+    PublishEach,
+    PublishOnce,
+)
 from tallymq.txn.model.draft import Draft, encode
 from tallymq.txn.model.outcomes import HalfBatchStored, Prepared, Rejection, Stored, StoredBatch
 from tallymq.txn.model.state import FrameBatch, FrameState, QueueState, Source
@@ -30,6 +37,7 @@ ACCEPTED_AHEAD_MS_MAX = DELIVERY_AHEAD_MS_MAX + 60_000
 """A minute more, so that the longest delay works although a client's clock is slightly ahead."""
 OLD_DELIVERY_AHEAD_MS_MAX = 40 * 24 * 60 * 60 * 1000
 """The limit before state machine version 11."""
+_PUBLISHES = frozenset((Publish, PublishOnce, PublishEach))
 
 
 def known(draft: Draft, frame: Publish | Prepare) -> FrameState | Rejection | None:
@@ -179,10 +187,10 @@ def sources(draft: Draft, frame: Publish | Prepare, batch_first: int) -> list[So
     """Return the source of each batch; `batch_first` is the number of the frame's first batch within the entry."""
     made: list[Source] = []
     position = 0
-    identity = frame.identity
+    identity, is_plain = frame.identity, type(frame) in _PUBLISHES
     for number, batch in enumerate(frame.batches, batch_first):
         reference = Reference(draft.index, number, batch.start, batch.length, batch.crc32c, batch.count)
-        made.append(Source(reference, identity.instance, identity.sequence, position, batch.priorities))
+        made.append(Source(reference, identity.instance, identity.sequence, position, batch.priorities, None, is_plain))
         position += batch.count
     return made
 

@@ -17,7 +17,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from tallymq.txn.messages import queue
+from tallymq.txn.messages import queue, usage
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft, Freed
 from tallymq.txn.model.state import HeldState, HoldState, Source
@@ -120,7 +120,7 @@ def _hold(draft: Draft, topic: str, number: int, source: Source, selected: int) 
     multi_per_key = selected | (bits.unpack(before.selected) if before is not None else 0)
     if before is None:
         draft.need_body(index)
-    draft.put(key, HeldState(topic, bits.pack(multi_per_key), source))
+    usage.put(draft, key, before, HeldState(topic, bits.pack(multi_per_key), source))
     draft.put(keys.queue_key(topic, number), replace(state, held=state.held + selected.bit_count()))
 
 
@@ -141,9 +141,9 @@ def _advance(draft: Draft, topic: str, number: int, key_hashes: Iterable[int]) -
         assert held is not None, "a held message without its HeldState"
         left = bits.unpack(held.selected) ^ bits.of(records)
         if left:
-            draft.put(key, replace(held, selected=bits.pack(left)))
+            usage.put(draft, key, held, replace(held, selected=bits.pack(left)))
         else:
-            draft.delete(key)
+            usage.put(draft, key, held, None)
             draft.release_body(name[0])
         known = draft.freed.setdefault(name, Freed(topic, number, held.source, {}))
         known.key_hashes.update(records)

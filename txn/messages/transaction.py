@@ -10,7 +10,7 @@ from enum import IntEnum
 
 from msgspec.structs import replace
 
-from tallymq.txn.messages import check_schedule, coordinator, delayed, frame, hold_queue, queue
+from tallymq.txn.messages import check_schedule, coordinator, delayed, frame, hold_queue, queue, usage
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import ANY_PRINCIPAL, Decide, Decision, Prepare, PrepareCoordinator, PrepareParticipant
 from tallymq.txn.model.draft import Draft
@@ -86,6 +86,7 @@ def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Reje
             due = hold_queue.hashes_of(_due_when_prepared(draft, half, bits.full(batch.count)), key_hashes)
             hold_queue.enqueue(draft, keys.queue_id_of(state.topic_id, batch.queue), source, due)
         _store_in_doubt(draft, half)
+        usage.half_changed(draft, state, None, half)
         # An earlier batch of the frame may be for the same queue.
         current = queue.load(draft, batch.topic, batch.queue) if stored else state
         draft.put(keys.queue_key(batch.topic, batch.queue), replace(current, in_doubt=current.in_doubt + batch.count))
@@ -265,6 +266,7 @@ def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back
         draft.delete(keys.in_doubt_key(index, batch))
         draft.put_timer(draft.stamped_ms + DECIDED_KEPT_MS, keys.Timer.HALF, keys.half_part(index, batch))
         next_check_ms = 0
+    before = half
     half = replace(
         half,
         committed=bits.add(half.committed, commit),
@@ -276,6 +278,7 @@ def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back
     state = queue.load(draft, half.topic, half.queue)
     draft.put(keys.queue_key(half.topic, half.queue), replace(state, in_doubt=state.in_doubt - count))
     draft.count_in_doubt(-count)
+    usage.half_changed(draft, state, before, half)
     key_hashes = _key_hashes(draft, half)
     if half.delayed:
         later = delayed.due_later(_times(draft, half), commit, draft.stamped_ms)

@@ -6,8 +6,8 @@ derives protobuf names from the class and field names here, so they must not cha
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import ClassVar
+from collections.abc import Callable, Iterable
+from typing import Any, ClassVar
 
 from tallymq.txn.model.access import AccessKey, Grant
 from tallymq.txn.model.audit import AuditRecord
@@ -15,6 +15,7 @@ from tallymq.txn.model.layout import AddedShard, Layout
 from tallymq.txn.model.mirror import Checkpoint, Copy, Mirror
 from tallymq.txn.model.types import (
     MACHINE_VERSION_11,
+    MACHINE_VERSION_12,
     NO_OPTIONS,
     Batch,
     Coordinator,
@@ -84,7 +85,10 @@ class Expire(BaseCommand, frozen=True, tag=9):
 
 
 class OpenMqttSession(BaseCommand, frozen=True, tag=140):
-    """Metadata shard: give a session to a connection. `will` is empty if it has none."""
+    """Metadata shard: give a session to a connection. `will` is empty if it has none.
+
+    `principal` and `client_id` describe the session in listings. They need state machine version 12.
+    """
 
     session: bytes
     tenant: str
@@ -94,8 +98,18 @@ class OpenMqttSession(BaseCommand, frozen=True, tag=140):
     expiry_ms: int
     will: bytes
     will_delay_ms: int
+    principal: str = ""
+    client_id: str = ""
 
     may_defer_replication = True
+
+
+class DeleteMqttSession(BaseCommand, frozen=True, tag=182):
+    """Metadata shard: delete a session with its wills, and evict the connection that holds it."""
+
+    session: bytes
+
+    frees_space = True
 
 
 class SaveMqttSession(BaseCommand, frozen=True, tag=141):
@@ -675,6 +689,28 @@ class DropDeadLetters(BaseCommand, frozen=True, tag=34):
     frees_space = True
 
 
+class CompactDeadLetters(BaseCommand, frozen=True, tag=180):
+    """Any shard: store copies of a group's dead letters, which then no longer need their original batches.
+
+    Each batch has the records of one run (`dead_letter.runs_of`), and `offsets` the first offset of each, ascending.
+    """
+
+    group: str
+    topic: str
+    topic_id: int
+    queue: int
+    offsets: tuple[int, ...]
+    batches: tuple[Batch, ...]
+
+    adds_data = True
+
+
+class CountUsage(BaseCommand, frozen=True, tag=181):
+    """Any shard: add at most `limit` more of its keys to the usage counters. Repeat it until all are counted."""
+
+    limit: int
+
+
 class DiscardDeadLetters(BaseCommand, frozen=True, tag=63):
     """Any shard: delete those of these ascending offsets that are dead letters of a group. A repeat changes nothing."""
 
@@ -1044,6 +1080,9 @@ Command = (
     | DiscardDeadLetters
     | RedriveDeadLetters
     | DropDeadLetters
+    | CompactDeadLetters
+    | CountUsage
+    | DeleteMqttSession
     | Release
     | PutTopicPolicy
     | JoinGroup
@@ -1118,6 +1157,9 @@ _SINCE: dict[type[Struct], int] = {
     DeleteGroup: 7,
     DropGroup: 7,
     DropDeadLetters: 10,
+    CompactDeadLetters: MACHINE_VERSION_12,
+    CountUsage: MACHINE_VERSION_12,
+    DeleteMqttSession: MACHINE_VERSION_12,
     RedriveDeadLetters: MACHINE_VERSION_11,
     DiscardDeadLetters: MACHINE_VERSION_11,
     CancelDelayed: MACHINE_VERSION_11,
@@ -1164,6 +1206,15 @@ _SINCE: dict[type[Struct], int] = {
 checks."""
 
 
+_FIELDS_OF_12: dict[type[Struct], Callable[[Any], bool]] = {
+    OpenMqttSession: lambda command: bool(command.principal or command.client_id),
+    PutGroup: lambda command: any(each.dead_letters_kept_ms for each in command.options),
+    UpdateGroup: lambda command: "dead_letters_kept_ms" in command.changed,
+    PutQuotas: lambda command: "groups" in command.changed,
+}
+"""For older commands: whether one uses a field of version 12."""
+
+
 def needs_more_nodes(command: Struct) -> bool:
     """Return whether a command sets a node limit above what versions before 9 support."""
     # This runs for every metadata command, and isinstance would build a union of the two types each time.
@@ -1181,6 +1232,8 @@ def _version(command: Command) -> int:
         return 5 if any(batch.key_hashes for batch in command.batches) else 1
     if type(command) is Decide:
         return MACHINE_VERSION_11 if command.principal == ANY_PRINCIPAL else 1
+    if type(command) in _FIELDS_OF_12 and _FIELDS_OF_12[type(command)](command):
+        return MACHINE_VERSION_12
     if isinstance(command, RaiseVersion):
         return max(command.version, _SINCE[RaiseVersion])
     if type(command) is CreateTopic or type(command) is EnsureQueue:

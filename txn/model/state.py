@@ -52,6 +52,18 @@ class BodyState(Struct, frozen=True):
     count: int
 
 
+class Counting(Struct, frozen=True):
+    """The keys below `next_key` are included in the `StoredBytes` counters; see `messages.usage`."""
+
+    next_key: bytes
+
+
+class StoredBytes(Struct, frozen=True):
+    """A counter of `messages.usage`. It does not exist while it is 0."""
+
+    size: int
+
+
 class TopicState(Struct, frozen=True):
     """Metadata shard: a topic. `deletion` is the index of the deletion in progress; `confirmed` makes it final.
 
@@ -173,6 +185,9 @@ class Source(Struct, frozen=True):
     priorities: bytes = b""
     origin: Origin | None = None
     """Set for a mirrored batch, which keeps the identity and position of the original."""
+    is_plain: bool = False
+    """Whether the batch is known to have been published outside a transaction. It only advises the leader which dead
+    letters to expire. No rule may read it, because a replica that ran a version before 12 has False here."""
 
 
 class Redrive(Struct, frozen=True):
@@ -409,6 +424,8 @@ class DeadState(Struct, frozen=True):
     reason: str
     time_ms: int
     entry: QueueEntry
+    is_compacted: bool = False
+    """Whether `entry` refers to a copy of only these records, and not to their original batch."""
 
 
 class NodeState(Struct, frozen=True):

@@ -55,6 +55,7 @@ class Quotas(Struct, frozen=True, repr_omit_defaults=True):
     topics: int = 0
     connections: int = 0
     in_doubt: int = 0
+    groups: int = 0
 
 
 NO_QUOTAS = Quotas()
@@ -106,6 +107,8 @@ class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
     """Messages per second that the leaders deliver together; 0 for no limit."""
     tags: str = ""
     where: str = ""
+    dead_letters_kept_ms: int = 0
+    """How long dead letters are kept; 0 leaves it to the whole group, and then to the cluster."""
 
 
 class Reset(Struct, frozen=True):

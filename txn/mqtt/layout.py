@@ -32,7 +32,11 @@ DUE_WILLS = MQTT + b"d"
 
 
 class Session(Struct, frozen=True):
-    """A session. While no connection holds it, `server` is 0 and `ends_ms` is set."""
+    """A session. While no connection holds it, `server` is 0 and `ends_ms` is set.
+
+    `principal` and `client_id` are empty if it was last opened before state machine version 12. `counted_bytes` is its
+    part of its tenant's usage.
+    """
 
     tenant: str
     server: int
@@ -41,6 +45,9 @@ class Session(Struct, frozen=True):
     progress: bytes
     sequence: int = 0
     ends_ms: int = 0
+    principal: str = ""
+    client_id: str = ""
+    counted_bytes: int = 0
 
 
 class Attachment(Struct, frozen=True):

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from tallymq.txn.metadata import versioning
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import RetainMqttMessage
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import MARK, TopicState
+from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.mqtt import layout
 from tallymq.txn.mqtt.layout import Retained, Usage, key
 
@@ -14,11 +16,11 @@ TOPIC_BYTES_MAX = 64 << 20
 
 
 def retain(draft: Draft, command: RetainMqttMessage) -> Done | Rejection:
-    """Replace or delete a retained message."""
+    """Replace or delete a retained message. From version 12 on, a paused topic accepts deletions."""
     topic = draft.get(keys.topic_key(command.topic), TopicState)
     if topic is None:
         return Rejection.UNKNOWN_TOPIC
-    if topic.options.paused:
+    if topic.options.paused and (command.message or versioning.known(draft) < MACHINE_VERSION_12):
         return Rejection.TOPIC_PAUSED
     place = key(layout.RETAINED, topic.topic_id) + command.name.encode()
     usage_key, size = key(layout.RETAINED_USAGE, topic.topic_id), len(command.message)

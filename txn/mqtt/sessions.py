@@ -7,9 +7,16 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.model.commands import CloseMqttSession, DropMqttServer, OpenMqttSession, SaveMqttSession
+from tallymq.txn.messages import usage
+from tallymq.txn.model.commands import (
+    CloseMqttSession,
+    DeleteMqttSession,
+    DropMqttServer,
+    OpenMqttSession,
+    SaveMqttSession,
+)
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.keys import end_of
+from tallymq.txn.model.keys import SESSION_USAGE, end_of
 from tallymq.txn.model.outcomes import Done, MqttSessionOpened, Rejection
 from tallymq.txn.model.state import MARK, Mark
 from tallymq.txn.mqtt import layout
@@ -19,6 +26,8 @@ SESSIONS_MAX = 1_000_000
 """Per tenant, and for all other callers together."""
 WILLS_MAX = 16
 """Unpublished wills of one session. At this number, it cannot be opened with another."""
+SESSION_BYTES = 1_024
+"""What a session counts as, in addition to its progress and wills."""
 
 
 def open_session(draft: Draft, command: OpenMqttSession) -> MqttSessionOpened | Rejection:
@@ -33,9 +42,7 @@ def open_session(draft: Draft, command: OpenMqttSession) -> MqttSessionOpened | 
     if is_full or (command.will and len(pending_wills(draft, session_id)) >= WILLS_MAX):
         return Rejection.MQTT_LIMIT_REACHED
     evicted_server = 0 if known is None else known.server
-    if known is not None and known.server:
-        draft.put(key(layout.EVICTIONS, known.server, known.connection), MARK)
-        _detach(draft, key(layout.ATTACHMENTS, known.server, known.connection))
+    _evict(draft, known)
     known = remove(draft, layout.SESSIONS + session_id)
     is_resumed = known is not None and not command.clean_start and known.ends_ms > draft.stamped_ms
     for will_key, pending in pending_wills(draft, session_id):
@@ -45,12 +52,14 @@ def open_session(draft: Draft, command: OpenMqttSession) -> MqttSessionOpened | 
             if not is_resumed:
                 _put_will(draft, will_key, PendingWill(pending.will, draft.stamped_ms))
     progress = known.progress if known is not None and is_resumed else b""
-    draft.put(layout.SESSIONS + session_id, Session(command.tenant, *holder, command.expiry_ms, progress))
+    session = Session(command.tenant, *holder, command.expiry_ms, progress, 0, 0, command.principal, command.client_id)
+    draft.put(layout.SESSIONS + session_id, session)
     layout.add_usage(draft, _count_key(command.tenant), 1, command.tenant)
     attached = Attachment(session_id, draft.index, is_resumed, command.will, command.will_delay_ms)
     draft.put(key(layout.ATTACHMENTS, *holder), attached)
     if draft.get(key(layout.SERVERS, command.server), Server) is None:
         draft.put(key(layout.SERVERS, command.server), Server(draft.index))
+    recount(draft, layout.SESSIONS + session_id)
     return MqttSessionOpened(draft.index, is_resumed, progress, evicted_server)
 
 
@@ -63,6 +72,7 @@ def save(draft: Draft, command: SaveMqttSession) -> Done | Rejection:
     if command.sequence > session.sequence:
         saved = replace(session, progress=command.progress, sequence=command.sequence)
         draft.put(layout.SESSIONS + attached.session, saved)
+        recount(draft, layout.SESSIONS + attached.session)
     return Done()
 
 
@@ -77,6 +87,16 @@ def close(draft: Draft, command: CloseMqttSession) -> Done:
     last = replace(session, progress=command.progress or session.progress, expiry_ms=command.expiry_ms)
     draft.put(layout.SESSIONS + attached.session, last)
     _detach(draft, key(layout.ATTACHMENTS, *holder), with_will=command.with_will)
+    return Done()
+
+
+def delete(draft: Draft, command: DeleteMqttSession) -> Done:
+    """Delete a session, if it exists, and its unpublished wills."""
+    session_key = layout.SESSIONS + command.session
+    _evict(draft, draft.get(session_key, Session))
+    remove(draft, session_key)
+    for will_key, _ in pending_wills(draft, command.session):
+        remove_will(draft, will_key)
     return Done()
 
 
@@ -104,7 +124,29 @@ def remove(draft: Draft, session_key: bytes) -> Session | None:
         if session.ends_ms:
             draft.delete(key(layout.EXPIRIES, session.ends_ms) + session_key)
         layout.add_usage(draft, _count_key(session.tenant), -1)
+        usage.add(draft, usage_key(session.tenant), -session.counted_bytes)
     return session
+
+
+def recount(draft: Draft, session_key: bytes) -> None:
+    """Bring the usage of a session's tenant up to date with that session, if the shard counts usage."""
+    if usage.is_on(draft) and (session := draft.get(session_key, Session)) and session.tenant:
+        size = size_of(draft, session_key.removeprefix(layout.SESSIONS), session)
+        if size != session.counted_bytes:
+            usage.add(draft, usage_key(session.tenant), size - session.counted_bytes)
+            draft.put(session_key, replace(session, counted_bytes=size))
+
+
+def size_of(draft: Draft, session_id: bytes, session: Session) -> int:
+    """Return the bytes that a session counts as."""
+    attached = draft.get(key(layout.ATTACHMENTS, session.server, session.connection), Attachment)
+    wills = [pending.will for _, pending in pending_wills(draft, session_id)]
+    return SESSION_BYTES + len(session.progress) + sum(map(len, wills)) + (len(attached.will) if attached else 0)
+
+
+def usage_key(tenant: str) -> bytes:
+    """Return the key of the counter of a tenant's sessions."""
+    return SESSION_USAGE + tenant.encode()
 
 
 def pending_wills(draft: Draft, session_id: bytes) -> list[tuple[bytes, PendingWill]]:
@@ -118,6 +160,13 @@ def remove_will(draft: Draft, will_key: bytes) -> None:
     if will_key.startswith(layout.WILLS) and (pending := draft.get(will_key, PendingWill)):
         draft.delete(will_key)
         draft.delete(key(layout.DUE_WILLS, pending.due_ms) + will_key)
+        recount(draft, layout.SESSIONS + will_key[len(layout.WILLS) : -16])
+
+
+def _evict(draft: Draft, session: Session | None) -> None:
+    if session is not None and session.server:
+        draft.put(key(layout.EVICTIONS, session.server, session.connection), MARK)
+        _detach(draft, key(layout.ATTACHMENTS, session.server, session.connection))
 
 
 def _detach(draft: Draft, attachment_key: bytes, *, with_will: bool = True) -> None:
@@ -133,6 +182,7 @@ def _detach(draft: Draft, attachment_key: bytes, *, with_will: bool = True) -> N
         ends_ms = draft.stamped_ms + session.expiry_ms
         draft.put(session_key, replace(session, server=0, connection=0, ends_ms=ends_ms))
         draft.put(key(layout.EXPIRIES, ends_ms) + session_key, MARK)
+        recount(draft, session_key)
     else:
         remove(draft, session_key)
 

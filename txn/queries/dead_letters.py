@@ -1,16 +1,16 @@
-"""Selects a page of a group's dead letters on one queue."""
+"""Finds the groups that have dead letters, and selects a page of those on one queue."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from tallymq.txn.consumption.dead_letter import record_at
 from tallymq.txn.consumption.group import present
-from tallymq.txn.consumption.redrive import record_at
 from tallymq.txn.model import bits, keys
-from tallymq.txn.model.answers import DeadLetterInfo, QueueInfo
+from tallymq.txn.model.answers import DeadLetterInfo, GroupPosition, QueueInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.state import DeadState
+from tallymq.txn.model.state import CursorState, DeadState
 from tallymq.txn.model.types import Reference, Struct, View
 
 SCANNED_MAX = 2_048
@@ -51,16 +51,42 @@ def select(
     return found, end
 
 
-def _states(view: View, group: str, queue: QueueInfo, start: int) -> Iterator[DeadState]:
+def positions(view: View, after: bytes, limit: int) -> tuple[list[GroupPosition], bytes | None]:
+    """Return the positions that have dead letters, among at most `limit` cursors after key `after` (b"": the first).
+
+    Also return the key to resume after, or None at the end.
+    """
+    cursors = reading(view).range(
+        after + b"\0" if after else keys.CURSORS, keys.end_of(keys.CURSORS), limit, CursorState
+    )
+    found = [
+        GroupPosition(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:]))
+        for key, cursor in cursors
+        if cursor.dead_letters
+    ]
+    return found, cursors[-1][0] if len(cursors) == limit else None
+
+
+def stored(view: View, position: GroupPosition, start: int, limit: int) -> list[DeadState]:
+    """Return at most `limit` stored values that have dead letters at offset `start` or later."""
     draft = reading(view)
-    state = present(draft, group)
+    state = present(draft, position.group)
     if isinstance(state, Rejection):
-        return
-    key = keys.dead_key(keys.cursor_id_of(queue.topic_id, queue.queue, state.number), start)
-    until = keys.end_of(key[:-8])
-    while pairs := draft.range(key, until, _CHUNK, DeadState):
-        yield from (dead for _, dead in pairs)
-        key = pairs[-1][0] + b"\0"
+        return []
+    key = keys.dead_key(keys.cursor_id_of(position.topic_id, position.queue, state.number), start)
+    return [dead for _, dead in draft.range(key, keys.end_of(key[:-8]), limit, DeadState)]
+
+
+def offsets_of(dead: DeadState) -> list[int]:
+    """Return the offsets of a stored value's dead letters."""
+    return [dead.first_offset + number for number in bits.numbers(bits.unpack(dead.outstanding))]
+
+
+def _states(view: View, group: str, queue: QueueInfo, start: int) -> Iterator[DeadState]:
+    position = GroupPosition(group, queue.topic, queue.topic_id, queue.queue)
+    while page := stored(view, position, start, _CHUNK):
+        yield from page
+        start = offsets_of(page[-1])[-1] + 1
 
 
 def _matching(queue: QueueInfo, dead: DeadState, criteria: Criteria, start: int) -> Iterator[DeadLetterInfo]:

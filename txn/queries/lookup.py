@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Iterator
 
 from tallymq.txn.consumption import growth, key_lock
-from tallymq.txn.consumption.dead_letter import first_dead_letter_ms
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import entries_at, overlapping, watermark_of, within
 from tallymq.txn.consumption.lease import leased_run, next_due_ms
@@ -22,7 +21,6 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import (
     DeadLetterInfo,
     GroupInfo,
-    GroupPosition,
     GroupQueueInfo,
     GroupRecord,
     QueueInfo,
@@ -59,7 +57,6 @@ __all__ = [
     "checks_due",
     "dead_letter_counts",
     "dead_letters",
-    "dead_letters_past",
     "group",
     "group_records",
     "group_record",
@@ -265,24 +262,6 @@ def dead_letter_counts(view: View, after: bytes, limit: int) -> tuple[Counter[st
     for _, cursor in cursors:
         if cursor.dead_letters:
             found[cursor.group] += cursor.dead_letters
-    return found, cursors[-1][0] if len(cursors) == limit else None
-
-
-def dead_letters_past(view: View, until_ms: int, after: bytes, limit: int) -> tuple[list[GroupPosition], bytes | None]:
-    """Return the positions, among at most `limit` cursors, whose first dead letter dates from `until_ms` or earlier.
-
-    Paging works as in `dead_letter_counts`.
-    """
-    draft = reading(view)
-    start = after + b"\0" if after else keys.CURSORS
-    cursors = draft.range(start, keys.end_of(keys.CURSORS), limit, CursorState)
-    found: list[GroupPosition] = []
-    for key, cursor in cursors:
-        died_ms = first_dead_letter_ms(draft, key[1:]) if cursor.dead_letters else None
-        if died_ms is not None and died_ms <= until_ms:
-            found.append(
-                GroupPosition(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:]))
-            )
     return found, cursors[-1][0] if len(cursors) == limit else None
 
 

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from tallymq.txn.maintenance import counting
+from tallymq.txn.messages import usage
 from tallymq.txn.metadata.tenant import TENANTS_MAX, USERS_WITH_QUOTAS_MAX
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.state import DelayedState, Mark, QuotaSummary
+from tallymq.txn.model.state import DelayedState, GroupState, Mark, QuotaSummary
 from tallymq.txn.model.types import NO_QUOTAS, Quotas, View
+from tallymq.txn.mqtt import layout, sessions
 from tallymq.txn.queries import transactions
 
 SAMPLE = 32
 """Batches that an estimate reads."""
 HALVES_COUNTED_MAX = 10_000
+GROUPS_AT_ONCE = 1_000
 
 
 def changed_index(view: View) -> int:
@@ -37,8 +41,40 @@ def topic_count(view: View, prefix: str, limit: int) -> int:
     return len(view.range(start, keys.end_of(start), limit))
 
 
+def group_count(view: View, prefix: str, limit: int) -> int:
+    """Return how many consumer groups have a prefix, counting up to at least `limit`."""
+    draft, start, count = reading(view), keys.group_key(prefix), 0
+    end = keys.end_of(start)
+    while count < limit and (page := draft.range(start, end, GROUPS_AT_ONCE, GroupState)):
+        count += sum(bool(group.number) and not group.leaving for _, group in page)
+        start = page[-1][0] + b"\0"
+    return count
+
+
+def is_counted(view: View) -> bool:
+    """Return whether a shard's usage counters are complete."""
+    return counting.is_complete(reading(view))
+
+
+def stored_bytes(view: View, queue: QueueInfo) -> int:
+    """Return the size of all that a queue stores, as far as the shard has counted it."""
+    return queue.record_bytes + usage.read(reading(view), usage.queue_key(queue.topic_id, queue.queue))
+
+
+def session_bytes(view: View, tenant: str) -> int:
+    """Return the size of a tenant's MQTT sessions, as far as the metadata shard has counted it."""
+    return usage.read(reading(view), sessions.usage_key(tenant))
+
+
+def retained_bytes(view: View, topic_id: int, limit: int) -> list[tuple[int, str, int]]:
+    """Return the id, the name and the size of the retained MQTT messages of the topics from an id on that have any."""
+    start, end = layout.key(layout.RETAINED_USAGE, topic_id), keys.end_of(layout.RETAINED_USAGE)
+    found = reading(view).range(start, end, limit, layout.Usage)
+    return [(layout.last_number(key), each.name, each.used) for key, each in found]
+
+
 def delayed_bytes(view: View, queue: QueueInfo) -> int:
-    """Estimate the size of a queue's delayed messages from those that are due first."""
+    """Until a shard has counted: estimate the size of a queue's delayed messages from those that are due first."""
     start = keys.DELAYED + keys.queue_id_of(queue.topic_id, queue.queue)
     size = count = 0
     for _, state in reading(view).range(start, keys.end_of(start), SAMPLE, DelayedState):

@@ -23,7 +23,7 @@ from tallymq.proto.broker_logic.validation import (
 )
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import Delivery
-from tallymq.service.core.consume.groups import ensure_in_metadata
+from tallymq.service.core.consume.groups import admit_group, ensure_in_metadata
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.model import ConsumerOptions, Delivered, Sink
@@ -232,6 +232,7 @@ class Consumers:
         return topic
 
     async def _ensure_group(self, name: str) -> None:
+        admit_group(self._cluster, name)
         try:
             await ensure_in_metadata(self._cluster, name)
         except Refused as refused:

@@ -12,7 +12,7 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.answers import GroupInfo, GroupRecord
-from tallymq.txn.model.commands import PutGroup
+from tallymq.txn.model.commands import PutGroup, machine_version
 from tallymq.txn.queries import lookup
 
 
@@ -39,10 +39,17 @@ def deletion_of(metadata: Shard, name: str) -> int:
     return 0 if known is None else known.deletion
 
 
+def admit_group(cluster: Cluster, name: str) -> None:
+    """Raise Refused QUOTA_EXCEEDED unless a group exists or may be created. Copies and adoptions need no admission."""
+    if cluster.charges is not None:
+        cluster.charges.admit_group(name)
+
+
 async def ensure_in_metadata(cluster: Cluster, name: str) -> None:
     """Create the group on the metadata shard if it is new and this node leads that shard. Raises Refused."""
     metadata = cluster.metadata
     if metadata.is_leader and lookup.group(metadata.view, name) is None:
+        admit_group(cluster, name)
         await cluster.require(metadata, put_group(default_group(name), deletion_of(metadata, name), new_only=True))
 
 
@@ -50,7 +57,15 @@ async def ensure_on_shard(cluster: Cluster, shard: Shard, name: str) -> None:
     """Create the group on a shard that lacks it, with the settings from the metadata shard. Raises Refused."""
     await ensure_in_metadata(cluster, name)
     if lookup.group(shard.view, name) is None:
+        admit_group(cluster, name)
+        await copy_to_shard(cluster, shard, name)
+
+
+async def copy_to_shard(cluster: Cluster, shard: Shard, name: str) -> None:
+    """The same for a group that some shard already has, and that therefore needs no admission."""
+    if lookup.group(shard.view, name) is None:
         known = lookup.group(cluster.metadata.view, name) or default_group(name)
+        command = put_group(known, deletion_of(cluster.metadata, name), new_only=True)
         if known.policies or known.options_version:
-            await enable_version(cluster, shard)
-        await cluster.require(shard, put_group(known, deletion_of(cluster.metadata, name), new_only=True))
+            await enable_version(cluster, shard, machine_version([command]))
+        await cluster.require(shard, command)

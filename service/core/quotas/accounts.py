@@ -7,7 +7,7 @@ from time import monotonic
 
 from msgspec.structs import replace
 
-from tallymq.proto.broker_logic.quotas import TOPICS_MAX, Account
+from tallymq.proto.broker_logic.quotas import GROUPS_MAX, TOPICS_MAX, Account
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.quotas.ledger import Ledger
 from tallymq.txn.metadata.tenant import is_tenant, tenant_subject
@@ -30,13 +30,17 @@ class Accounts:
     def of(self, subjects: Iterable[str]) -> list[Account]:
         """Return the account of each subject."""
         view, measured = self._cluster.metadata.view, self.ledger.usage(monotonic())
-        topics: dict[str, int] = {"": 0}
+        counts: dict[str, tuple[int, int]] = {"": (0, 0)}
         accounts = []
         for subject in subjects:
             tenant = tenant_subject(subject)
-            if tenant not in topics:
-                topics[tenant] = queries.topic_count(view, tenant, TOPICS_MAX)
+            if tenant not in counts:
+                counts[tenant] = (
+                    queries.topic_count(view, tenant, TOPICS_MAX),
+                    queries.group_count(view, tenant, GROUPS_MAX),
+                )
+            topics, groups = counts[tenant]
             stored_bytes = measured.get(tenant, NO_QUOTAS).stored_bytes
-            usage = replace(measured.get(subject, NO_QUOTAS), stored_bytes=stored_bytes, topics=topics[tenant])
+            usage = replace(measured.get(subject, NO_QUOTAS), stored_bytes=stored_bytes, topics=topics, groups=groups)
             accounts.append(Account(subject.removesuffix("/"), queries.of(view, subject), usage))
         return accounts

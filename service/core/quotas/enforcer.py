@@ -1,4 +1,4 @@
-"""Admits or rejects new messages by the quotas of their topics' tenant and of their producer."""
+"""Admits or rejects new messages by the rates and in-doubt quotas of their topics' tenant and of their producer."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tallymq.txn.model.types import Quotas
 from tallymq.txn.queries import quotas as queries
 
 COORDINATOR_HEADROOM = 2
-"""A coordinator is accepted up to this multiple of the in-doubt quota, because its participants already count."""
+"""A coordinator is accepted up to this multiple of a quota, because its participants already count."""
 _ALONE = Allotment()
 
 
@@ -83,8 +83,11 @@ class Enforcer:
                     self._buckets.take((subject, "messages_per_second"), rate, allotment.message_share, messages, now_s)
                 if rate := quotas.bytes_per_second:
                     self._buckets.take((subject, "bytes_per_second"), rate, allotment.byte_share, size, now_s)
-                if subject != principal:
-                    self.added_bytes[subject] += size
+
+    def stored_bytes(self, tenant: str) -> int:
+        """Return what a tenant stores in the whole cluster, as far as this node knows."""
+        here = self.stored.record_bytes[tenant] + self.added_bytes[tenant]
+        return here + self.allotments.get(tenant, _ALONE).stored_bytes
 
     def report(self, connections: Mapping[str, int]) -> dict[str, Report]:
         """Return this node's usage by subject, with the rates since the last report."""
@@ -122,14 +125,8 @@ class Enforcer:
         return None
 
     def _exceeded_level(self, subject: str, frame: Frame) -> tuple[str, int] | None:
-        """Return another quota that keeps a frame out, and the milliseconds to wait."""
+        """Return the quota on transactions in doubt if it keeps a frame out, and the milliseconds to wait."""
         quotas = self.table[subject]
-        if quotas.stored_bytes:
-            # Messages do not record their producer, so a user's quota applies to what its tenant stores.
-            tenant = tenant_subject(subject)
-            here = self.stored.record_bytes[tenant] + self.added_bytes[tenant]
-            if here + self.allotments.get(tenant, _ALONE).stored_bytes >= quotas.stored_bytes:
-                return "stored_bytes", RETRY_MS
         if quotas.in_doubt and isinstance(frame, HalfFrame):
             limit = quotas.in_doubt * (COORDINATOR_HEADROOM if frame.participants else 1)
             if self.stored.in_doubt[subject] + self.allotments.get(subject, _ALONE).in_doubt >= limit:

@@ -14,6 +14,7 @@ _UNITS = {
     "topics": "topics",
     "connections": "connections per node or gateway",
     "in_doubt": "transactions in doubt",
+    "groups": "consumer groups",
 }
 
 

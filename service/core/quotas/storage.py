@@ -42,6 +42,8 @@ class Measurement:
         for shard in cluster.led():
             if has_tenants:
                 await self._measure_tenants(shard)
+            if has_tenants and shard is cluster.metadata:
+                await self._measure_mqtt(shard)
             if users:
                 await self._measure_users(shard, users)
         return self._found
@@ -51,12 +53,24 @@ class Measurement:
         while shard.is_leader and (page := lookup.queues(shard.view, *after, PAGE)):
             after = page[-1].topic, page[-1].queue
             for queue in page:
-                if (tenant := tenant_subject(queue.topic)) in self._table:
-                    self._found.record_bytes[tenant] += queue.record_bytes
+                if (tenant := tenant_subject(queue.topic)) in self._table and shard.is_leader:
+                    self._found.record_bytes[tenant] += queries.stored_bytes(shard.view, queue)
                     self._found.in_doubt[tenant] += queue.in_doubt
-                    if queue.delayed and shard.is_leader:
+                    if queue.delayed and not queries.is_counted(shard.view):
                         self._found.record_bytes[tenant] += queries.delayed_bytes(shard.view, queue)
                         await self._pace(queries.SAMPLE)
+            await self._pace(len(page))
+
+    async def _measure_mqtt(self, shard: Shard) -> None:
+        for tenant in filter(is_tenant, self._table):
+            self._found.record_bytes[tenant] += queries.session_bytes(shard.view, tenant)
+            await self._pace(1)
+        topic_id = 0
+        while page := queries.retained_bytes(shard.view, topic_id, PAGE):
+            topic_id = page[-1][0] + 1
+            for _, topic, size in page:
+                if (tenant := tenant_subject(topic)) in self._table:
+                    self._found.record_bytes[tenant] += size
             await self._pace(len(page))
 
     async def _measure_users(self, shard: Shard, users: set[str]) -> None:

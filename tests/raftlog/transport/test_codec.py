@@ -109,6 +109,9 @@ COMMANDS = [
     c.DeleteGroup("g"),
     c.DropGroup("g", (1 << 63) - 1, 1_000),
     c.DropDeadLetters("g", "t", 1, 2, (1 << 63) - 1, 1_000),
+    c.CompactDeadLetters("g", "t", 1, 2, (1 << 40,), (batch(5),)),
+    c.CountUsage(1_000),
+    c.DeleteMqttSession(bytes(32)),
 ]
 LISTED = (Participant(4095, (1 << 63) - 1, 3), Participant(0, 1, 0))
 NAMED = Coordinator(4095, (1 << 64) - 1, (1 << 32) - 1, 1 << 41)
@@ -275,7 +278,7 @@ def test_every_command_round_trips_with_its_batches_in_place() -> None:
     assert (entry.index, entry.stamped_ms) == (41, 1_700_000_000_000)
     starts = []
     for stored, command in zip(entry.commands, COMMANDS, strict=True):
-        if isinstance(command, c.Publish | c.Prepare | c.StoreCopies):
+        if isinstance(command, c.Publish | c.Prepare | c.StoreCopies | c.CompactDeadLetters):
             for one, other in zip(stored.batches, command.batches, strict=True):
                 assert packed[one.start : one.start + one.length] == b"x" * other.length
                 starts.append((one.start, one.length))
@@ -374,6 +377,17 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert [command for command in COMMANDS if c.machine_version([command]) == 11] == REFUNDS
     assert STATE_MACHINE_VERSION == 12
     assert c.machine_version([c.RaiseVersion(8)]) == 8
+
+
+def test_fields_that_the_second_release_would_ignore_need_version_12() -> None:
+    options = c.GroupOptions(dead_letters_kept_ms=60_000)
+    newer = (
+        c.UpdateGroup("g", options, ("dead_letters_kept_ms",)),
+        c.PutGroup("g", 1, 1, 1, 1, options=(options,), options_version=1),
+        c.PutQuotas("acme/", c.Quotas(groups=1), ("groups",), False),
+        c.OpenMqttSession(bytes(32), "", 1, 2, True, 3, b"", 4, "", "lamp"),
+    )
+    assert [c.machine_version([command]) for command in newer] == [12] * 4
 
 
 def test_an_entry_from_before_key_ordering_keeps_its_meaning() -> None:

@@ -8,14 +8,18 @@ from pathlib import Path
 
 import grpc
 import pytest
+from structlog.testing import capture_logs
 
+from tallymq import AsyncTally
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
+from tallymq.service.config.loading import load
 from tallymq.service.controllers import dead_letters
 from tallymq.service.core.admin.groups import handlers as admin_groups
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.answers import GroupPosition
-from tallymq.txn.model.commands import DropDeadLetters
+from tallymq.txn.model.commands import DiscardDeadLetters, DropDeadLetters, TrimQueue
+from tallymq.txn.queries import lookup
 from tests.service.bootstrapped import MEMBERS
 from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
 from tests.support.waiting import until
@@ -30,11 +34,37 @@ async def give_up(node: Running, queue: int, count: int = 1) -> None:
     for _ in range(count):
         published = M.PublishRequest(batches=[batch(TOPIC, bodies("poison"), queue, QUEUES)])
         await node.messaging.Publish(published, timeout=SECONDS)
-        wanted = M.FetchRequest(consumer_group=GROUP, topic=TOPIC, consumer=1, wait_ms=60_000)
-        (given,) = (await node.messaging.Fetch(wanted, timeout=SECONDS)).deliveries
-        place = M.LeasedRange(topic=TOPIC, queue=queue, lease=given.lease, first_offset=given.first_offset, count=1)
-        buried = M.NegativeAcknowledgeRequest(consumer_group=GROUP, ranges=[place], dead_letter=True)
-        await node.messaging.NegativeAcknowledge(buried, timeout=SECONDS)
+        await fail_next(node)
+
+
+def client(node: Running) -> AsyncTally:
+    return AsyncTally(f"tally://{node.node.address}", group="bank-a", timeout_s=SECONDS)
+
+
+async def give_up_on_transaction(node: Running, body: str = "transfer") -> None:
+    """The same for a committed half message."""
+    async with client(node) as tally:
+        await (await tally.prepare(TOPIC, body)).commit()
+    await fail_next(node)
+
+
+async def fail_next(node: Running, record: int = 0) -> None:
+    """Dead-letter one record of the next delivery, and acknowledge the others."""
+    wanted = M.FetchRequest(consumer_group=GROUP, topic=TOPIC, consumer=1, wait_ms=60_000)
+    (given,) = (await node.messaging.Fetch(wanted, timeout=SECONDS)).deliveries
+    where = {"topic": TOPIC, "queue": given.queue, "lease": given.lease}
+    place = M.LeasedRange(**where, first_offset=given.first_offset + record, count=1)
+    buried = M.NegativeAcknowledgeRequest(consumer_group=GROUP, ranges=[place], dead_letter=True)
+    await node.messaging.NegativeAcknowledge(buried, timeout=SECONDS)
+    if (count := len(given.records.records)) > 1:
+        rest = M.LeasedRange(**where, first_offset=given.first_offset, count=count)
+        await node.messaging.Acknowledge(M.AcknowledgeRequest(consumer_group=GROUP, ranges=[rest]), timeout=SECONDS)
+
+
+def metric(node: Running, name: str) -> float:
+    """Return the sum of a metric's samples."""
+    lines = node.node.parts.metrics.page().decode().splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith((f"{name} ", f"{name}{{")))
 
 
 async def shown(node: Running) -> admin_pb2.GetGroupReply:
@@ -99,6 +129,93 @@ async def test_a_dead_letter_is_kept_for_fourteen_days(instant: Running, monkeyp
     assert await counted(instant) == {0: 1, 1: 1}
 
 
+async def total(node: Running) -> int:
+    return sum((await counted(node)).values())
+
+
+async def test_a_transactions_dead_letter_is_kept_and_each_expiry_is_announced(instant: Running) -> None:
+    await instant.create_topic(TOPIC, QUEUES)
+    await give_up_on_transaction(instant)
+    for queue in range(QUEUES):
+        await give_up(instant, queue)
+    seen = []
+    with capture_logs() as logged:
+        for days in (10, 2, 3, 36_500):
+            later(instant, days * DAY_MS)
+            await look(instant)
+            counts = (metric(instant, f"tallymq_dead_letters_{name}") for name in ("expiring", "expired_total"))
+            seen.append((await total(instant), *counts))
+    assert seen == [(5, 0, 0), (5, 4, 0), (1, 0, 4), (1, 0, 4)]
+    expiries = [each for each in logged if each["event"] == "dead letters expired and were deleted"]
+    assert [(each["group"], each["topic"], each["count"]) for each in expiries] == [(GROUP, TOPIC, 1)] * 4
+    async with client(instant) as tally:
+        assert [each.message.body for each in await tally.admin.list_dead_letters(GROUP, TOPIC)] == [b"transfer"]
+
+
+async def test_an_explicit_setting_applies_to_transactions_unless_the_group_has_its_own(tmp_path: Path) -> None:
+    async with running(tmp_path, instant=True, dead_letters_kept_ms="14d") as node, client(node) as tally:
+        await node.create_topic(TOPIC, QUEUES)
+        await give_up_on_transaction(node)
+        await tally.admin.update_group(GROUP, keep_dead_letters="1h")
+        group = await tally.admin.update_group(GROUP, topic=TOPIC, keep_dead_letters="forever")
+        assert group.options.keep_dead_letters.total_seconds() == 3_600
+        await tally.admin.update_group(GROUP, keep_dead_letters="default")
+        later(node, 15 * DAY_MS)
+        await look(node)
+        assert await total(node) == 1
+        await tally.admin.update_group(GROUP, topic=TOPIC, keep_dead_letters="default")
+        await look(node)
+        assert await total(node) == 0
+
+
+async def test_a_groups_own_time_applies_to_transactions(instant: Running) -> None:
+    await instant.create_topic(TOPIC, QUEUES)
+    await give_up_on_transaction(instant)
+    async with client(instant) as tally:
+        await tally.admin.update_group(GROUP, keep_dead_letters="1h")
+    later(instant, 3_600_000)
+    await look(instant)
+    assert await total(instant) == 0
+
+
+def test_the_default_that_joining_wrote_into_a_file_is_no_explicit_setting(tmp_path: Path) -> None:
+    file, members = tmp_path / "tallymq.toml", {"members": MEMBERS}
+
+    def is_explicit(text: str, **options: str) -> bool:
+        file.write_text(text)
+        return "dead_letters_kept_ms" in load(file, {}, members | options).explicit_keys
+
+    assert not is_explicit("joins = true\ndead_letters_kept_ms = 1209600000")
+    assert is_explicit("joins = true\ndead_letters_kept_ms = 1209600000", dead_letters_kept_ms="14d")
+    assert is_explicit("joins = true\ndead_letters_kept_ms = 60000")
+    assert is_explicit("dead_letters_kept_ms = 1209600000")
+
+
+async def test_a_dead_letter_keeps_only_its_own_record_in_the_log(tmp_path: Path) -> None:
+    async with running(tmp_path, instant=False, shards="1") as node, client(node) as tally:
+        topic, shard = await node.create_topic(TOPIC, 1), node.host.shards[0]
+        for number in range(3):
+            records = bodies("x" * 100_000, f"poison {number}", "y" * 100_000)
+            await node.messaging.Publish(M.PublishRequest(batches=[batch(TOPIC, records, 0, 1)]), timeout=SECONDS)
+            await fail_next(node, 1)
+        before = [(each.message.id, each.message.body) for each in await tally.admin.list_dead_letters(GROUP, TOPIC)]
+        await look(node)
+        assert len(lookup.needed_bodies(shard.view, 0, 9)) == 3, "the queue still has them, so a copy would not help"
+        await node.node.parts.cluster.require(shard, TrimQueue(TOPIC, topic.topic_id, 0, 9, 9))
+        await look(node)
+        needed = lookup.needed_bodies(shard.view, 0, 9)
+        letters = lookup.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9)
+        assert [(each.reference.index, each.reference.length < 20) for each in letters] == [(*needed, True)] * 3
+        await look(node)
+        assert lookup.needed_bodies(shard.view, 0, 9) == needed
+        assert [
+            (each.message.id, each.message.body) for each in await tally.admin.list_dead_letters(GROUP, TOPIC)
+        ] == before
+        await tally.admin.redrive_dead_letters(GROUP, TOPIC)
+        async with tally.receive(TOPIC, group=GROUP, limit=3) as messages:
+            assert [(each.id, each.body) async for each in messages] == before
+
+
 async def test_a_large_deletion_pauses_between_commands(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dead_letters, "DROPPED_AT_ONCE", 1)
     topic = await instant.create_topic(TOPIC, QUEUES)
@@ -116,7 +233,7 @@ async def test_a_large_deletion_pauses_between_commands(instant: Running, monkey
     await shard._scan()
     monkeypatch.undo()
     assert await counted(instant) == {}
-    assert sum(pause_s > 0 for pause_s in pauses) == 4
+    assert sum(pause_s > 0 for pause_s in pauses) == 5
 
 
 async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,15 +246,15 @@ async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest
         await give_up(node, second)
         later(node, 15 * DAY_MS)
         (shard,) = (each for each in node.node.parts.dead_letters.values() if each._shard.number == 1)
-        drop, tried = shard._drop, list[int]()
+        visit, tried = shard._visit, list[int]()
 
-        async def refused_once(seat: GroupPosition, until_ms: int) -> None:
+        async def refused_once(seat: GroupPosition) -> int:
             tried.append(seat.queue)
             if tried == [first, second]:
                 raise Refused(Error.OVERLOADED)
-            await drop(seat, until_ms)
+            return await visit(seat)
 
-        monkeypatch.setattr(shard, "_drop", refused_once)
+        monkeypatch.setattr(shard, "_visit", refused_once)
         with pytest.raises(Refused):
             await shard._scan()
         await give_up(node, first)
@@ -163,14 +280,14 @@ async def test_one_shard_is_scanned_per_loop_iteration(instant: Running, monkeyp
         return [], None
 
     now = [0]
-    monkeypatch.setattr(dead_letters.lookup, "dead_letters_past", look)
+    monkeypatch.setattr(dead_letters.dead_letters, "positions", look)
     ticking = asyncio.create_task(tick())
     await asyncio.gather(*(shard._scan() for shard in instant.node.parts.dead_letters.values()))
     ticking.cancel()
     assert len(looked) == len({*looked}) >= len(instant.host.shards)
 
 
-async def test_no_scan_runs_if_they_are_kept_forever(tmp_path: Path) -> None:
+async def test_they_can_be_kept_forever(tmp_path: Path) -> None:
     async with running(tmp_path, instant=True, dead_letters_kept_ms="0") as node:
         await node.create_topic(TOPIC, QUEUES)
         await give_up(node, 0)
@@ -234,15 +351,20 @@ async def test_none_is_deleted_until_all_members_support_it(tmp_path: Path) -> N
         later(node, 15 * DAY_MS)
         await look(node)
         assert not any(
-            isinstance(each, DropDeadLetters) for shard in node.host.shards.values() for each in shard.commands
+            isinstance(each, DropDeadLetters | DiscardDeadLetters)
+            for shard in node.host.shards.values()
+            for each in shard.commands
         )
         node.host.rules["node-2"] = 10
-        await look(node)
-        assert await counted(node) == {}
+        assert await delete(node, 0) == (2, 0, False)
         assert await delete(node, 1) == (0, 0, False)
         await give_up(node, 0)
         node.host.rules["node-2"] = 9
         assert await refused(node, 0) == ("UPGRADE_UNFINISHED", "true"), "it went back, which its store allows"
+        node.host.rules["node-2"] = 11
+        later(node, 15 * DAY_MS)
+        await look(node)
+        assert await counted(node) == {}
 
 
 async def test_dead_letters_expire_on_a_shard_that_was_added_while_the_node_ran(tmp_path, monkeypatch) -> None:

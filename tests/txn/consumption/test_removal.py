@@ -30,7 +30,7 @@ from tallymq.txn.model.commands import (
 )
 from tallymq.txn.model.outcomes import DeadLettersDropped, GroupDropped, Leased, QueueDropped
 from tallymq.txn.model.types import Batch, Identity
-from tallymq.txn.queries import lookup
+from tallymq.txn.queries import dead_letters, lookup
 from tests.support.view import Shard, SortedView
 
 FRAMES, RECORDS = 40, 3
@@ -88,30 +88,29 @@ def test_dead_letters_are_counted_by_group_until_it_is_deleted(limit: int) -> No
     assert counted(shard, limit) == {"other": 3}
 
 
-def past(shard: Shard, until_ms: int, limit: int) -> list[GroupPosition]:
-    found, after = list[GroupPosition](), b""
+def found(shard: Shard, limit: int) -> list[GroupPosition]:
+    positions, after = list[GroupPosition](), b""
     while after is not None:
-        some, after = lookup.dead_letters_past(shard.view, until_ms, after, limit)
-        found += some
-    return found
+        some, after = dead_letters.positions(shard.view, after, limit)
+        positions += some
+    return positions
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3])
-def test_expired_dead_letters_are_found_until_deleted(limit: int) -> None:
+def test_dead_letters_are_found_until_deleted(limit: int) -> None:
     shard = with_dead_letters()
     shard.do(PutGroup("other", 1, 30_000, 0, 0))
     shard.do(Lease("other", "t", 0, 1, 3, 1 << 30, 0, start_at_latest=False))
     died_ms = shard.now_ms
-    assert past(shard, died_ms - 1, limit) == []
-    assert past(shard, died_ms, limit) == [GroupPosition("g", "t", 1, 0)]
+    assert found(shard, limit) == [GroupPosition("g", "t", 1, 0)]
     shard.now_ms += 1_000
     drop = DropDeadLetters("g", "t", 1, 0, died_ms - 1, 1_000)
     assert shard.do(drop) == DeadLettersDropped(0, FRAMES * RECORDS, complete=True)
     first = replace(drop, until_ms=died_ms, limit=FRAMES - 1)
     assert shard.do(first) == DeadLettersDropped((FRAMES - 1) * RECORDS, RECORDS, complete=False)
-    assert past(shard, died_ms, limit) == [GroupPosition("g", "t", 1, 0)]
+    assert found(shard, limit) == [GroupPosition("g", "t", 1, 0)]
     assert shard.do(first) == DeadLettersDropped(RECORDS, 0, complete=True)
-    assert past(shard, died_ms, limit) == []
+    assert found(shard, limit) == []
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from tallymq.txn.model import commands as c
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.mqtt import layout, retained, sessions
+from tests.support.reference_counts import wrong_usage
 from tests.support.view import Shard
 
 
@@ -60,15 +61,25 @@ def test_any_history_leaves_nothing_behind(seed):
 
     def command():
         holder, ms, flag = (pick((1, 2)), pick((1, 2, 3))), pick((0, 5, 50)), pick((True, False))
-        opened = c.OpenMqttSession(pick((b"a", b"b")), "", *holder, flag, ms, pick((b"", b"w")), pick((0, 9)))
+        opened = c.OpenMqttSession(pick((b"a", b"b")), "acme/", *holder, flag, ms, pick((b"", b"w")), pick((0, 9)))
         kept = c.RetainMqttMessage("t", pick("ab"), pick((b"", b"1", b"22")), ms)
         ends = c.CloseMqttSession(*holder, ms, flag, b"p"), c.DropMqttServer(holder[0], 1), c.SweepMqtt((), 0, 1)
-        return pick((opened, opened, kept, c.SaveMqttSession(*holder, ms, b"p"), *ends))
+        ends += c.DeleteMqttSession(pick((b"a", b"b"))), c.SweepMqtt(tuple(due_wills(shard)[:1]), 0, 1)
+        return pick((opened, opened, opened, kept, c.SaveMqttSession(*holder, ms, b"p"), *ends))
 
-    for _ in range(100):
+    for step in range(100):
         shard.now_ms += pick((0, 4))
-        shard.apply(command(), command())
+        shard.apply(command(), *[c.CountUsage(1)] * (step > 20), command())
+        assert step < 25 or not wrong_usage(shard.view)
     shard.apply(c.DropMqttServer(1, 9), c.DropMqttServer(2, 9))
     shard.now_ms += 50
     shard.do(c.SweepMqtt(tuple(due_wills(shard)), topic_id, 9))
     assert shard.view.range(b"m", b"n", 9) == []
+
+
+def test_a_paused_topic_accepts_the_deletion_of_a_retained_message_from_version_12_on():
+    shard = Shard()
+    shard.do(c.CreateTopic("t", (0,), 1, 0, options=c.TopicOptions(paused=True)))
+    stored, deleted = (c.RetainMqttMessage("t", "a", message, 0) for message in (b"1", b""))
+    assert shard.do(deleted) is Rejection.TOPIC_PAUSED
+    assert shard.apply(c.RaiseVersion(12), stored, deleted)[1:] == (Rejection.TOPIC_PAUSED, Done())

@@ -15,7 +15,7 @@ from tallymq.service.core.upgrade import require_version
 from tallymq.txn.metadata import webhook
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.access import Grant
-from tallymq.txn.model.commands import DeleteTenant, PutQuotas
+from tallymq.txn.model.commands import DeleteTenant, PutQuotas, machine_version
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.types import Quotas
@@ -76,6 +76,8 @@ class TenantAdmin:
         _check_user(name)
         if not tenant_subject(name) and (changes.get("stored_bytes") or changes.get("topics")):
             raise Refused(Error.OUT_OF_RANGE, "only a tenant's user can have a quota on stored bytes or topics")
+        if changes.get("groups"):
+            raise Refused(Error.OUT_OF_RANGE, "only a tenant can have a quota on groups")
         return await self._put(name, changes)
 
     async def get_user_quotas(self, principal: Principal, name: str) -> Account:
@@ -90,8 +92,9 @@ class TenantAdmin:
         if not create and (tenant := tenant_subject(subject)):
             # Checked first, because a rejected call must not raise the state format.
             await self._require_tenant(tenant)
-        await require_version(self._cluster, metadata)
-        result = await self._cluster.ask(metadata, PutQuotas(subject, Quotas(**changes), tuple(changes), create))
+        command = PutQuotas(subject, Quotas(**changes), tuple(changes), create)
+        await require_version(self._cluster, metadata, machine_version([command]))
+        result = await self._cluster.ask(metadata, command)
         if isinstance(result, Rejection):
             raise from_outcome(result, subject.removesuffix("/"))
         return self.accounts.of([subject])[0]

@@ -37,7 +37,7 @@ from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.filter_claims import FilterClaims
-from tallymq.service.core.consume.groups import deletion_of, ensure_in_metadata, is_unknown_to_metadata
+from tallymq.service.core.consume.groups import admit_group, deletion_of, ensure_in_metadata, is_unknown_to_metadata
 from tallymq.service.core.consume.groups import put_group as to_command
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
@@ -55,7 +55,14 @@ from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.core.watching import catch_up_followers, poll_until, wait_until
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo
-from tallymq.txn.model.commands import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy, UpdateGroup
+from tallymq.txn.model.commands import (
+    DeleteGroup,
+    DropDeadLetters,
+    PutGroup,
+    PutTopicPolicy,
+    UpdateGroup,
+    machine_version,
+)
 from tallymq.txn.model.outcomes import DeadLettersDropped
 from tallymq.txn.model.types import GroupOptions, Reset, TopicPolicy
 from tallymq.txn.queries import lookup, resets
@@ -140,6 +147,8 @@ class GroupAdmin:
             return await self._put_topic_policy(principal, name, policy, remove=settings is None)
         if topic and settings is None:
             raise Refused(Error.UPGRADE_UNFINISHED, "settings per topic are not in use yet")
+        if metadata.is_leader:
+            admit_group(self._cluster, name)
         await self._cluster.require(metadata, command)
         stored = lookup.group(metadata.view, name)
         info = stored or GroupInfo(name, *values)
@@ -167,7 +176,7 @@ class GroupAdmin:
         )
         wanted = merged(before, topic, settings) if settings else None
         if update.changed or (wanted and topic):
-            await require_version(self._cluster, metadata)
+            await require_version(self._cluster, metadata, machine_version([update]))
         await ensure_in_metadata(self._cluster, name)
         if update.changed:
             async with self.filter_claims.changing(

@@ -13,8 +13,11 @@ from tallymq.proto.broker_logic.model import EncodedBatch, HalfFrame
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
-from tallymq.txn.model.types import Participant
-from tests.service.running import SECONDS, batch, bodies, error_info
+from tallymq.txn.model.commands import StoreCopies, machine_version
+from tallymq.txn.model.mirror import Copy, Origin
+from tallymq.txn.model.types import Batch, Participant
+from tests.service.bootstrapped import MEMBERS
+from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.operations import admin_of
 from tests.support.waiting import until
 
@@ -106,6 +109,102 @@ async def test_stored_bytes_count_until_their_topic_is_deleted(instant, acme, is
     await instant.create_topic("acme/t", 1)
     await until(lambda: not usage(instant).stored_bytes)
     await publish(instant, "acme/t")
+
+
+async def measured(node, low, high):
+    """Wait until a measurement, and not just the count of accepted bytes, shows a usage in this range."""
+    enforcer = node.node.parts.quotas._enforcer
+    await until(lambda: not enforcer.added_bytes and low <= usage(node).stored_bytes <= high)
+
+
+async def test_half_messages_count_until_they_are_rolled_back_and_decisions_pass(instant, acme, tally):
+    await acme(stored_bytes=10_000)
+    kept, dropped = [await tally.prepare("acme/t", "x" * size) for size in (1_000, 20_000)]
+    await measured(instant, 21_000, 21_200)
+    await exceeded(publish(instant, "acme/t"))
+    await kept.commit()
+    await dropped.rollback()
+    await measured(instant, 1_000, 1_100)
+    await publish(instant, "acme/t")
+
+
+async def test_each_delayed_message_counts_by_its_own_size(instant, acme):
+    now_ms = int(time.time() * 1_000)
+    await publish(instant, "acme/t", 40, "x", now_ms + 3_600_000)
+    for number in range(40):
+        await publish(instant, "acme/t", 1, "x", now_ms + 3_600_000 + number)
+    await publish(instant, "acme/t", 1, "x" * 50_000, now_ms + 7_200_000)
+    await measured(instant, 50_000, 51_000)
+
+
+async def test_dead_letters_count_and_can_be_deleted_beyond_the_quota(instant, acme, tally):
+    await acme(stored_bytes=10_000)
+    await publish(instant, "acme/t", text="x" * 20_000)
+    async for message in tally.receive("acme/t", group="acme/g", limit=1):
+        await message.reject()
+    await measured(instant, 40_000, 40_100)
+    await tally.admin.delete_dead_letters("acme/g", "acme/t")
+    await measured(instant, 20_000, 20_100)
+
+
+async def test_a_stored_request_is_answered_again_beyond_the_quota(instant, acme, tally):
+    await acme(stored_bytes=100)
+    first = await tally.publish("acme/t", "x" * 200, request_id="once")
+    assert (await tally.publish("acme/t", "x" * 200, request_id="once", timeout_s=5)).id == first.id
+
+
+async def test_a_mirror_stores_nothing_beyond_the_quota(instant, acme):
+    await acme(stored_bytes=100)
+    cluster = instant.node.parts.cluster
+    topic = cluster.topic("acme/t")
+    copy, batches = Copy(Origin("paris", 0, 1, 1), 1, 1, 0), (Batch("acme/t", 0, 1, 1, 0, 200, 0),)
+    command = StoreCopies("acme/t", topic.topic_id, 0, "paris", 0, (), 0, batches, (copy,))
+    await cluster.propose(cluster.shard_of_queue(topic, 0), command, [bytes(200)])
+    with pytest.raises(Refused, match="100 stored bytes"):
+        cluster.propose(cluster.shard_of_queue(topic, 0), command, [bytes(200)])
+
+
+async def test_a_shard_counts_what_it_had_once_every_node_can(tmp_path, monkeypatch):
+    monkeypatch.setattr(exchange, "INTERVAL_MS", 10)
+    monkeypatch.setattr(exchange, "COUNTED_AT_ONCE", 1)
+    async with running(tmp_path, instant=True, members=MEMBERS) as node:
+        node.host.connected |= {"node-2", "node-3"}
+        node.host.rules["node-2"] = 11
+        await node.create_topic("acme/t", 1)
+        await admin_of(node.node.parts.broker).tenants.create_tenant(SYSTEM, "acme", {})
+        for _ in range(3):
+            await prepare(node, BOB, 100)
+        await until(lambda: usage(node).in_doubt == 300)
+        assert max(machine_version(shard.commands) for shard in node.host.shards.values()) == 11
+        node.host.rules["node-2"] = 12
+        await measured(node, 1_500, 1_500)
+
+
+@pytest.mark.parametrize("leads_metadata", [True, False])
+async def test_no_way_of_creating_a_group_passes_the_quota(instant, acme, leads_metadata):
+    await acme(groups=2)
+    topic = await instant.create_topic("acme/wide", 4)
+    queue = next(queue for queue, shard in enumerate(topic.queue_shards) if shard)
+    await instant.messaging.Publish(pb.PublishRequest(batches=[batch("acme/wide", bodies("x"), queue, 4)]))
+    if not leads_metadata:
+        instant.host.lead(0, "node-2")
+
+    def fetch(group):
+        return instant.messaging.Fetch(pb.FetchRequest(consumer_group=group, topic="acme/wide", consumer=1))
+
+    found = await asyncio.gather(*(fetch(f"acme/{n}") for n in range(5)), return_exceptions=True)
+    created = [f"acme/{n}" for n, each in enumerate(found) if not isinstance(each, Exception)]
+    assert len(created) == 2
+    assert "tenant acme: 2 consumer groups" in await exceeded(fetch("acme/more"))
+    await fetch(created[0])
+    await fetch("other/g")
+    if leads_metadata:
+        assert usage(instant).groups == 2
+        await exceeded(instant.admin.PutGroup(admin_pb2.PutGroupRequest(name="acme/more")))
+        await exceeded(instant.admin.UpdateGroup(admin_pb2.UpdateGroupRequest(name="acme/more", create=True)))
+        await exceeded(instant.messaging.JoinGroup(pb.JoinGroupRequest(consumer_group="acme/more", topic="acme/wide")))
+        await instant.admin.DeleteGroup(admin_pb2.DeleteGroupRequest(name=created[0]))
+        await fetch("acme/more")
 
 
 async def test_accepted_bytes_count_before_the_next_measurement(instant, acme):

@@ -19,6 +19,7 @@ QUOTAS = {
     "topics": "Topics",
     "connections": "Connections",
     "in_doubt": "In doubt",
+    "groups": "Groups",
 }
 
 
