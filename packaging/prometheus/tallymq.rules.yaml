@@ -148,8 +148,18 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} has dead letters on {{ $labels.topic }}."
           description: >-
-            Its consumers gave up on these messages, which expire after 14 days by default. `tallymq dead-letter list
-            GROUP TOPIC` shows the reasons. Fix the cause and `redrive` them, or `delete` them.
+            Its consumers gave up on these messages, and they count as stored. `tallymq dead-letter list GROUP TOPIC`
+            shows the reasons. Fix the cause and `redrive` them, or `delete` them.
+      - alert: TallyMQDeadLettersExpiring
+        # Leaders scan every five minutes, so a new leader reports late.
+        expr: sum by (job, group, topic) (max_over_time(tallymq_dead_letters_expiring[10m])) > 0
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Dead letters of group {{ $labels.group }} on {{ $labels.topic }} expire within three days."
+          description: >-
+            They will be deleted for good. Redrive them with `tallymq dead-letter redrive GROUP TOPIC`, or keep them
+            with `tallymq group update GROUP --keep-dead-letters forever --expire-after never`.
       - alert: TallyMQMirrorBehind
         expr: max by (mirror, topic) (tallymq_mirror_lag_seconds) > 300
         for: 1m

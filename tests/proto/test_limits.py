@@ -330,6 +330,7 @@ RANGES = {
     "GroupSettings.lease_ms": LEASE,
     "GroupSettings.backoff_ms_min": (0, validation.DELAY_MS_MAX),
     "GroupSettings.backoff_ms_max": (0, validation.DELAY_MS_MAX),
+    "GroupOptions.dead_letters_kept_ms": (group_options.KEPT_MS_MIN, group_options.KEPT_MS_MAX),
     "GroupOptions.expires_after_ms": (group_options.EXPIRES_AFTER_MS_MIN, group_options.EXPIRES_AFTER_MS_MAX),
     "GroupOptions.max_rate": (0, RATE_MAX),
     "TopicSettings.max_rate": (0, RATE_MAX),

@@ -56,9 +56,9 @@ async def fail_next(node: Running, record: int = 0) -> None:
     place = M.LeasedRange(**where, first_offset=given.first_offset + record, count=1)
     buried = M.NegativeAcknowledgeRequest(consumer_group=GROUP, ranges=[place], dead_letter=True)
     await node.messaging.NegativeAcknowledge(buried, timeout=SECONDS)
-    if (count := len(given.records.records)) > 1:
-        rest = M.LeasedRange(**where, first_offset=given.first_offset, count=count)
-        await node.messaging.Acknowledge(M.AcknowledgeRequest(consumer_group=GROUP, ranges=[rest]), timeout=SECONDS)
+    for other in {*range(len(given.records.records))} - {record}:
+        done = M.LeasedRange(**where, first_offset=given.first_offset + other, count=1)
+        await node.messaging.Acknowledge(M.AcknowledgeRequest(consumer_group=GROUP, ranges=[done]), timeout=SECONDS)
 
 
 def metric(node: Running, name: str) -> float:
@@ -193,7 +193,8 @@ def test_the_default_that_joining_wrote_into_a_file_is_no_explicit_setting(tmp_p
 
 async def test_a_dead_letter_keeps_only_its_own_record_in_the_log(tmp_path: Path) -> None:
     async with running(tmp_path, instant=False, shards="1") as node, client(node) as tally:
-        topic, shard = await node.create_topic(TOPIC, 1), node.host.shards[0]
+        await node.create_topic(TOPIC, 1)
+        topic, shard = node.node.parts.cluster.topic(TOPIC), node.host.shards[0]
         for number in range(3):
             records = bodies("x" * 100_000, f"poison {number}", "y" * 100_000)
             await node.messaging.Publish(M.PublishRequest(batches=[batch(TOPIC, records, 0, 1)]), timeout=SECONDS)
@@ -201,7 +202,7 @@ async def test_a_dead_letter_keeps_only_its_own_record_in_the_log(tmp_path: Path
         before = [(each.message.id, each.message.body) for each in await tally.admin.list_dead_letters(GROUP, TOPIC)]
         await look(node)
         assert len(lookup.needed_bodies(shard.view, 0, 9)) == 3, "the queue still has them, so a copy would not help"
-        await node.node.parts.cluster.require(shard, TrimQueue(TOPIC, topic.topic_id, 0, 9, 9))
+        assert (await node.node.parts.cluster.require(shard, TrimQueue(TOPIC, topic.topic_id, 0, 9, 9))).removed == 3
         await look(node)
         needed = lookup.needed_bodies(shard.view, 0, 9)
         letters = lookup.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9)

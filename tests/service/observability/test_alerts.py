@@ -187,6 +187,10 @@ OUTAGES = {
         target("mq", "a", UP) | {DEAD_LETTERS % "a": "3x26 stale", DEAD_LETTERS % "b": "_x28 3x10"},
         {"TallyMQDeadLetters": 1},
     ),
+    "dead letters that expire soon": (
+        target("mq", "a", UP) | {DEAD_LETTERS.replace("_letters", "_letters_expiring") % "a": "_x30 2x2 stale"},
+        {"TallyMQDeadLettersExpiring": 1},
+    ),
     "dead letters that were redriven": (target("mq", "a", UP) | {DEAD_LETTERS % "a": "3x20 stale"}, {}),
     "certificates": (
         target("mq", "a", UP)
