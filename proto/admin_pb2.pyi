@@ -992,20 +992,22 @@ class DecideTransactionReply(_message.Message):
     def __init__(self, transaction: _Optional[_Union[Transaction, _Mapping]] = ...) -> None: ...
 
 class Mirror(_message.Message):
-    __slots__ = ("name", "source", "servers", "groups", "tls", "topics")
+    __slots__ = ("name", "source", "servers", "groups", "tls", "topics", "owner")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     SERVERS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     TLS_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     name: str
     source: str
     servers: _containers.RepeatedScalarFieldContainer[str]
     groups: _containers.RepeatedScalarFieldContainer[str]
     tls: bool
     topics: _containers.RepeatedCompositeFieldContainer[MirroredTopic]
-    def __init__(self, name: _Optional[str] = ..., source: _Optional[str] = ..., servers: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[str]] = ..., tls: bool = ..., topics: _Optional[_Iterable[_Union[MirroredTopic, _Mapping]]] = ...) -> None: ...
+    owner: str
+    def __init__(self, name: _Optional[str] = ..., source: _Optional[str] = ..., servers: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[str]] = ..., tls: bool = ..., topics: _Optional[_Iterable[_Union[MirroredTopic, _Mapping]]] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class MirroredTopic(_message.Message):
     __slots__ = ("topic", "copied", "missed", "lag_messages", "lag_ms", "error")
@@ -2160,24 +2162,28 @@ class Grant(_message.Message):
     def __init__(self, permission: _Optional[str] = ..., kind: _Optional[str] = ..., pattern: _Optional[str] = ...) -> None: ...
 
 class UserKey(_message.Message):
-    __slots__ = ("key_id", "created_time_ms")
+    __slots__ = ("key_id", "created_time_ms", "expires_time_ms")
     KEY_ID_FIELD_NUMBER: _ClassVar[int]
     CREATED_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     key_id: str
     created_time_ms: int
-    def __init__(self, key_id: _Optional[str] = ..., created_time_ms: _Optional[int] = ...) -> None: ...
+    expires_time_ms: int
+    def __init__(self, key_id: _Optional[str] = ..., created_time_ms: _Optional[int] = ..., expires_time_ms: _Optional[int] = ...) -> None: ...
 
 class User(_message.Message):
-    __slots__ = ("name", "created_time_ms", "keys", "grants")
+    __slots__ = ("name", "created_time_ms", "keys", "grants", "suspended_time_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     CREATED_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     GRANTS_FIELD_NUMBER: _ClassVar[int]
+    SUSPENDED_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     created_time_ms: int
     keys: _containers.RepeatedCompositeFieldContainer[UserKey]
     grants: _containers.RepeatedCompositeFieldContainer[Grant]
-    def __init__(self, name: _Optional[str] = ..., created_time_ms: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[UserKey, _Mapping]]] = ..., grants: _Optional[_Iterable[_Union[Grant, _Mapping]]] = ...) -> None: ...
+    suspended_time_ms: int
+    def __init__(self, name: _Optional[str] = ..., created_time_ms: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[UserKey, _Mapping]]] = ..., grants: _Optional[_Iterable[_Union[Grant, _Mapping]]] = ..., suspended_time_ms: _Optional[int] = ...) -> None: ...
 
 class UserReply(_message.Message):
     __slots__ = ("user",)
@@ -2186,28 +2192,32 @@ class UserReply(_message.Message):
     def __init__(self, user: _Optional[_Union[User, _Mapping]] = ...) -> None: ...
 
 class CreateUserRequest(_message.Message):
-    __slots__ = ("name", "key_id", "secret_sha256", "secret")
+    __slots__ = ("name", "key_id", "secret_sha256", "secret", "expires_time_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_ID_FIELD_NUMBER: _ClassVar[int]
     SECRET_SHA256_FIELD_NUMBER: _ClassVar[int]
     SECRET_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     key_id: str
     secret_sha256: str
     secret: str
-    def __init__(self, name: _Optional[str] = ..., key_id: _Optional[str] = ..., secret_sha256: _Optional[str] = ..., secret: _Optional[str] = ...) -> None: ...
+    expires_time_ms: int
+    def __init__(self, name: _Optional[str] = ..., key_id: _Optional[str] = ..., secret_sha256: _Optional[str] = ..., secret: _Optional[str] = ..., expires_time_ms: _Optional[int] = ...) -> None: ...
 
 class AddUserKeyRequest(_message.Message):
-    __slots__ = ("name", "key_id", "secret_sha256", "secret")
+    __slots__ = ("name", "key_id", "secret_sha256", "secret", "expires_time_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_ID_FIELD_NUMBER: _ClassVar[int]
     SECRET_SHA256_FIELD_NUMBER: _ClassVar[int]
     SECRET_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     key_id: str
     secret_sha256: str
     secret: str
-    def __init__(self, name: _Optional[str] = ..., key_id: _Optional[str] = ..., secret_sha256: _Optional[str] = ..., secret: _Optional[str] = ...) -> None: ...
+    expires_time_ms: int
+    def __init__(self, name: _Optional[str] = ..., key_id: _Optional[str] = ..., secret_sha256: _Optional[str] = ..., secret: _Optional[str] = ..., expires_time_ms: _Optional[int] = ...) -> None: ...
 
 class DeleteUserKeyRequest(_message.Message):
     __slots__ = ("name", "key_id")
@@ -2226,6 +2236,38 @@ class DeleteUserRequest(_message.Message):
 class DeleteUserReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class SuspendUserRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class ResumeUserRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class UpdateDefaultQuotasRequest(_message.Message):
+    __slots__ = ("kind", "quotas")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    quotas: Quotas
+    def __init__(self, kind: _Optional[str] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ...) -> None: ...
+
+class GetDefaultQuotasRequest(_message.Message):
+    __slots__ = ("kind",)
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    def __init__(self, kind: _Optional[str] = ...) -> None: ...
+
+class DefaultQuotasReply(_message.Message):
+    __slots__ = ("quotas",)
+    QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    quotas: Quotas
+    def __init__(self, quotas: _Optional[_Union[Quotas, _Mapping]] = ...) -> None: ...
 
 class GetUserRequest(_message.Message):
     __slots__ = ("name",)

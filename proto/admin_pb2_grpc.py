@@ -244,6 +244,16 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.GetUserQuotasRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.GetUserQuotasReply.FromString,
                 )
+        self.UpdateDefaultQuotas = channel.unary_unary(
+                '/tallymq.v1.Admin/UpdateDefaultQuotas',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.UpdateDefaultQuotasRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.DefaultQuotasReply.FromString,
+                )
+        self.GetDefaultQuotas = channel.unary_unary(
+                '/tallymq.v1.Admin/GetDefaultQuotas',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.GetDefaultQuotasRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.DefaultQuotasReply.FromString,
+                )
         self.CreateUser = channel.unary_unary(
                 '/tallymq.v1.Admin/CreateUser',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.CreateUserRequest.SerializeToString,
@@ -263,6 +273,16 @@ class AdminStub(object):
                 '/tallymq.v1.Admin/DeleteUser',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteUserRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteUserReply.FromString,
+                )
+        self.SuspendUser = channel.unary_unary(
+                '/tallymq.v1.Admin/SuspendUser',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.SuspendUserRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.UserReply.FromString,
+                )
+        self.ResumeUser = channel.unary_unary(
+                '/tallymq.v1.Admin/ResumeUser',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.ResumeUserRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.UserReply.FromString,
                 )
         self.AddUserKey = channel.unary_unary(
                 '/tallymq.v1.Admin/AddUserKey',
@@ -740,6 +760,20 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def UpdateDefaultQuotas(self, request, context):
+        """Changes the quotas of new tenants or users.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetDefaultQuotas(self, request, context):
+        """Returns the quotas of new tenants or users.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CreateUser(self, request, context):
         """Creates a user.
         """
@@ -763,6 +797,20 @@ class AdminServicer(object):
 
     def DeleteUser(self, request, context):
         """Deletes a user.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SuspendUser(self, request, context):
+        """Suspends a user.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ResumeUser(self, request, context):
+        """Lifts a user's suspension.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1203,6 +1251,16 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.GetUserQuotasRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.GetUserQuotasReply.SerializeToString,
             ),
+            'UpdateDefaultQuotas': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateDefaultQuotas,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.UpdateDefaultQuotasRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.DefaultQuotasReply.SerializeToString,
+            ),
+            'GetDefaultQuotas': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetDefaultQuotas,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.GetDefaultQuotasRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.DefaultQuotasReply.SerializeToString,
+            ),
             'CreateUser': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateUser,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.CreateUserRequest.FromString,
@@ -1222,6 +1280,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DeleteUser,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteUserRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteUserReply.SerializeToString,
+            ),
+            'SuspendUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.SuspendUser,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.SuspendUserRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.UserReply.SerializeToString,
+            ),
+            'ResumeUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResumeUser,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.ResumeUserRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.UserReply.SerializeToString,
             ),
             'AddUserKey': grpc.unary_unary_rpc_method_handler(
                     servicer.AddUserKey,
@@ -2135,6 +2203,40 @@ class Admin(object):
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
     @staticmethod
+    def UpdateDefaultQuotas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/UpdateDefaultQuotas',
+            tallymq_dot_proto_dot_admin__pb2.UpdateDefaultQuotasRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.DefaultQuotasReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetDefaultQuotas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/GetDefaultQuotas',
+            tallymq_dot_proto_dot_admin__pb2.GetDefaultQuotasRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.DefaultQuotasReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
     def CreateUser(request,
             target,
             options=(),
@@ -2199,6 +2301,40 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/DeleteUser',
             tallymq_dot_proto_dot_admin__pb2.DeleteUserRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.DeleteUserReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SuspendUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/SuspendUser',
+            tallymq_dot_proto_dot_admin__pb2.SuspendUserRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.UserReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ResumeUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/ResumeUser',
+            tallymq_dot_proto_dot_admin__pb2.ResumeUserRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.UserReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -134,6 +134,10 @@ class AdminStub:
     """Changes a user's quotas."""
     GetUserQuotas: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetUserQuotasRequest, _admin_pb2.GetUserQuotasReply]
     """Returns a user's quotas."""
+    UpdateDefaultQuotas: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UpdateDefaultQuotasRequest, _admin_pb2.DefaultQuotasReply]
+    """Changes the quotas of new tenants or users."""
+    GetDefaultQuotas: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetDefaultQuotasRequest, _admin_pb2.DefaultQuotasReply]
+    """Returns the quotas of new tenants or users."""
     CreateUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateUserRequest, _admin_pb2.UserReply]
     """Creates a user."""
     ListUsers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUsersRequest, _admin_pb2.ListUsersReply]
@@ -142,6 +146,10 @@ class AdminStub:
     """Returns one user."""
     DeleteUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteUserRequest, _admin_pb2.DeleteUserReply]
     """Deletes a user."""
+    SuspendUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SuspendUserRequest, _admin_pb2.UserReply]
+    """Suspends a user."""
+    ResumeUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ResumeUserRequest, _admin_pb2.UserReply]
+    """Lifts a user's suspension."""
     AddUserKey: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AddUserKeyRequest, _admin_pb2.UserReply]
     """Adds an access key."""
     DeleteUserKey: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteUserKeyRequest, _admin_pb2.UserReply]
@@ -311,6 +319,10 @@ class AdminAsyncStub(AdminStub):
     """Changes a user's quotas."""
     GetUserQuotas: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetUserQuotasRequest, _admin_pb2.GetUserQuotasReply]  # type: ignore[assignment]
     """Returns a user's quotas."""
+    UpdateDefaultQuotas: _aio.UnaryUnaryMultiCallable[_admin_pb2.UpdateDefaultQuotasRequest, _admin_pb2.DefaultQuotasReply]  # type: ignore[assignment]
+    """Changes the quotas of new tenants or users."""
+    GetDefaultQuotas: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetDefaultQuotasRequest, _admin_pb2.DefaultQuotasReply]  # type: ignore[assignment]
+    """Returns the quotas of new tenants or users."""
     CreateUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateUserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
     """Creates a user."""
     ListUsers: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUsersRequest, _admin_pb2.ListUsersReply]  # type: ignore[assignment]
@@ -319,6 +331,10 @@ class AdminAsyncStub(AdminStub):
     """Returns one user."""
     DeleteUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteUserRequest, _admin_pb2.DeleteUserReply]  # type: ignore[assignment]
     """Deletes a user."""
+    SuspendUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.SuspendUserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
+    """Suspends a user."""
+    ResumeUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.ResumeUserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
+    """Lifts a user's suspension."""
     AddUserKey: _aio.UnaryUnaryMultiCallable[_admin_pb2.AddUserKeyRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
     """Adds an access key."""
     DeleteUserKey: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteUserKeyRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
@@ -745,6 +761,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         """Returns a user's quotas."""
 
     @_abc_1.abstractmethod
+    def UpdateDefaultQuotas(
+        self,
+        request: _admin_pb2.UpdateDefaultQuotasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DefaultQuotasReply, _abc.Awaitable[_admin_pb2.DefaultQuotasReply]]:
+        """Changes the quotas of new tenants or users."""
+
+    @_abc_1.abstractmethod
+    def GetDefaultQuotas(
+        self,
+        request: _admin_pb2.GetDefaultQuotasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DefaultQuotasReply, _abc.Awaitable[_admin_pb2.DefaultQuotasReply]]:
+        """Returns the quotas of new tenants or users."""
+
+    @_abc_1.abstractmethod
     def CreateUser(
         self,
         request: _admin_pb2.CreateUserRequest,
@@ -775,6 +807,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DeleteUserReply, _abc.Awaitable[_admin_pb2.DeleteUserReply]]:
         """Deletes a user."""
+
+    @_abc_1.abstractmethod
+    def SuspendUser(
+        self,
+        request: _admin_pb2.SuspendUserRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UserReply, _abc.Awaitable[_admin_pb2.UserReply]]:
+        """Suspends a user."""
+
+    @_abc_1.abstractmethod
+    def ResumeUser(
+        self,
+        request: _admin_pb2.ResumeUserRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UserReply, _abc.Awaitable[_admin_pb2.UserReply]]:
+        """Lifts a user's suspension."""
 
     @_abc_1.abstractmethod
     def AddUserKey(

@@ -778,7 +778,7 @@ class Error(StrEnum):
     )
     LAST_ADMINISTRATOR = _row(
         "AUTH-012 LAST_ADMINISTRATOR FAILED_PRECONDITION",
-        "The cluster would have no administrator with an access key.",
+        "The cluster would have no active administrator with an access key that never expires.",
         "Create another user and run `tallymq acl grant NAME --role admin --all` first.",
     )
     UNKNOWN_TENANT = _row(
@@ -793,7 +793,7 @@ class Error(StrEnum):
     )
     TOO_MANY_QUOTAS = _row(
         "AUTH-015 TOO_MANY_QUOTAS FAILED_PRECONDITION",
-        "A cluster can have at most 1,000 tenants, and 2,000 users with quotas.",
+        "A cluster can have at most 1,000 tenants, and 7,000 users with quotas.",
         "Delete a tenant, or turn off all quotas of a user.",
     )
     # Webhooks.

@@ -18,7 +18,7 @@ class Entry(_message.Message):
     def __init__(self, format_version: _Optional[int] = ..., machine_version: _Optional[int] = ..., stamped_ms: _Optional[int] = ..., commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ("barrier", "publish", "prepare", "decide", "record_checks", "lease", "acknowledge", "negative_acknowledge", "extend", "expire", "create_topic", "delete_topic", "undelete_topic", "remove_topic", "ensure_queue", "drop_queue", "put_group", "confirm_delete", "trim_queue", "put_node", "begin_add", "join", "begin_remove", "begin_replace", "cancel_operation", "end_operation", "prepare_coordinator", "prepare_participant", "inquire", "resolve", "confirm", "raise_version", "delete_group", "drop_group", "drop_dead_letters", "release", "filtered_lease", "put_topic_policy", "join_group", "publish_once", "prepare_once", "publish_each", "prepare_each", "update_topic", "update_group", "expire_group", "put_layout", "create_webhook", "update_webhook", "delete_webhook", "put_quotas", "delete_tenant", "cancel_delayed", "open_mqtt_session", "save_mqtt_session", "close_mqtt_session", "drop_mqtt_server", "retain_mqtt_message", "sweep_mqtt", "record_audit", "begin_reset", "end_reset", "reset_queue", "put_mirror", "delete_mirror", "store_copies", "advance_group", "discard_dead_letters", "redrive_dead_letters", "create_user", "add_key", "delete_key", "delete_user", "change_grants", "set_auth_mode", "recover_administrator", "compact_dead_letters", "count_usage", "delete_mqtt_session")
+    __slots__ = ("barrier", "publish", "prepare", "decide", "record_checks", "lease", "acknowledge", "negative_acknowledge", "extend", "expire", "create_topic", "delete_topic", "undelete_topic", "remove_topic", "ensure_queue", "drop_queue", "put_group", "confirm_delete", "trim_queue", "put_node", "begin_add", "join", "begin_remove", "begin_replace", "cancel_operation", "end_operation", "prepare_coordinator", "prepare_participant", "inquire", "resolve", "confirm", "raise_version", "delete_group", "drop_group", "drop_dead_letters", "release", "filtered_lease", "put_topic_policy", "join_group", "publish_once", "prepare_once", "publish_each", "prepare_each", "update_topic", "update_group", "expire_group", "put_layout", "create_webhook", "update_webhook", "delete_webhook", "put_quotas", "delete_tenant", "cancel_delayed", "open_mqtt_session", "save_mqtt_session", "close_mqtt_session", "drop_mqtt_server", "retain_mqtt_message", "sweep_mqtt", "record_audit", "begin_reset", "end_reset", "reset_queue", "put_mirror", "delete_mirror", "store_copies", "advance_group", "discard_dead_letters", "redrive_dead_letters", "create_user", "add_key", "delete_key", "delete_user", "change_grants", "set_auth_mode", "recover_administrator", "compact_dead_letters", "count_usage", "delete_mqtt_session", "suspend_user", "put_default_quotas")
     BARRIER_FIELD_NUMBER: _ClassVar[int]
     PUBLISH_FIELD_NUMBER: _ClassVar[int]
     PREPARE_FIELD_NUMBER: _ClassVar[int]
@@ -98,6 +98,8 @@ class Command(_message.Message):
     COMPACT_DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
     COUNT_USAGE_FIELD_NUMBER: _ClassVar[int]
     DELETE_MQTT_SESSION_FIELD_NUMBER: _ClassVar[int]
+    SUSPEND_USER_FIELD_NUMBER: _ClassVar[int]
+    PUT_DEFAULT_QUOTAS_FIELD_NUMBER: _ClassVar[int]
     barrier: Barrier
     publish: Publish
     prepare: Prepare
@@ -177,7 +179,9 @@ class Command(_message.Message):
     compact_dead_letters: CompactDeadLetters
     count_usage: CountUsage
     delete_mqtt_session: DeleteMqttSession
-    def __init__(self, barrier: _Optional[_Union[Barrier, _Mapping]] = ..., publish: _Optional[_Union[Publish, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., record_checks: _Optional[_Union[RecordChecks, _Mapping]] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., acknowledge: _Optional[_Union[Acknowledge, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledge, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., remove_topic: _Optional[_Union[RemoveTopic, _Mapping]] = ..., ensure_queue: _Optional[_Union[EnsureQueue, _Mapping]] = ..., drop_queue: _Optional[_Union[DropQueue, _Mapping]] = ..., put_group: _Optional[_Union[PutGroup, _Mapping]] = ..., confirm_delete: _Optional[_Union[ConfirmDelete, _Mapping]] = ..., trim_queue: _Optional[_Union[TrimQueue, _Mapping]] = ..., put_node: _Optional[_Union[PutNode, _Mapping]] = ..., begin_add: _Optional[_Union[BeginAdd, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., begin_remove: _Optional[_Union[BeginRemove, _Mapping]] = ..., begin_replace: _Optional[_Union[BeginReplace, _Mapping]] = ..., cancel_operation: _Optional[_Union[CancelOperation, _Mapping]] = ..., end_operation: _Optional[_Union[EndOperation, _Mapping]] = ..., prepare_coordinator: _Optional[_Union[PrepareCoordinator, _Mapping]] = ..., prepare_participant: _Optional[_Union[PrepareParticipant, _Mapping]] = ..., inquire: _Optional[_Union[Inquire, _Mapping]] = ..., resolve: _Optional[_Union[Resolve, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., raise_version: _Optional[_Union[RaiseVersion, _Mapping]] = ..., delete_group: _Optional[_Union[DeleteGroup, _Mapping]] = ..., drop_group: _Optional[_Union[DropGroup, _Mapping]] = ..., drop_dead_letters: _Optional[_Union[DropDeadLetters, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., filtered_lease: _Optional[_Union[FilteredLease, _Mapping]] = ..., put_topic_policy: _Optional[_Union[PutTopicPolicy, _Mapping]] = ..., join_group: _Optional[_Union[JoinGroup, _Mapping]] = ..., publish_once: _Optional[_Union[PublishOnce, _Mapping]] = ..., prepare_once: _Optional[_Union[PrepareOnce, _Mapping]] = ..., publish_each: _Optional[_Union[PublishEach, _Mapping]] = ..., prepare_each: _Optional[_Union[PrepareEach, _Mapping]] = ..., update_topic: _Optional[_Union[UpdateTopic, _Mapping]] = ..., update_group: _Optional[_Union[UpdateGroup, _Mapping]] = ..., expire_group: _Optional[_Union[ExpireGroup, _Mapping]] = ..., put_layout: _Optional[_Union[PutLayout, _Mapping]] = ..., create_webhook: _Optional[_Union[CreateWebhook, _Mapping]] = ..., update_webhook: _Optional[_Union[UpdateWebhook, _Mapping]] = ..., delete_webhook: _Optional[_Union[DeleteWebhook, _Mapping]] = ..., put_quotas: _Optional[_Union[PutQuotas, _Mapping]] = ..., delete_tenant: _Optional[_Union[DeleteTenant, _Mapping]] = ..., cancel_delayed: _Optional[_Union[CancelDelayed, _Mapping]] = ..., open_mqtt_session: _Optional[_Union[OpenMqttSession, _Mapping]] = ..., save_mqtt_session: _Optional[_Union[SaveMqttSession, _Mapping]] = ..., close_mqtt_session: _Optional[_Union[CloseMqttSession, _Mapping]] = ..., drop_mqtt_server: _Optional[_Union[DropMqttServer, _Mapping]] = ..., retain_mqtt_message: _Optional[_Union[RetainMqttMessage, _Mapping]] = ..., sweep_mqtt: _Optional[_Union[SweepMqtt, _Mapping]] = ..., record_audit: _Optional[_Union[RecordAudit, _Mapping]] = ..., begin_reset: _Optional[_Union[BeginReset, _Mapping]] = ..., end_reset: _Optional[_Union[EndReset, _Mapping]] = ..., reset_queue: _Optional[_Union[ResetQueue, _Mapping]] = ..., put_mirror: _Optional[_Union[PutMirror, _Mapping]] = ..., delete_mirror: _Optional[_Union[DeleteMirror, _Mapping]] = ..., store_copies: _Optional[_Union[StoreCopies, _Mapping]] = ..., advance_group: _Optional[_Union[AdvanceGroup, _Mapping]] = ..., discard_dead_letters: _Optional[_Union[DiscardDeadLetters, _Mapping]] = ..., redrive_dead_letters: _Optional[_Union[RedriveDeadLetters, _Mapping]] = ..., create_user: _Optional[_Union[CreateUser, _Mapping]] = ..., add_key: _Optional[_Union[AddKey, _Mapping]] = ..., delete_key: _Optional[_Union[DeleteKey, _Mapping]] = ..., delete_user: _Optional[_Union[DeleteUser, _Mapping]] = ..., change_grants: _Optional[_Union[ChangeGrants, _Mapping]] = ..., set_auth_mode: _Optional[_Union[SetAuthMode, _Mapping]] = ..., recover_administrator: _Optional[_Union[RecoverAdministrator, _Mapping]] = ..., compact_dead_letters: _Optional[_Union[CompactDeadLetters, _Mapping]] = ..., count_usage: _Optional[_Union[CountUsage, _Mapping]] = ..., delete_mqtt_session: _Optional[_Union[DeleteMqttSession, _Mapping]] = ...) -> None: ...
+    suspend_user: SuspendUser
+    put_default_quotas: PutDefaultQuotas
+    def __init__(self, barrier: _Optional[_Union[Barrier, _Mapping]] = ..., publish: _Optional[_Union[Publish, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., record_checks: _Optional[_Union[RecordChecks, _Mapping]] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., acknowledge: _Optional[_Union[Acknowledge, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledge, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., remove_topic: _Optional[_Union[RemoveTopic, _Mapping]] = ..., ensure_queue: _Optional[_Union[EnsureQueue, _Mapping]] = ..., drop_queue: _Optional[_Union[DropQueue, _Mapping]] = ..., put_group: _Optional[_Union[PutGroup, _Mapping]] = ..., confirm_delete: _Optional[_Union[ConfirmDelete, _Mapping]] = ..., trim_queue: _Optional[_Union[TrimQueue, _Mapping]] = ..., put_node: _Optional[_Union[PutNode, _Mapping]] = ..., begin_add: _Optional[_Union[BeginAdd, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., begin_remove: _Optional[_Union[BeginRemove, _Mapping]] = ..., begin_replace: _Optional[_Union[BeginReplace, _Mapping]] = ..., cancel_operation: _Optional[_Union[CancelOperation, _Mapping]] = ..., end_operation: _Optional[_Union[EndOperation, _Mapping]] = ..., prepare_coordinator: _Optional[_Union[PrepareCoordinator, _Mapping]] = ..., prepare_participant: _Optional[_Union[PrepareParticipant, _Mapping]] = ..., inquire: _Optional[_Union[Inquire, _Mapping]] = ..., resolve: _Optional[_Union[Resolve, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., raise_version: _Optional[_Union[RaiseVersion, _Mapping]] = ..., delete_group: _Optional[_Union[DeleteGroup, _Mapping]] = ..., drop_group: _Optional[_Union[DropGroup, _Mapping]] = ..., drop_dead_letters: _Optional[_Union[DropDeadLetters, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., filtered_lease: _Optional[_Union[FilteredLease, _Mapping]] = ..., put_topic_policy: _Optional[_Union[PutTopicPolicy, _Mapping]] = ..., join_group: _Optional[_Union[JoinGroup, _Mapping]] = ..., publish_once: _Optional[_Union[PublishOnce, _Mapping]] = ..., prepare_once: _Optional[_Union[PrepareOnce, _Mapping]] = ..., publish_each: _Optional[_Union[PublishEach, _Mapping]] = ..., prepare_each: _Optional[_Union[PrepareEach, _Mapping]] = ..., update_topic: _Optional[_Union[UpdateTopic, _Mapping]] = ..., update_group: _Optional[_Union[UpdateGroup, _Mapping]] = ..., expire_group: _Optional[_Union[ExpireGroup, _Mapping]] = ..., put_layout: _Optional[_Union[PutLayout, _Mapping]] = ..., create_webhook: _Optional[_Union[CreateWebhook, _Mapping]] = ..., update_webhook: _Optional[_Union[UpdateWebhook, _Mapping]] = ..., delete_webhook: _Optional[_Union[DeleteWebhook, _Mapping]] = ..., put_quotas: _Optional[_Union[PutQuotas, _Mapping]] = ..., delete_tenant: _Optional[_Union[DeleteTenant, _Mapping]] = ..., cancel_delayed: _Optional[_Union[CancelDelayed, _Mapping]] = ..., open_mqtt_session: _Optional[_Union[OpenMqttSession, _Mapping]] = ..., save_mqtt_session: _Optional[_Union[SaveMqttSession, _Mapping]] = ..., close_mqtt_session: _Optional[_Union[CloseMqttSession, _Mapping]] = ..., drop_mqtt_server: _Optional[_Union[DropMqttServer, _Mapping]] = ..., retain_mqtt_message: _Optional[_Union[RetainMqttMessage, _Mapping]] = ..., sweep_mqtt: _Optional[_Union[SweepMqtt, _Mapping]] = ..., record_audit: _Optional[_Union[RecordAudit, _Mapping]] = ..., begin_reset: _Optional[_Union[BeginReset, _Mapping]] = ..., end_reset: _Optional[_Union[EndReset, _Mapping]] = ..., reset_queue: _Optional[_Union[ResetQueue, _Mapping]] = ..., put_mirror: _Optional[_Union[PutMirror, _Mapping]] = ..., delete_mirror: _Optional[_Union[DeleteMirror, _Mapping]] = ..., store_copies: _Optional[_Union[StoreCopies, _Mapping]] = ..., advance_group: _Optional[_Union[AdvanceGroup, _Mapping]] = ..., discard_dead_letters: _Optional[_Union[DiscardDeadLetters, _Mapping]] = ..., redrive_dead_letters: _Optional[_Union[RedriveDeadLetters, _Mapping]] = ..., create_user: _Optional[_Union[CreateUser, _Mapping]] = ..., add_key: _Optional[_Union[AddKey, _Mapping]] = ..., delete_key: _Optional[_Union[DeleteKey, _Mapping]] = ..., delete_user: _Optional[_Union[DeleteUser, _Mapping]] = ..., change_grants: _Optional[_Union[ChangeGrants, _Mapping]] = ..., set_auth_mode: _Optional[_Union[SetAuthMode, _Mapping]] = ..., recover_administrator: _Optional[_Union[RecoverAdministrator, _Mapping]] = ..., compact_dead_letters: _Optional[_Union[CompactDeadLetters, _Mapping]] = ..., count_usage: _Optional[_Union[CountUsage, _Mapping]] = ..., delete_mqtt_session: _Optional[_Union[DeleteMqttSession, _Mapping]] = ..., suspend_user: _Optional[_Union[SuspendUser, _Mapping]] = ..., put_default_quotas: _Optional[_Union[PutDefaultQuotas, _Mapping]] = ...) -> None: ...
 
 class Configuration(_message.Message):
     __slots__ = ("format_version", "voters", "learners")
@@ -368,7 +372,7 @@ class PrepareOnce(_message.Message):
     def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., producer_group: _Optional[str] = ..., principal: _Optional[str] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ..., check_after_ms: _Optional[int] = ..., participants: _Optional[_Iterable[_Union[Participant, _Mapping]]] = ..., request: _Optional[_Union[Request, _Mapping]] = ...) -> None: ...
 
 class Mirror(_message.Message):
-    __slots__ = ("name", "source", "servers", "topics", "groups", "tls_ca", "tls_certificate", "sealed_secrets")
+    __slots__ = ("name", "source", "servers", "topics", "groups", "tls_ca", "tls_certificate", "sealed_secrets", "owner", "is_orphaned")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     SERVERS_FIELD_NUMBER: _ClassVar[int]
@@ -377,6 +381,8 @@ class Mirror(_message.Message):
     TLS_CA_FIELD_NUMBER: _ClassVar[int]
     TLS_CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
     SEALED_SECRETS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    IS_ORPHANED_FIELD_NUMBER: _ClassVar[int]
     name: str
     source: str
     servers: _containers.RepeatedScalarFieldContainer[str]
@@ -385,7 +391,9 @@ class Mirror(_message.Message):
     tls_ca: str
     tls_certificate: str
     sealed_secrets: bytes
-    def __init__(self, name: _Optional[str] = ..., source: _Optional[str] = ..., servers: _Optional[_Iterable[str]] = ..., topics: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[str]] = ..., tls_ca: _Optional[str] = ..., tls_certificate: _Optional[str] = ..., sealed_secrets: _Optional[bytes] = ...) -> None: ...
+    owner: str
+    is_orphaned: bool
+    def __init__(self, name: _Optional[str] = ..., source: _Optional[str] = ..., servers: _Optional[_Iterable[str]] = ..., topics: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[str]] = ..., tls_ca: _Optional[str] = ..., tls_certificate: _Optional[str] = ..., sealed_secrets: _Optional[bytes] = ..., owner: _Optional[str] = ..., is_orphaned: bool = ...) -> None: ...
 
 class PutMirror(_message.Message):
     __slots__ = ("mirror",)
@@ -980,7 +988,7 @@ class WebhookSecret(_message.Message):
     def __init__(self, digest: _Optional[bytes] = ..., value: _Optional[bytes] = ..., is_sealed: bool = ...) -> None: ...
 
 class Webhook(_message.Message):
-    __slots__ = ("name", "topic", "url", "owner", "concurrency", "timeout_ms", "start_at_ms", "secret", "previous_secret", "previous_until_ms", "revision")
+    __slots__ = ("name", "topic", "url", "owner", "concurrency", "timeout_ms", "start_at_ms", "secret", "previous_secret", "previous_until_ms", "revision", "is_orphaned")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
@@ -992,6 +1000,7 @@ class Webhook(_message.Message):
     PREVIOUS_SECRET_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    IS_ORPHANED_FIELD_NUMBER: _ClassVar[int]
     name: str
     topic: str
     url: str
@@ -1003,7 +1012,8 @@ class Webhook(_message.Message):
     previous_secret: WebhookSecret
     previous_until_ms: int
     revision: int
-    def __init__(self, name: _Optional[str] = ..., topic: _Optional[str] = ..., url: _Optional[str] = ..., owner: _Optional[str] = ..., concurrency: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., start_at_ms: _Optional[int] = ..., secret: _Optional[_Union[WebhookSecret, _Mapping]] = ..., previous_secret: _Optional[_Union[WebhookSecret, _Mapping]] = ..., previous_until_ms: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
+    is_orphaned: bool
+    def __init__(self, name: _Optional[str] = ..., topic: _Optional[str] = ..., url: _Optional[str] = ..., owner: _Optional[str] = ..., concurrency: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., start_at_ms: _Optional[int] = ..., secret: _Optional[_Union[WebhookSecret, _Mapping]] = ..., previous_secret: _Optional[_Union[WebhookSecret, _Mapping]] = ..., previous_until_ms: _Optional[int] = ..., revision: _Optional[int] = ..., is_orphaned: bool = ...) -> None: ...
 
 class CreateWebhook(_message.Message):
     __slots__ = ("webhook",)
@@ -1418,16 +1428,18 @@ class EndOperation(_message.Message):
     def __init__(self, operation: _Optional[int] = ..., outcome: _Optional[int] = ..., text: _Optional[str] = ...) -> None: ...
 
 class AccessKey(_message.Message):
-    __slots__ = ("id", "digest", "created_ms", "sealed_secret")
+    __slots__ = ("id", "digest", "created_ms", "sealed_secret", "expires_ms")
     ID_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     CREATED_MS_FIELD_NUMBER: _ClassVar[int]
     SEALED_SECRET_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     id: str
     digest: bytes
     created_ms: int
     sealed_secret: bytes
-    def __init__(self, id: _Optional[str] = ..., digest: _Optional[bytes] = ..., created_ms: _Optional[int] = ..., sealed_secret: _Optional[bytes] = ...) -> None: ...
+    expires_ms: int
+    def __init__(self, id: _Optional[str] = ..., digest: _Optional[bytes] = ..., created_ms: _Optional[int] = ..., sealed_secret: _Optional[bytes] = ..., expires_ms: _Optional[int] = ...) -> None: ...
 
 class Grant(_message.Message):
     __slots__ = ("permission", "kind", "pattern")
@@ -1582,3 +1594,21 @@ class RecoverAdministrator(_message.Message):
     name: str
     key: AccessKey
     def __init__(self, name: _Optional[str] = ..., key: _Optional[_Union[AccessKey, _Mapping]] = ...) -> None: ...
+
+class SuspendUser(_message.Message):
+    __slots__ = ("name", "suspended")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SUSPENDED_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    suspended: bool
+    def __init__(self, name: _Optional[str] = ..., suspended: bool = ...) -> None: ...
+
+class PutDefaultQuotas(_message.Message):
+    __slots__ = ("kind", "quotas", "changed")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    quotas: Quotas
+    changed: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, kind: _Optional[str] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., changed: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -61,7 +61,11 @@ def changes_of(quotas: pb.Quotas) -> dict[str, int]:
     return {field.name: value for field, value in quotas.ListFields()}
 
 
+def quotas_message(quotas: Quotas) -> pb.Quotas:
+    """Encode quotas or a usage."""
+    return pb.Quotas(**asdict(quotas))
+
+
 def account_message(account: Account) -> pb.Account:
     """Encode an account."""
-    quotas, usage = pb.Quotas(**asdict(account.quotas)), pb.Quotas(**asdict(account.usage))
-    return pb.Account(name=account.name, quotas=quotas, usage=usage)
+    return pb.Account(name=account.name, quotas=quotas_message(account.quotas), usage=quotas_message(account.usage))

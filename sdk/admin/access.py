@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -12,14 +13,20 @@ from tallymq.admin._reading import read, read_all, result
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.access_keys import digest_of, generate_key
+from tallymq.types import Duration, duration_ms
 
 USERS_PER_PAGE = 100
 
 AuthMode = Literal["off", "audit_only", "enforcing", "unknown"]
 _MODES = {"off": pb.AUTH_MODE_OFF, "audit_only": pb.AUTH_MODE_AUDIT_ONLY, "enforcing": pb.AUTH_MODE_ENFORCING}
 ROLES: dict[str, dict[str, tuple[str, ...]]] = {
-    "producer": {"topic": ("publish",), "producer_group": ("decide",), "wide": ("publish", "decide")},
-    "consumer": dict.fromkeys(("topic", "consumer_group", "wide"), ("consume",)),
+    "producer": {
+        "topic": ("publish",),
+        "producer_group": ("decide",),
+        "mqtt_topic": ("publish",),
+        "wide": ("publish", "decide"),
+    },
+    "consumer": dict.fromkeys(("topic", "consumer_group", "mqtt_topic", "wide"), ("consume",)),
     "viewer": dict.fromkeys(("topic", "consumer_group", "producer_group", "wide"), ("describe",)),
     "admin": dict.fromkeys(("topic", "consumer_group", "producer_group", "wide"), ("administer",)),
 }
@@ -32,8 +39,9 @@ class Grant:
 
     Attributes:
         permission: "describe", "publish", "consume", "decide" or "administer".
-        kind: "topic", "consumer_group", "producer_group", "tenant" or "cluster".
-        pattern: A name; for topics and groups also a prefix followed by `*`. Empty for the cluster.
+        kind: "topic", "consumer_group", "producer_group", "mqtt_topic", "tenant" or "cluster".
+        pattern: A name; for topics and groups also a prefix followed by `*`. Empty for the cluster. For
+            "mqtt_topic", a topic filter that may contain `${client_id}` and `${username}`.
     """
 
     permission: str
@@ -91,10 +99,12 @@ class UserKey:
     Attributes:
         key_id: Its id.
         created_time: When it was created.
+        expires_time: When it stops working; None for never.
     """
 
     key_id: str
     created_time: datetime | None
+    expires_time: datetime | None
 
 
 @result
@@ -106,12 +116,14 @@ class User:
         created_time: When it got its first key; None if it has only ever had grants.
         keys: Its keys, oldest first.
         grants: Its grants.
+        suspended_time: Since when it is suspended; None if it is not.
     """
 
     name: str
     created_time: datetime | None
     keys: tuple[UserKey, ...]
     grants: tuple[Grant, ...]
+    suspended_time: datetime | None
 
 
 @result
@@ -154,7 +166,13 @@ class AccessOperations(Caller):
 
     @operation
     async def create_user(
-        self, name: str, key: AccessKey, *, signing: bool = False, timeout_s: float | None = None
+        self,
+        name: str,
+        key: AccessKey,
+        *,
+        signing: bool = False,
+        expires_after: Duration | None = None,
+        timeout_s: float | None = None,
     ) -> User:
         """Create a user with its first access key. A repeat with the same key succeeds.
 
@@ -163,6 +181,7 @@ class AccessOperations(Caller):
             key: From `AccessKey.generate()`.
             signing: Let RocketMQ clients use the key too. The secret is then sent, only over TLS or loopback, and the
                 nodes need `secrets_key`.
+            expires_after: How long the key works, such as "90d". By default it never expires.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -175,18 +194,25 @@ class AccessOperations(Caller):
             tally.admin.create_user("billing", key := AccessKey.generate())
         """
         request = built(pb.CreateUserRequest, name=name, **key_fields(key), secret=key.secret if signing else "")
-        return read(User, (await self._call_with_secret(request.secret, request, pb.UserReply, timeout_s)).user)
+        return await self._store_key(request, expires_after, timeout_s)
 
     @operation
     async def add_user_key(
-        self, name: str, key: AccessKey, *, signing: bool = False, timeout_s: float | None = None
+        self,
+        name: str,
+        key: AccessKey,
+        *,
+        signing: bool = False,
+        expires_after: Duration | None = None,
+        timeout_s: float | None = None,
     ) -> User:
-        """Give a user a second access key. Both work until one is deleted. A repeat with the same key succeeds.
+        """Give a user a second access key, if need be in place of an expired one. A repeat with the same key succeeds.
 
         Args:
             name: The user.
             key: From `AccessKey.generate()`.
             signing: As for `create_user`.
+            expires_after: As for `create_user`.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -199,7 +225,28 @@ class AccessOperations(Caller):
             tally.admin.add_user_key("billing", key := AccessKey.generate())
         """
         request = built(pb.AddUserKeyRequest, name=name, **key_fields(key), secret=key.secret if signing else "")
-        return read(User, (await self._call_with_secret(request.secret, request, pb.UserReply, timeout_s)).user)
+        return await self._store_key(request, expires_after, timeout_s)
+
+    async def _store_key(
+        self,
+        request: pb.CreateUserRequest | pb.AddUserKeyRequest,
+        expires_after: Duration | None,
+        timeout_s: float | None,
+    ) -> User:
+        if expires_after is not None:
+            request.expires_time_ms = min(
+                int(time.time() * 1_000) + duration_ms("expires_after", expires_after), 2**63 - 1
+            )
+        user = (await self._call_with_secret(request.secret, request, pb.UserReply, timeout_s)).user
+        if request.expires_time_ms and any(
+            key.key_id == request.key_id and not key.expires_time_ms for key in user.keys
+        ):
+            await self._ask(pb.UserReply, timeout_s, pb.DeleteUserKeyRequest, name=request.name, key_id=request.key_id)
+            raise ConfigurationError(
+                f"The server stored the key of {request.name} without its expiry, so the key was deleted again.",
+                hint="Upgrade all nodes and gateways, then add a new key to the user.",
+            )
+        return read(User, user)
 
     @operation
     async def delete_user_key(self, name: str, key_id: str, *, timeout_s: float | None = None) -> User:
@@ -260,7 +307,9 @@ class AccessOperations(Caller):
 
     @operation
     async def delete_user(self, name: str, *, timeout_s: float | None = None) -> None:
-        """Delete a user with its keys and grants, and end its streams.
+        """Delete a user with its keys, grants and quotas, and stop its streams, webhooks and mirrors.
+
+        A later user of the same name inherits nothing.
 
         Args:
             name: The user.
@@ -273,6 +322,44 @@ class AccessOperations(Caller):
             tally.admin.delete_user("billing")
         """
         await self._ask(pb.DeleteUserReply, timeout_s, pb.DeleteUserRequest, name=name)
+
+    @operation
+    async def suspend_user(self, name: str, *, timeout_s: float | None = None) -> User:
+        """Reject every call of a user, and stop its streams, MQTT connections, webhooks and mirrors.
+
+        Args:
+            name: A user, or a certificate's name or `jwt:SUBJECT` that has grants. It keeps all that it has.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The user.
+
+        Raises:
+            UnknownUser: There is no such user.
+
+        Example:
+            tally.admin.suspend_user("billing")
+        """
+        return read(User, (await self._ask(pb.UserReply, timeout_s, pb.SuspendUserRequest, name=name)).user)
+
+    @operation
+    async def resume_user(self, name: str, *, timeout_s: float | None = None) -> User:
+        """Lift a user's suspension. Its webhooks and mirrors continue where they stopped.
+
+        Args:
+            name: The user.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The user.
+
+        Raises:
+            UnknownUser: There is no such user.
+
+        Example:
+            tally.admin.resume_user("billing")
+        """
+        return read(User, (await self._ask(pb.UserReply, timeout_s, pb.ResumeUserRequest, name=name)).user)
 
     @operation
     async def add_grants(self, name: str, grants: Iterable[Grant], *, timeout_s: float | None = None) -> User:

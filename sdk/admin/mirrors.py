@@ -42,6 +42,7 @@ class Mirror:
         tls: Whether it connects with TLS.
         topics: Its topics, sorted by name.
         groups: The consumer groups that follow their positions at the source.
+        owner: The user that last created or extended it, if known. It stops when that user is suspended or deleted.
     """
 
     name: str
@@ -50,6 +51,7 @@ class Mirror:
     tls: bool
     topics: tuple[MirroredTopic, ...]
     groups: tuple[str, ...]
+    owner: str | None
 
 
 @result

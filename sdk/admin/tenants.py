@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict, Unpack
+from typing import Literal, TypedDict, Unpack
 
 from tallymq.admin._calls import Caller, built, operation
 from tallymq.admin._reading import read, read_all, result
@@ -86,7 +86,7 @@ class TenantOperations(Caller):
         Args:
             name: The tenant.
             timeout_s: Overrides the client's timeout.
-            **quotas: Its limits: see `Quotas`.
+            **quotas: Its limits: see `Quotas`. For the others it gets the default quotas.
 
         Returns:
             The tenant.
@@ -164,7 +164,7 @@ class TenantOperations(Caller):
 
         Raises:
             UnknownTenant: There is no such tenant.
-            TenantNotEmpty: It still has topics, groups, webhooks, users or grants.
+            TenantNotEmpty: It still has topics, groups, webhooks, mirrors, users or grants.
 
         Example:
             tally.admin.delete_tenant("acme")
@@ -207,3 +207,42 @@ class TenantOperations(Caller):
         """
         reply = await self._ask(pb.GetUserQuotasReply, timeout_s, pb.GetUserQuotasRequest, name=name)
         return read(Account, reply.user)
+
+    @operation
+    async def update_default_quotas(
+        self, kind: Literal["tenant", "user"], *, timeout_s: float | None = None, **quotas: Unpack[QuotaChanges]
+    ) -> Quotas:
+        """Change the quotas that each new tenant or user gets. Existing ones keep theirs.
+
+        Args:
+            kind: Whose defaults to change.
+            timeout_s: Overrides the client's timeout.
+            **quotas: The limits to change: see `Quotas`. 0 removes one.
+
+        Returns:
+            The default quotas.
+
+        Example:
+            tally.admin.update_default_quotas("user", connections=100)
+        """
+        request = built(pb.UpdateDefaultQuotasRequest, kind=kind, quotas=built(pb.Quotas, **quotas))
+        return read(Quotas, (await self._call(request, pb.DefaultQuotasReply, timeout_s)).quotas)
+
+    @operation
+    async def describe_default_quotas(
+        self, kind: Literal["tenant", "user"], *, timeout_s: float | None = None
+    ) -> Quotas:
+        """Describe the quotas that each new tenant or user gets.
+
+        Args:
+            kind: Whose defaults to describe.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The default quotas.
+
+        Example:
+            print(tally.admin.describe_default_quotas("tenant").stored_bytes)
+        """
+        reply = await self._ask(pb.DefaultQuotasReply, timeout_s, pb.GetDefaultQuotasRequest, kind=kind)
+        return read(Quotas, reply.quotas)

@@ -15,7 +15,17 @@ from tallymq.cli.user import GRANT_COLUMNS
 from tallymq.cli.values import valid_text
 
 PERMISSIONS = ("describe", "publish", "consume", "decide", "administer")
-_OPTIONS = {"topic": "--topic", "consumer_group": "--group", "producer_group": "--producer-group", "tenant": "--tenant"}
+_OPTIONS = {
+    "topic": "--topic",
+    "consumer_group": "--group",
+    "producer_group": "--producer-group",
+    "mqtt_topic": "--mqtt-topic",
+    "tenant": "--tenant",
+}
+_HELP = {
+    "mqtt_topic": "An MQTT topic filter, which may contain ${client_id} and ${username}",
+    "tenant": "Everything under NAME/",
+}
 
 
 resource_options = parameters(
@@ -26,9 +36,7 @@ resource_options = parameters(
             type=valid_text,
             multiple=True,
             metavar="NAME",
-            help="Everything under NAME/. Repeatable."
-            if kind == "tenant"
-            else f"A {kind.replace('_', ' ')}, or 'PREFIX*'. Repeatable.",
+            help=_HELP.get(kind, f"A {kind.replace('_', ' ')}, or 'PREFIX*'") + ". Repeatable.",
         )
         for kind, option in _OPTIONS.items()
     ),
@@ -48,9 +56,14 @@ _grant_options = parameters(
 )
 
 
+def _names_in(kind: str, text: str) -> list[str]:
+    # Only an MQTT topic can contain a comma.
+    return [text] if kind == "mqtt_topic" else [name.strip() for name in text.split(",")]
+
+
 def resources_of(options: dict[str, Any]) -> list[tuple[str, str]]:
     """Return the kind and pattern of each resource that the options name. Raises a usage error if there is none."""
-    found = [(kind, name.strip()) for kind in _OPTIONS for names in options[kind] for name in names.split(",")]
+    found = [(kind, name) for kind in _OPTIONS for text in options[kind] for name in _names_in(kind, text)]
     found += [("cluster", "")] if options["everything"] else []
     if not found:
         raise click.UsageError(f"Say on what: {', '.join(_OPTIONS.values())} or --all.")
@@ -84,6 +97,7 @@ def acl() -> None:
     examples=(
         "tallymq acl grant billing --role producer --topic 'invoices*' --producer-group billing",
         "tallymq acl grant mailer --role consumer --topic invoices --group mailer",
+        "tallymq acl grant fleet --role producer --role consumer --mqtt-topic 'devices/${client_id}/#'",
         "tallymq acl grant jwt:grafana --role viewer --all",
         "tallymq acl grant acme/alice --role admin --tenant acme",
     )

@@ -25,7 +25,7 @@ def _show_lag(value: object) -> str:
 _NAME = (Column("NAME", "name"), Column("SOURCE", "source"))
 _LAG = (Column("LAG", "lag_messages", right=True), Column("BEHIND", "lag_ms", _show_lag, right=True))
 LIST_COLUMNS = (*_NAME, Column("TOPICS", "topics"), Column("STATE", "state"), *_LAG)
-COLUMNS = (*_NAME, *(Column(key.upper(), key) for key in ("servers", "tls", "topics", "groups", "state")))
+COLUMNS = (*_NAME, *(Column(key.upper(), key) for key in ("servers", "tls", "topics", "groups", "owner", "state")))
 TOPIC_COLUMNS = (
     Column("TOPIC", "topic"),
     Column("COPIED", "copied", right=True),

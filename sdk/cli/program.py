@@ -40,7 +40,7 @@ from tallymq.cli.printer import Printer
 from tallymq.cli.relay import relay
 from tallymq.cli.scaling import NODE_VERBS, SHARD_VERBS
 from tallymq.cli.shard import shard
-from tallymq.cli.tenant import tenant, user_quota
+from tallymq.cli.tenant import tenant, user_defaults, user_quota
 from tallymq.cli.topic import topic
 from tallymq.cli.transaction import transaction
 from tallymq.cli.user import user
@@ -86,6 +86,7 @@ for noun in NOUNS:
     root.add_command(noun)
 cluster.add_command(cluster_init)
 user.add_command(user_quota)
+user.add_command(user_defaults)
 for verb in (*CHANGES, *NODE_VERBS):
     node.add_command(verb)
 for verb in SHARD_VERBS:

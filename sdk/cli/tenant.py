@@ -1,10 +1,10 @@
-"""`tallymq tenant`: create, update, list, show, delete, usage. Also `tallymq user quota`."""
+"""`tallymq tenant`: create, update, list, show, delete, usage, defaults. Also a user's quotas."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import NamedTuple, Unpack
+from typing import Literal, NamedTuple, Unpack
 
 import click
 
@@ -155,7 +155,7 @@ def usage(run: Run, name: str | None) -> None:
 @tenant.command(examples=("tallymq tenant delete acme --yes",))
 @names_to_delete
 def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
-    """Delete tenants and their quotas. Their topics, groups, webhooks, users and grants must be deleted first."""
+    """Delete tenants and their quotas. First delete their topics, groups, webhooks, mirrors, users and grants."""
     delete_each(run, names, lambda name: run.writer.delete_tenant(name), "Delete {}?", yes=yes)
 
 
@@ -173,3 +173,26 @@ def user_quota(run: Run, /, name: str, **quotas: Unpack[QuotaChanges]) -> None:
     is_change = any(value is not None for value in quotas.values())
     found = run.writer.update_user_quotas(name, **quotas) if is_change else run.reader.describe_user_quotas(name)
     run.printer.one(usage_item(found) if run.printer.for_programs else _usage_row(found), USAGE_COLUMNS)
+
+
+def _defaults_command(kind: Literal["tenant", "user"]) -> click.Command:
+    @click.command(
+        "defaults",
+        cls=Command,
+        examples=(f"tallymq {kind} defaults --max-rate 1000 --max-connections 100", f"tallymq {kind} defaults"),
+        help=f"Change the given quotas that each new {kind} gets, and show them all. Existing {kind}s keep theirs.",
+    )
+    @_quota_options
+    @pass_run
+    def defaults(run: Run, /, **quotas: Unpack[QuotaChanges]) -> None:
+        is_change = any(value is not None for value in quotas.values())
+        found = (
+            run.writer.update_default_quotas(kind, **quotas) if is_change else run.reader.describe_default_quotas(kind)
+        )
+        run.printer.one({each.field: getattr(found, each.field) or None for each in _QUOTAS}, QUOTA_COLUMNS[1:])
+
+    return defaults
+
+
+tenant.add_command(_defaults_command("tenant"))
+user_defaults = _defaults_command("user")

@@ -7,15 +7,27 @@ import click
 from tallymq.admin import AccessKey, User
 from tallymq.cli.command import Group, Run, delete_each, names_to_delete, pass_run
 from tallymq.cli.printer import Column, item_of
-from tallymq.cli.values import valid_text
+from tallymq.cli.values import duration, length, valid_text
 
 NEW_KEY_COLUMNS = (Column("User", "name"), Column("Access key", "access_key"))
-USER_COLUMNS = (Column("NAME", "name"), Column("KEYS", "key_ids"), Column("GRANTS", "grant_count", right=True))
-KEY_COLUMNS = (Column("KEY", "key_id"), Column("CREATED", "created_time"))
+USER_COLUMNS = (
+    Column("NAME", "name"),
+    Column("KEYS", "key_ids"),
+    Column("GRANTS", "grant_count", right=True),
+    Column("SUSPENDED", "suspended_time"),
+)
+KEY_COLUMNS = (Column("KEY", "key_id"), Column("CREATED", "created_time"), Column("EXPIRES", "expires_time"))
 GRANT_COLUMNS = (Column("PERMISSION", "permission"), Column("ON", "kind"), Column("NAME", "pattern"))
 
 signing_option = click.option(
     "--signing", is_flag=True, help="Make a key that RocketMQ clients can use too. The nodes need `secrets_key`."
+)
+expires_option = click.option(
+    "--expires-after",
+    "expires_ms",
+    type=duration,
+    metavar="DURATION",
+    help="How long the key works.  [default: forever]",
 )
 
 
@@ -34,7 +46,9 @@ def _new_key(run: Run, signing: bool) -> AccessKey:
 
 def _print_user(run: Run, found: User) -> None:
     item = item_of(found)
-    run.printer.one(item, (Column("User", "name"), Column("Created", "created_time")))
+    run.printer.one(
+        item, (Column("User", "name"), Column("Created", "created_time"), Column("Suspended", "suspended_time"))
+    )
     run.printer.section(item["keys"], KEY_COLUMNS, "No keys.")
     run.printer.section(item["grants"], GRANT_COLUMNS, "No grants.")
 
@@ -47,10 +61,13 @@ def user() -> None:
 @user.command(examples=("tallymq user create billing", "tallymq user create acme/alice -o json"))
 @click.argument("name", type=valid_text)
 @signing_option
+@expires_option
 @pass_run
-def create(run: Run, name: str, signing: bool) -> None:
+def create(run: Run, name: str, signing: bool, expires_ms: int | None) -> None:
     """Create a user, and print its access key once. `tallymq acl grant` then gives it permissions."""
-    found = run.writer.create_user(name, key := _new_key(run, signing), signing=signing)
+    found = run.writer.create_user(
+        name, key := _new_key(run, signing), signing=signing, expires_after=length(expires_ms)
+    )
     print_key(run, name, key)
     if found.grants:
         run.printer.say(f"Grants were made to this name before, and apply to the key: `tallymq acl list {name}`.")
@@ -61,7 +78,12 @@ def create(run: Run, name: str, signing: bool) -> None:
 def list_users(run: Run) -> None:
     """List the users, and the certificates and token subjects that have grants."""
     items = [
-        {"name": each.name, "key_ids": [key.key_id for key in each.keys], "grant_count": len(each.grants)}
+        {
+            "name": each.name,
+            "key_ids": [key.key_id for key in each.keys],
+            "grant_count": len(each.grants),
+            "suspended_time": item_of(each)["suspended_time"],
+        }
         for each in run.reader.list_users()
     ]
     run.printer.list(items, USER_COLUMNS, "No users that you may manage.")
@@ -78,17 +100,34 @@ def show(run: Run, name: str) -> None:
 @user.command(examples=("tallymq user delete billing --yes",))
 @names_to_delete
 def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
-    """Delete users with their keys and grants, and end their streams."""
+    """Delete users with their keys, grants and quotas, and stop their streams, webhooks and mirrors."""
     delete_each(run, names, lambda name: run.writer.delete_user(name), "Delete {} with all keys and grants?", yes=yes)
 
 
-@user.command("add-key", examples=("tallymq user add-key billing",))
+@user.command(examples=("tallymq user suspend billing",))
+@click.argument("name", type=valid_text)
+@pass_run
+def suspend(run: Run, name: str) -> None:
+    """Reject every call of a user, and stop its streams, MQTT connections, webhooks and mirrors. Delete nothing."""
+    _print_user(run, run.writer.suspend_user(name))
+
+
+@user.command(examples=("tallymq user resume billing",))
+@click.argument("name", type=valid_text)
+@pass_run
+def resume(run: Run, name: str) -> None:
+    """Lift a user's suspension."""
+    _print_user(run, run.writer.resume_user(name))
+
+
+@user.command("add-key", examples=("tallymq user add-key billing", "tallymq user add-key billing --expires-after 90d"))
 @click.argument("name", type=valid_text)
 @signing_option
+@expires_option
 @pass_run
-def add_key(run: Run, name: str, signing: bool) -> None:
-    """Give a user a second access key, and print it once. Both work until one is deleted."""
-    run.writer.add_user_key(name, key := _new_key(run, signing), signing=signing)
+def add_key(run: Run, name: str, signing: bool, expires_ms: int | None) -> None:
+    """Give a user a second access key, and print it once. Both work until one is deleted or expires."""
+    run.writer.add_user_key(name, key := _new_key(run, signing), signing=signing, expires_after=length(expires_ms))
     print_key(run, name, key)
 
 

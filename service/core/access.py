@@ -14,7 +14,8 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.policy import CLUSTER, PERMISSIONS, UNRESOLVED, Action, Kind, Policy, Resource
 from tallymq.service.core.revocation import OpenCalls
-from tallymq.txn.metadata import access
+from tallymq.txn.metadata import access, deletions
+from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.access import AuthMode
 from tallymq.txn.model.commands import ANY_PRINCIPAL
 from tallymq.txn.model.draft import reading
@@ -41,6 +42,17 @@ class Principal(NamedTuple):
     issued_ms: int = 0
     """When its certificate was issued, in Unix milliseconds; 0 without one."""
 
+    def over_mqtt(self) -> Principal:
+        """Return the caller for whom the MQTT front has checked its grants on MQTT topics. No client can be it."""
+        return self._replace(credential=MQTT_PREFIX + self.credential)
+
+    def direct(self) -> Principal:
+        """Undo `over_mqtt`."""
+        return self._replace(credential=self.credential.removeprefix(MQTT_PREFIX))
+
+
+MQTT_PREFIX = "mqtt:"
+"""Marks the credential of `Principal.over_mqtt`. A new field would make older gateways reject every principal."""
 
 SYSTEM = Principal("tallymq:node", credential="system")
 """A node's own controllers, which may do everything. No front sets this credential, so no client can be it."""
@@ -146,10 +158,10 @@ class Authorizer:
                 self.require_current()
         denial = self.denial(principal, action, resource)
         if denial is not None:
-            self.on_denial(principal, action.name.lower(), resource, denial.name)
+            self.on_denial(principal.direct(), action.name.lower(), resource, denial.name)
             raise denial
         if self.policy.mode is AuthMode.AUDIT_ONLY and (missing := self.missing_grant(principal, action, resource)):
-            self.on_denial(principal, action.name.lower(), resource, "WOULD_BE_DENIED")
+            self.on_denial(principal.direct(), action.name.lower(), resource, "WOULD_BE_DENIED")
             self._would_deny(principal, action, resource, missing)
 
     def authorize_found(self, principal: Principal, action: Action, resource: Resource, unknown: Refused) -> None:
@@ -172,6 +184,15 @@ class Authorizer:
             raise Refused(Error.UNAUTHENTICATED)
         return principal.name
 
+    def user_id(self, principal: Principal, view: View) -> int:
+        """Return what tells an authorized caller from earlier holders of its name. `view` is the metadata shard's.
+
+        It is 0 for the first holder of a certificate's or token's name, and for a user from before there were such IDs.
+        """
+        if found := self.policy.find_key(principal.credential.removeprefix(MQTT_PREFIX)):
+            return self.policy.users[found[0]].id
+        return deletions.last(reading(view), tenant_subject(principal.name), principal.name).index
+
     def shows(self, principal: Principal, kind: Kind, name: str = "") -> bool:
         """Return whether a list or a status may tell the principal of a resource."""
         return self.allows(principal, Action.DESCRIBE, Resource(kind, name))
@@ -186,6 +207,8 @@ class Authorizer:
             return None
         if not self._is_valid(principal):
             return Refused(Error.UNAUTHENTICATED)
+        if principal.name in self.policy.suspended:
+            return suspended(principal.name)
         mode = self.policy.mode
         if mode is AuthMode.ENFORCING or (mode is AuthMode.AUDIT_ONLY and action is Action.MANAGE_ACCESS):
             return self.missing_grant(principal, action, resource)
@@ -201,6 +224,9 @@ class Authorizer:
             return Refused(Error.UNAUTHENTICATED, "the request has none")
         if self.policy.allows(principal.name, action, resource):
             return None
+        is_over_mqtt = principal.credential.startswith(MQTT_PREFIX)
+        if is_over_mqtt and self.policy.allows_over_mqtt(principal.name, action, resource):
+            return None
         if action is Action.DECIDE and (topic := topic_of_reserved(resource.name)):
             action, resource = Action.PUBLISH, Resource("topic", topic)
         return Refused(Error.PERMISSION_DENIED, f"{principal.name} lacks {PERMISSIONS[action][0]} on {_text(resource)}")
@@ -212,7 +238,9 @@ class Authorizer:
         if principal.credential in _NOT_KEYS:
             return principal.credential != "certificate" or not self.is_revoked(principal.name, principal.issued_ms)
         found = self.policy.find_key(principal.credential)
-        return found is not None and found[0] == principal.name
+        if found is None:
+            return principal.credential.startswith(MQTT_PREFIX) and self._is_valid(principal.direct())
+        return found[0] == principal.name
 
     def _not_an_operator(self, principal: Principal, action: Action) -> Refused | None:
         if self.operators and principal.name not in self.operators:
@@ -234,6 +262,12 @@ class Authorizer:
                 resource=_text(resource),
                 error=error.name,
             )
+
+
+def suspended(name: str) -> Refused:
+    """Return the error for any call of a suspended principal."""
+    hint = "An administrator can lift the suspension with `tallymq user resume`."
+    return Refused(Error.UNAUTHENTICATED, message=f"The user {name} is suspended.", hint=hint)
 
 
 def _text(resource: Resource) -> str:

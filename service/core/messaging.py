@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import TypeVar
+
+from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.model import Route
 from tallymq.service.core.access import Authorizer, Principal
@@ -21,7 +24,10 @@ from tallymq.service.core.transactions.halves import Half, read_halves
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.commands import Decision
 from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
+from tallymq.txn.model.types import Request
 from tallymq.txn.queries import quotas
+
+_Frame = TypeVar("_Frame", bound=Frame)
 
 
 class Messaging:
@@ -51,12 +57,12 @@ class Messaging:
     async def publish(self, principal: Principal, frame: Frame) -> Accepted[StoredBatch]:
         """Store messages that become visible at once."""
         await self._admit(principal, frame)
-        return await self._frames.publish(principal.name, frame).wait()
+        return await self._frames.publish(principal.name, self._with_own_requests(principal, frame)).wait()
 
     async def prepare(self, principal: Principal, frame: HalfFrame) -> Accepted[HalfBatchStored]:
         """Store half messages."""
         await self._admit(principal, frame)
-        return await self._frames.prepare(principal.name, frame).wait()
+        return await self._frames.prepare(principal.name, self._with_own_requests(principal, frame)).wait()
 
     async def decide(self, principal: Principal, group: str, handles: Sequence[Handle], *, commit: bool) -> None:
         """Commit or roll back half messages of one shard."""
@@ -117,6 +123,20 @@ class Messaging:
     async def group_usage(self, principal: Principal, groups: Sequence[str]) -> Usage:
         """Return how long ago these groups had consumers on this node."""
         return self._consumers.presence.usage(groups)
+
+    def _with_own_requests(self, principal: Principal, frame: _Frame) -> _Frame:
+        """Keep a caller's request ids apart from those of earlier users of its name, under which shards store them."""
+        if not principal.name or (frame.request is None and not frame.record_requests):
+            return frame
+        if not (user_id := self._authorizer.user_id(principal, self._cluster.metadata.view)):
+            return frame
+
+        def own(request: Request) -> Request:
+            # No caller's id contains a zero byte.
+            return replace(request, id=f"\0{user_id}\0{request.id}")
+
+        request = frame.request and own(frame.request)
+        return replace(frame, request=request, record_requests=[*map(own, frame.record_requests)])
 
     async def _admit(self, principal: Principal, frame: Frame) -> None:
         await self.metadata_wait.wait(principal.name, frame, {batch.topic for batch in frame.batches})

@@ -15,6 +15,8 @@ from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import View
 
 JWT_PREFIX = "jwt:"
+MQTT_TOPIC = "mqtt_topic"
+"""The kind of a grant whose pattern is an MQTT topic filter. It covers no resource; see `Policy.allows_over_mqtt`."""
 DECISIONS_CACHED_MAX = 50_000
 REPORTS_MAX = 10_000
 
@@ -101,6 +103,7 @@ class Policy:
         self.users = users or {}
         self.revision = revision
         self._keys = {key.id: (name, key) for name, user in self.users.items() for key in user.keys}
+        self.suspended = frozenset(name for name, user in self.users.items() if user.suspended_ms)
         self._decisions: dict[tuple[str, Action, Resource], bool] = {}
         self._reported: set[tuple[str, Action, Resource]] = set()
 
@@ -132,6 +135,16 @@ class Policy:
             if len(resource.name) <= NAME_BYTES_MAX:
                 self._decisions[question] = decision
         return decision
+
+    def mqtt_grants(self, name: str) -> list[Grant]:
+        """Return a principal's grants on MQTT topics."""
+        return [grant for grant in self.grants(name) if grant.kind == MQTT_TOPIC]
+
+    def allows_over_mqtt(self, name: str, action: Action, resource: Resource) -> bool:
+        """Return whether a principal may use a topic for the MQTT names that the MQTT front has found in its grants."""
+        if resource.kind != "topic" or tenant_of(resource.name) != tenant_of(name):
+            return False
+        return any(grant.permission in PERMISSIONS[action] for grant in self.mqtt_grants(name))
 
     def is_first_report(self, name: str, action: Action, resource: Resource) -> bool:
         """Return True once for each question, and for `REPORTS_MAX` questions at most. Overlong names are ignored."""

@@ -7,7 +7,7 @@ import time
 from collections import OrderedDict
 
 from tallymq.service.auth.certificates import MAKE_CERTIFICATE
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access import MQTT_PREFIX, SYSTEM, Principal
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Signature, is_access_key
 from tallymq.service.core.identity.verifier import Verifier
@@ -52,7 +52,7 @@ class RemoteVerifier:
 
 def accepted(claimed: Principal, clients: ClientRules, *, has_certificate: bool) -> Principal:
     """On a node: return the principal that a gateway names if it may name it, and otherwise an anonymous one."""
-    is_certified = claimed.credential in ("", "certificate")
+    is_certified = claimed.credential.removeprefix(MQTT_PREFIX) in ("", "certificate")
     may_name = clients.requires_certificate if is_certified else claimed.credential != SYSTEM.credential
     if has_certificate and may_name:
         return claimed

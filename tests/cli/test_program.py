@@ -25,14 +25,14 @@ from tests.cli.conftest import Tallymq
 PROGRAM = (sys.executable, "-P", "-m", "tallymq.cli")
 DEADLINE_S = 60
 COMMANDS = {
-    "user": {"create", "list", "show", "delete", "add-key", "delete-key", "quota"},
+    "user": {"create", "list", "show", "delete", "add-key", "delete-key", "quota", "suspend", "resume", "defaults"},
     "backup": {"create", "list", "verify", "prune"},
     "acl": {"grant", "revoke", "list"},
     "auth": {"enable", "disable", "status", "whoami", "can-i", "recover"},
     "audit": {"list"},
     "relay": {"run", "status", "retry"},
     "mirror": {"create", "list", "show", "delete"},
-    "tenant": {"create", "update", "list", "show", "usage", "delete"},
+    "tenant": {"create", "update", "list", "show", "usage", "delete", "defaults"},
     "webhook": {"create", "list", "show", "update", "rotate-secret", "delete"},
     "dead-letter": {"list", "show", "redrive", "delete"},
     "topic": {"create", "update", "list", "show", "delete"},

@@ -1,5 +1,7 @@
 """Tenants on a cluster of three nodes, operated through the command line."""
 
+from datetime import timedelta
+
 import pytest
 
 from tallymq import Tally, exceptions
@@ -74,3 +76,27 @@ def test_storage_is_summed_over_the_nodes_and_the_quota_outlives_a_leader(cli, c
         wait_for("a rejection", is_refused)
         cli("tenant update big --max-stored off")
         tally.publish("big/t", b"x")
+
+
+def test_defaults_expiry_suspension_and_grants_on_mqtt_topics(cli, cluster):
+    for kind in ("tenant", "user"):
+        assert cli(f"{kind} defaults --max-connections 7").data == cli(f"{kind} defaults").data
+    key = cli("user create fleet --expires-after 90d").data["access_key"]
+    assert cli("tenant create bolt").data["connections"] == cli("user quota fleet").data["quotas"]["connections"] == 7
+    assert cli("user add-key fleet --expires-after 0s").code == Exit.USAGE
+
+    cli("acl grant fleet --role producer --mqtt-topic devices/${client_id}/#")
+    for name, code in (("${client_id}/state", 0), ("7/state", Exit.NOT_ALLOWED)):
+        assert cli(f"auth can-i publish --as fleet --mqtt-topic devices/{name}").code == code
+    with Tally(cluster.url, credential=key) as fleet:
+        (stored,) = fleet.admin.describe_user("fleet").keys
+        assert round((stored.expires_time - stored.created_time) / timedelta(days=1)) == 90
+        assert cli("user suspend fleet").data["suspended_time"] == cli("user list").data[0]["suspended_time"]
+        with pytest.raises(exceptions.Unauthenticated, match="fleet is suspended"):
+            fleet.admin.resume_user("fleet")
+        assert cli("user resume fleet").data["suspended_time"] is None
+        assert fleet.admin.auth_status().principal == "fleet"
+    for line in ("user delete fleet --yes", "tenant delete bolt --yes"):
+        assert cli(line).code == 0
+    for kind in ("tenant", "user"):
+        assert cli(f"{kind} defaults --max-connections off").data["connections"] is None

@@ -64,7 +64,7 @@ class MixedFeatures:
             server.wait_ready()
             label = next(self._labels)
             # The HTTP API never redirects, so a server that does not lead a shard must forward the call.
-            api = Api(f"{server.host}:{server.metrics_port}", self._key)
+            api = self._api(server, self._key)
             _administer(api, label)
             _exchange_messages(api, label, answers_check=server in self.gateways)
             _audit_and_delete(api, label)
@@ -72,6 +72,33 @@ class MixedFeatures:
         for gateway in self.gateways:
             _use_native_api(Cli(gateway.client_address, self._key), next(self._labels))
             self._wait_for_webhook(self._endpoints[gateway.name])
+
+    def reject_new_access_rules(self) -> None:
+        """While a node would ignore them, no server accepts a suspension, an expiry or a grant on MQTT topics."""
+        key = {"secret_sha256": "0" * 64, "expires_time_ms": 1 << 50}
+        grants = {"grants": [{"permission": "publish", "kind": "mqtt_topic", "pattern": "home/#"}]}
+        for server in (*self._nodes, *self.gateways):
+            api = self._api(server, self._key)
+            for request, body in (
+                ("POST users/app/suspend", None),
+                (f"PUT users/app/keys/TMQ{'A' * 16}", key),
+                ("POST users/app/grant", grants),
+            ):
+                assert api.send(request, body)[0].status >= 400, (server.name, request)
+            user = api.call("GET users/app")["user"]
+            assert (len(user["keys"]), user["grants"]) == (1, [])
+
+    def suspend_everywhere(self) -> None:
+        """Once all nodes are upgraded, a suspension also holds on a released gateway."""
+        cli = Cli(self._nodes[0].client_address)
+        wait_for("the upgrade", lambda: self._api(self._nodes[0], "").send("POST users/app/suspend")[0].status == 200)
+        for server in (*self._nodes, *self.gateways):
+            api = self._api(server, self._key)
+            wait_for("the suspension", lambda api=api: api.send("GET topics")[0].status == 401)
+        cli.run("user resume app")
+
+    def _api(self, server: Node, key: str) -> Api:
+        return Api(f"{server.host}:{server.metrics_port}", key)
 
     def _use_mqtt(self, server: Node, following: Node, label: str) -> None:
         with Device(self._mqtt[server.name], "lamp", self._key) as lamp:

@@ -161,5 +161,7 @@ def test_messages_and_all_features_keep_working_during_an_upgrade_from_the_lates
                 switch(node, CURRENT)
                 (tmp_path / traffic.PAUSE_FILE).touch()
                 features.use()
+                features.reject_new_access_rules()
                 (tmp_path / traffic.PAUSE_FILE).unlink()
             switch(third, CURRENT)
+            features.suspend_everywhere()

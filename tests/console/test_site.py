@@ -226,6 +226,20 @@ def test_bodies_are_shown_as_text_or_hexadecimal_and_are_cut():
     assert "does not decompress" in body_of(record).note
 
 
+async def test_default_quotas_an_expiring_key_and_a_suspension_are_set_and_shown(tab):
+    for kind in ("user", "tenant"):
+        await tab.post(url(f"{kind}/defaults"), connections="77")
+        assert (await tab.http.ok(f"GET /v1/default-quotas/{kind}"))["quotas"]["connections"] == 77
+    assert 'value="77"' in await tab.text(url("tenant/create"))
+    await tab.post(url("user/create"), name="ann", expires_after="30d")
+    await tab.post(url("user/suspend"), name="ann")
+    assert "suspended" in await tab.text(url("users"))
+    assert re.search(r"Suspended.*>in (29|30)d.*77", await tab.text(url("user", name="ann")), re.DOTALL)
+    await tab.post(url("user/resume"), name="ann")
+    assert "suspended" not in await tab.text(url("users"))
+    assert (await tab.http.ok("POST /v1/users/ann/suspend"))["user"]["suspended_time_ms"]
+
+
 BAD_VALUES = ("<i id=injected>\"'\0\n", "9" * 19, "9" * 5_000, "ff" * 16, "-1")
 
 

@@ -232,7 +232,7 @@ FILTERED = ("SubscribeStart", "FetchRequest", "ClaimFilterRequest", "ReadRequest
 SELECTIONS = [f"{verb}DeadLettersRequest" for verb in ("Browse", "Redrive", "Discard")]
 KEYED = ("CreateUser", "AddUserKey", "SetAuthMode")
 OF_WEBHOOKS = ("CreateWebhookRequest", "UpdateWebhookRequest")
-OF_PRINCIPALS = ("DeleteUser", "GetUser", "AddGrants", "RemoveGrants", "GetPermission")
+OF_PRINCIPALS = ("DeleteUser", "SuspendUser", "ResumeUser", "GetUser", "AddGrants", "RemoveGrants", "GetPermission")
 LENGTH_MAX = {
     **{f"{each}Request.key_id": len(generate_key()[0]) for each in (*KEYED, "DeleteUserKey")},
     **{f"{each}Request.secret_sha256": 2 * access.DIGEST_BYTES for each in KEYED},
@@ -259,6 +259,7 @@ LENGTH_MAX = {
     "FindMessagesRequest.key": batches.KEY_BYTES_MAX,
     **{f"{verb}TenantRequest.name": quotas.TENANT_BYTES_MAX for verb in ("Create", "Update", "Delete", "Get")},
     **{f"{verb}UserQuotasRequest.name": validation.PRINCIPAL_BYTES_MAX for verb in ("Update", "Get")},
+    **{f"{verb}DefaultQuotasRequest.kind": len("tenant") for verb in ("Update", "Get")},
     "JoinRequest.token": joining.TOKEN_BYTES_MAX,
     **{f"{name}.after": dead_letters.PLACE.size for name in SELECTIONS},
     **{f"{name}.reason": validation.REASON_BYTES_MAX for name in SELECTIONS},
@@ -369,6 +370,7 @@ RANGES = {
     "GetOperationRequest.operation": (1, (1 << 63) - 1),
     "CancelOperationRequest.operation": (1, (1 << 63) - 1),
     "JoinRequest.machine_version": (0, joining.FORMAT_VERSION_MAX),
+    **{f"{each}Request.expires_time_ms": (0, validation.TIME_MS_MAX) for each in ("CreateUser", "AddUserKey")},
     "ListUsersRequest.limit": (0, access.USERS_LISTED_MAX),
     "JoinRequest.format_version": (1, joining.FORMAT_VERSION_MAX),
     "JoinRequest.format_version_max": (0, joining.FORMAT_VERSION_MAX),

@@ -1,14 +1,16 @@
 """Users, their access keys and grants, and the authorization mode.
 
 A user's keys and grants are one record, so deleting the user deletes both. Unless the mode is off, one administrator
-with an access key always remains. Repeating a command that adds something changes nothing.
+always remains that is not suspended and has a key that never expires. Repeating a command that adds something changes
+nothing.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.metadata.tenant import is_full, tenant_subject
+from tallymq.txn.metadata import deletions, owners, versioning
+from tallymq.txn.metadata.tenant import drop_quotas, give_defaults, is_full, tenant_subject
 from tallymq.txn.model import keys
 from tallymq.txn.model.access import ADMINISTRATOR, AccessKey, AccessState, AuthMode, UserState
 from tallymq.txn.model.commands import (
@@ -19,10 +21,12 @@ from tallymq.txn.model.commands import (
     DeleteUser,
     RecoverAdministrator,
     SetAuthMode,
+    SuspendUser,
 )
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import MARK, Mark
+from tallymq.txn.model.types import MACHINE_VERSION_12
 
 USERS_MAX = 5_000
 """The most principals with keys or grants. An administrator's recovery may exceed it."""
@@ -72,8 +76,23 @@ def delete_key(draft: Draft, command: DeleteKey) -> Done | Rejection:
 
 
 def delete_user(draft: Draft, command: DeleteUser) -> Done | Rejection:
-    """Delete a user with its keys and grants."""
-    return Rejection.UNKNOWN_USER if _user(draft, command.name) is None else _store(draft, command.name, UserState())
+    """Delete a user with its keys, grants and quotas, and orphan its webhooks and mirrors."""
+    name = command.name
+    result = Rejection.UNKNOWN_USER if _user(draft, name) is None else _store(draft, name, UserState())
+    if not isinstance(result, Rejection) and versioning.known(draft) >= MACHINE_VERSION_12:
+        drop_quotas(draft, name)
+        owners.orphan(draft, lambda owner: owner == name)
+        deletions.record(draft, tenant_subject(name), name)
+    return result
+
+
+def suspend(draft: Draft, command: SuspendUser) -> Done | Rejection:
+    """Suspend or resume a principal. It keeps all that it has."""
+    user = _user(draft, command.name)
+    if user is None:
+        return Rejection.UNKNOWN_USER
+    since_ms = (user.suspended_ms or draft.stamped_ms) if command.suspended else 0
+    return _store(draft, command.name, replace(user, suspended_ms=since_ms))
 
 
 def change_grants(draft: Draft, command: ChangeGrants) -> Done | Rejection:
@@ -116,8 +135,9 @@ def _has(user: UserState, wanted: AccessKey) -> bool:
 
 
 def _is_keyed_administrator(name: str, user: UserState) -> bool:
+    can_sign_in = not user.suspended_ms and any(not key.expires_ms for key in user.keys)
     # No grant takes a tenant's user outside its tenant.
-    return bool(user.keys) and ADMINISTRATOR in user.grants and not tenant_subject(name)
+    return can_sign_in and ADMINISTRATOR in user.grants and not tenant_subject(name)
 
 
 def _keyed_administrators(draft: Draft) -> list[str]:
@@ -126,7 +146,7 @@ def _keyed_administrators(draft: Draft) -> list[str]:
 
 def _promoted(user: UserState | None) -> UserState:
     user = user or UserState()
-    return replace(user, grants=tuple(sorted({*user.grants, ADMINISTRATOR})))
+    return replace(user, grants=tuple(sorted({*user.grants, ADMINISTRATOR})), suspended_ms=0)
 
 
 def _add_key(draft: Draft, name: str, user: UserState, key: AccessKey, *, is_limited: bool = True) -> Done | Rejection:
@@ -134,7 +154,11 @@ def _add_key(draft: Draft, name: str, user: UserState, key: AccessKey, *, is_lim
         if draft.get(keys.key_id_key(key.id), Mark) is not None:
             return Rejection.KEY_EXISTS
         if len(user.keys) >= KEYS_MAX:
+            user = replace(user, keys=tuple(each for each in user.keys if not 0 < each.expires_ms <= draft.stamped_ms))
+        if len(user.keys) >= KEYS_MAX:
             return Rejection.TOO_MANY_KEYS
+        if not user.created_ms and versioning.known(draft) >= MACHINE_VERSION_12:
+            user = replace(user, id=draft.index)
         added = replace(key, created_ms=draft.stamped_ms)
         user = replace(user, keys=(*user.keys, added), created_ms=user.created_ms or draft.stamped_ms)
     return _store(draft, name, user, is_limited=is_limited)
@@ -151,6 +175,10 @@ def _store(draft: Draft, name: str, user: UserState, *, is_limited: bool = True)
     is_demoted = _is_keyed_administrator(name, known) and not _is_keyed_administrator(name, user)
     if is_demoted and access.mode != AuthMode.OFF and _keyed_administrators(draft) == [name]:
         return Rejection.LAST_ADMINISTRATOR
+    if added > 0 and is_limited and isinstance(result := give_defaults(draft, name), Rejection):
+        return result
+    if added < 0:
+        drop_quotas(draft, name, only_defaults=True)
     for key in known.keys:
         draft.delete(keys.key_id_key(key.id))
     for key in user.keys:

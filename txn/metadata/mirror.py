@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
+from tallymq.txn.metadata import owners
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import DeleteMirror, PutMirror
 from tallymq.txn.model.draft import Draft
@@ -35,7 +38,9 @@ def put(draft: Draft, command: PutMirror) -> Done | Rejection:
     """Create or replace a mirror."""
     if conflict(draft, command.mirror):
         return Rejection.MIRROR_CONFLICT
-    draft.put(keys.mirror_key(command.mirror.name), command.mirror)
+    # The owner may have been deleted since its call was authorized.
+    mirror = replace(command.mirror, is_orphaned=owners.is_gone(draft, command.mirror.owner))
+    draft.put(keys.mirror_key(mirror.name), mirror)
     draft.metadata_changed()
     return Done()
 

@@ -1,23 +1,28 @@
 """Tenants and quotas, which only the metadata shard stores.
 
 Quotas belong to a *subject*: a tenant, written as its prefix (`acme/`), or a user (`acme/alice`). A tenant exists while
-its subject has a record. A user has a record only while it has a quota.
+its subject has a record. A user has a record only while it has a quota. Each new tenant and user gets a copy of the
+default quotas of its kind.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tallymq.txn.metadata import deletions, versioning
 from tallymq.txn.model import keys
 from tallymq.txn.model.access import UserState
-from tallymq.txn.model.commands import DeleteTenant, PutQuotas
+from tallymq.txn.model.commands import DeleteTenant, PutDefaultQuotas, PutQuotas
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import QuotaSummary, TopicState
-from tallymq.txn.model.types import NO_QUOTAS, Quotas
+from tallymq.txn.model.types import MACHINE_VERSION_12, NO_QUOTAS, Quotas
 
 TENANTS_MAX = 1_000
-USERS_WITH_QUOTAS_MAX = 2_000
+USERS_WITH_QUOTAS_MAX = 7_000
+"""Every user can have the default quotas, and some names need no user."""
+OLD_USERS_WITH_QUOTAS_MAX = 2_000
+"""The limit before state machine version 12."""
 TENANT_USERS_MAX = 500
 """Keeps the administrators of one tenant from using up the cluster's users."""
 _NAME_CHARACTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
@@ -52,18 +57,34 @@ def put_quotas(draft: Draft, command: PutQuotas) -> Done | Rejection:
         return Done()
     if tenant and not command.create and draft.get(keys.quota_key(tenant), Quotas) is None:
         return Rejection.UNKNOWN_TENANT
-    changes = {name: getattr(command.quotas, name) for name in Quotas.__struct_fields__ if name in command.changed}
-    wanted = replace(known or NO_QUOTAS, **changes)
-    is_user = command.subject != tenant
-    is_kept = not is_user or wanted != NO_QUOTAS
-    added = is_kept - (known is not None)
-    if not _count(draft, tenants=0 if is_user else added, users=added if is_user else 0):
-        return Rejection.TOO_MANY_QUOTAS
-    if is_kept:
-        draft.put(key, wanted)
-    else:
-        draft.delete(key)
+    base = defaults(draft, "tenant") if command.create else known or NO_QUOTAS
+    return _store(draft, command.subject, _changed(base, command), is_user=command.subject != tenant)
+
+
+def defaults(draft: Draft, kind: str) -> Quotas:
+    """Return the quotas that each new "tenant" or "user" gets."""
+    return draft.get(keys.default_quota_key(kind), Quotas) or NO_QUOTAS
+
+
+def put_defaults(draft: Draft, command: PutDefaultQuotas) -> Done:
+    """Change the named default quotas. Existing tenants and users keep theirs."""
+    draft.put(keys.default_quota_key(command.kind), _changed(defaults(draft, command.kind), command))
     return Done()
+
+
+def give_defaults(draft: Draft, name: str) -> Done | Rejection:
+    """Give a new user the default quotas, unless its name already has quotas."""
+    wanted = _defaults_of(draft, name)
+    if wanted == NO_QUOTAS or is_tenant(name) or draft.get(keys.quota_key(name), Quotas) is not None:
+        return Done()
+    return _store(draft, name, wanted, is_user=True)
+
+
+def drop_quotas(draft: Draft, name: str, *, only_defaults: bool = False) -> None:
+    """Delete the quotas of a user that no longer exists."""
+    known = None if is_tenant(name) else draft.get(keys.quota_key(name), Quotas)
+    if known is not None and (not only_defaults or known == _defaults_of(draft, name)):
+        _store(draft, name, NO_QUOTAS, is_user=True)
 
 
 def delete(draft: Draft, command: DeleteTenant) -> Done | Rejection:
@@ -80,6 +101,31 @@ def delete(draft: Draft, command: DeleteTenant) -> Done | Rejection:
     for key, _ in found:
         draft.delete(key)
     _count(draft, tenants=-1, users=1 - len(found))
+    if versioning.known(draft) >= MACHINE_VERSION_12:
+        deletions.record(draft, deletions.TENANTS, command.subject)
+    return Done()
+
+
+def _defaults_of(draft: Draft, name: str) -> Quotas:
+    """Only a tenant's user can have a quota on stored bytes or topics."""
+    quotas = defaults(draft, "user")
+    return quotas if tenant_subject(name) else replace(quotas, stored_bytes=0, topics=0)
+
+
+def _changed(quotas: Quotas, command: PutQuotas | PutDefaultQuotas) -> Quotas:
+    changes = {name: getattr(command.quotas, name) for name in Quotas.__struct_fields__ if name in command.changed}
+    return replace(quotas, **changes)
+
+
+def _store(draft: Draft, subject: str, wanted: Quotas, *, is_user: bool) -> Done | Rejection:
+    key, is_kept = keys.quota_key(subject), not is_user or wanted != NO_QUOTAS
+    added = is_kept - (draft.get(key, Quotas) is not None)
+    if not _count(draft, tenants=0 if is_user else added, users=added if is_user else 0):
+        return Rejection.TOO_MANY_QUOTAS
+    if is_kept:
+        draft.put(key, wanted)
+    else:
+        draft.delete(key)
     return Done()
 
 
@@ -87,7 +133,8 @@ def _count(draft: Draft, *, tenants: int, users: int) -> bool:
     """Record a change and its number of new records. Return False, and do nothing, if there would be too many."""
     known = draft.get(keys.QUOTA_SUMMARY, QuotaSummary) or QuotaSummary()
     summary = QuotaSummary(draft.index, known.tenants + tenants, known.users + users)
-    if summary.tenants > TENANTS_MAX or summary.users > USERS_WITH_QUOTAS_MAX:
+    users_max = USERS_WITH_QUOTAS_MAX if versioning.known(draft) >= MACHINE_VERSION_12 else OLD_USERS_WITH_QUOTAS_MAX
+    if summary.tenants > TENANTS_MAX or summary.users > users_max:
         return False
     draft.put(keys.QUOTA_SUMMARY, summary)
     draft.metadata_changed()

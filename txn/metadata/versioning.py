@@ -8,18 +8,22 @@ entry, as at any entry that is too new. A command that allows more than five nod
 from __future__ import annotations
 
 from tallymq.txn.messages import delayed_index
+from tallymq.txn.metadata import owners
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import RaiseVersion
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done
 from tallymq.txn.model.state import VersionState
-from tallymq.txn.model.types import MACHINE_VERSION_11
+from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12
 
 
 def raise_version(draft: Draft, command: RaiseVersion) -> Done:
     """Record the version, unless a higher one is already recorded."""
     if command.version >= MACHINE_VERSION_11 > known(draft):
         delayed_index.begin(draft)
+    if command.version >= MACHINE_VERSION_12 > known(draft):
+        # Earlier versions left the webhooks of a deleted user as they were.
+        owners.orphan(draft, lambda owner: owners.is_gone(draft, owner))
     if command.version > known(draft):
         draft.put(keys.MACHINE_VERSION, VersionState(command.version))
     return Done()

@@ -6,11 +6,13 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from tallymq.txn.metadata import owners, versioning
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import CreateWebhook, DeleteWebhook, UpdateWebhook
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
+from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.model.webhook import NO_SECRET, Webhook, WebhookSummary
 
 WEBHOOKS_MAX, TENANT_WEBHOOKS_MAX = 1_000, 100
@@ -37,11 +39,13 @@ def revision(draft: Draft) -> int:
 
 
 def create(draft: Draft, command: CreateWebhook) -> Done | Rejection:
-    """Store a new webhook. A repeat changes nothing."""
+    """Store a new webhook. A repeat changes nothing, except that it adopts an orphan."""
     known = find(draft, command.webhook.id)
     if known is None:
-        return _put(draft, command.webhook)
-    return Done() if _definition(known) == _definition(command.webhook) else Rejection.WEBHOOK_EXISTS
+        return _put(draft, _owned_by(draft, command.webhook, command.webhook.owner))
+    if _definition(known) != _definition(command.webhook):
+        return Rejection.WEBHOOK_EXISTS
+    return _put(draft, _owned_by(draft, known, command.webhook.owner)) if known.is_orphaned else Done()
 
 
 def update(draft: Draft, command: UpdateWebhook) -> Done | Rejection:
@@ -53,7 +57,7 @@ def update(draft: Draft, command: UpdateWebhook) -> Done | Rejection:
         known, concurrency=command.concurrency or known.concurrency, timeout_ms=command.timeout_ms or known.timeout_ms
     )
     if command.url:
-        wanted = replace(wanted, url=command.url, owner=command.owner)
+        wanted = _owned_by(draft, replace(wanted, url=command.url), command.owner)
     if command.secret != NO_SECRET:
         wanted = replace(wanted, secret=command.secret)
         if not command.overlap_ms:
@@ -71,6 +75,12 @@ def delete(draft: Draft, command: DeleteWebhook) -> Done | Rejection:
     draft.delete(keys.webhook_key(command.id))
     draft.put(keys.WEBHOOK_SUMMARY, WebhookSummary(draft.index))
     return Done()
+
+
+def _owned_by(draft: Draft, webhook: Webhook, owner: str) -> Webhook:
+    # The owner may have been deleted since its call was authorized.
+    is_orphaned = versioning.known(draft) >= MACHINE_VERSION_12 and owners.is_gone(draft, owner)
+    return replace(webhook, owner=owner, is_orphaned=is_orphaned)
 
 
 def _put(draft: Draft, webhook: Webhook) -> Done | Rejection:

@@ -24,13 +24,16 @@ class AccessKey(Struct, frozen=True):
     created_ms: int = 0
     sealed_secret: bytes = b""
     """The encrypted secret, if the key may sign requests."""
+    expires_ms: int = 0
+    """When it stops working, in Unix milliseconds; 0 for never."""
 
 
 class Grant(Struct, frozen=True, order=True):
     """A permission on the resources of one kind whose names match `pattern`.
 
     `permission` is describe, publish, consume, decide or administer. `kind` is topic, consumer_group or producer_group,
-    with a name or a prefix followed by `*`; or tenant, with a tenant's name; or cluster, with an empty pattern.
+    with a name or a prefix followed by `*`; or tenant, with a tenant's name; or cluster, with an empty pattern; or
+    mqtt_topic, with an MQTT topic filter.
     """
 
     permission: str
@@ -47,6 +50,17 @@ class UserState(Struct, frozen=True):
     keys: tuple[AccessKey, ...] = ()
     grants: tuple[Grant, ...] = ()
     created_ms: int = 0
+    id: int = 0
+    """The index of the entry that gave it its first key; 0 before state machine version 12. It is never reused."""
+    suspended_ms: int = 0
+    """Since when it is suspended, or 0."""
+
+
+class Deletion(Struct, frozen=True):
+    """The entry that last deleted the user or tenant of some name."""
+
+    index: int = 0
+    time_ms: int = 0
 
 
 class AccessState(Struct, frozen=True):

@@ -573,6 +573,16 @@ class PutQuotas(BaseCommand, frozen=True, tag=90):
     frees_space = True
 
 
+class PutDefaultQuotas(BaseCommand, frozen=True, tag=92):
+    """Metadata shard: set the fields that `changed` names of the quotas that each new "tenant" or "user" gets."""
+
+    kind: str
+    quotas: Quotas
+    changed: tuple[str, ...]
+
+    frees_space = True
+
+
 class DeleteTenant(BaseCommand, frozen=True, tag=91):
     """Metadata shard: delete a tenant that has no topics. `subject` is its prefix."""
 
@@ -1009,6 +1019,15 @@ class DeleteUser(BaseCommand, frozen=True, tag=73):
     frees_space = True
 
 
+class SuspendUser(BaseCommand, frozen=True, tag=77):
+    """Metadata shard: suspend a principal, or resume it."""
+
+    name: str
+    suspended: bool
+
+    frees_space = True
+
+
 class ChangeGrants(BaseCommand, frozen=True, tag=74):
     """Metadata shard: add and remove grants of a principal."""
 
@@ -1099,6 +1118,7 @@ Command = (
     | UpdateWebhook
     | DeleteWebhook
     | PutQuotas
+    | PutDefaultQuotas
     | DeleteTenant
     | UpdateGroup
     | PublishOnce
@@ -1115,6 +1135,7 @@ Command = (
     | AddKey
     | DeleteKey
     | DeleteUser
+    | SuspendUser
     | ChangeGrants
     | SetAuthMode
     | RecoverAdministrator
@@ -1182,6 +1203,7 @@ _SINCE: dict[type[Struct], int] = {
     UpdateWebhook: MACHINE_VERSION_11,
     DeleteWebhook: MACHINE_VERSION_11,
     PutQuotas: MACHINE_VERSION_11,
+    PutDefaultQuotas: MACHINE_VERSION_12,
     DeleteTenant: MACHINE_VERSION_11,
     UpdateGroup: MACHINE_VERSION_11,
     PublishOnce: MACHINE_VERSION_11,
@@ -1198,6 +1220,7 @@ _SINCE: dict[type[Struct], int] = {
     AddKey: MACHINE_VERSION_11,
     DeleteKey: MACHINE_VERSION_11,
     DeleteUser: MACHINE_VERSION_11,
+    SuspendUser: MACHINE_VERSION_12,
     ChangeGrants: MACHINE_VERSION_11,
     SetAuthMode: MACHINE_VERSION_11,
     RecoverAdministrator: MACHINE_VERSION_11,
@@ -1250,5 +1273,10 @@ def _version(command: Command) -> int:
     if (type(command) is Lease and command.key_records_max) or (isinstance(command, PutGroup) and command.deletion):
         return 7
     since = _SINCE.get(type(command), 1)
+    if since == MACHINE_VERSION_11 and (
+        ((type(command) is CreateUser or type(command) is AddKey) and command.key.expires_ms)
+        or (type(command) is PutMirror and command.mirror.owner)
+    ):
+        return MACHINE_VERSION_12
     # Only commands from version 3 carry a node limit, so the others skip the call.
     return 9 if since == 3 and needs_more_nodes(command) else since

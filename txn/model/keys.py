@@ -70,6 +70,7 @@ MQTT = b"m"
 REQUESTS = b"q"
 QUOTAS = b"t"
 QUOTA_SUMMARY = b"s"
+DEFAULT_QUOTAS = b"sd"
 WEBHOOK_SUMMARY = b"w"
 WEBHOOKS = b"wh"
 RESET_LOGS = b"g"
@@ -78,6 +79,8 @@ ACCESS = b"a"
 """A single key: the authorization mode and the revision of the access state."""
 USERS = b"au"
 KEY_IDS = b"ak"
+DELETIONS = b"ad"
+"""The names of deleted users and tenants. `metadata.deletions` lays out their keys."""
 AUDIT = b"l"
 """The audit log. `metadata.audit` lays out its keys."""
 EPOCH = b"e"
@@ -142,6 +145,11 @@ def group_key(name: str) -> bytes:
 def quota_key(subject: str) -> bytes:
     """Return the key of a tenant's or user's quotas in the metadata shard."""
     return QUOTAS + subject.encode()
+
+
+def default_quota_key(kind: str) -> bytes:
+    """Return the key of the quotas that each new "tenant" or "user" gets."""
+    return DEFAULT_QUOTAS + kind.encode()
 
 
 def mirror_key(name: str) -> bytes:

@@ -23,6 +23,10 @@ class Mirror(Struct, frozen=True):
     tls_ca: str = ""
     tls_certificate: str = ""
     sealed_secrets: bytes = b""
+    owner: str = ""
+    """The principal that last stored it; empty before state machine version 12."""
+    is_orphaned: bool = False
+    """Whether its owner was deleted. It then copies nothing until someone stores it again."""
 
 
 class Origin(Struct, frozen=True):

@@ -32,6 +32,8 @@ class Webhook(Struct, frozen=True):
     previous_until_ms: int = 0
     revision: int = 0
     """The index of the entry that last changed it."""
+    is_orphaned: bool = False
+    """Whether its owner was deleted. It then sends nothing until someone sets its URL."""
 
     @property
     def checks(self) -> bool:

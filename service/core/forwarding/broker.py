@@ -115,8 +115,8 @@ class ForwardingBroker:
             call.bind(FilterClaims.claim_filter), call.bind(FilterClaims.hold_filter), pools
         )
         self._identities = Identities(random)
-        self._described: set[tuple[str, str]] = set()
-        """Principals, each with a topic whose route a node has given it."""
+        self._described: set[tuple[str, str, str]] = set()
+        """Principals with their credentials, each with a topic whose route a node has given it."""
         self._pollers: dict[object, Poller] = {}
         self._tasks = Tasks(lambda error: log.error("forwarding task failed", exc_info=error))
 
@@ -140,7 +140,7 @@ class ForwardingBroker:
         if found is None:
             # Only the metadata shard's leader can tell without waiting whether it was just created.
             found = next(iter((await self._route(METADATA_SHARD, principal, [name])).topics), None)
-        elif (principal.name, name) not in self._described:
+        elif (principal.name, principal.credential, name) not in self._described:
             # A node must authorize the caller first, or the errors below would tell it which topics exist.
             await self._route(None, principal, [name])
         if found is None:
@@ -154,7 +154,7 @@ class ForwardingBroker:
         self.directory.learn(route)
         if len(self._described) >= DESCRIBED_MAX:
             self._described.clear()
-        self._described.update([(principal.name, name) for name in topics])
+        self._described.update([(principal.name, principal.credential, name) for name in topics])
         return route
 
     # Produce
@@ -311,10 +311,12 @@ class ForwardingBroker:
             self.draining.wait_for(self._tasks.start(release))
 
     async def _release(self, principal: Principal, group: str, ranges: Ranges) -> None:
-        if principal.credential not in ("", "certificate"):
+        direct = principal.direct()
+        if direct.credential not in ("", "certificate"):
             # The stream may have ended because its token expired or its key was deleted. As a token without an expiry,
             # the caller is judged by its grants alone.
-            principal = principal._replace(credential="jwt", expires_ms=0)
+            token = direct._replace(credential="jwt", expires_ms=0)
+            principal = token if principal == direct else token.over_mqtt()
         try:
             with deadline(RELEASE_S):
                 async with asyncio.timeout(RELEASE_S):

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import time
 from typing import TYPE_CHECKING
 
 import structlog
 
 from tallymq.proto.access_keys import digest_of
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import Authorizer, Principal, Resource
+from tallymq.service.core.access import MQTT_PREFIX, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Signature, check_protected, is_access_key
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.watching import LEADER_REPLY_S_MAX, catch_up_with_leader
-from tallymq.txn.model.access import AuthMode
+from tallymq.txn.model.access import AccessKey, AuthMode
 
 if TYPE_CHECKING:
     # Not at run time: PyJWT is loaded only if an issuer is configured.
@@ -98,7 +99,8 @@ class Verifier:
 
     async def wait_for_key(self, principal: Principal) -> None:
         """Before a forwarded call: catch up if another node has accepted a key that this one does not know."""
-        if is_access_key(principal.credential) and self._authorizer.policy.find_key(principal.credential) is None:
+        key_id = principal.credential.removeprefix(MQTT_PREFIX)
+        if is_access_key(key_id) and self._authorizer.policy.find_key(key_id) is None:
             await self._catch_up()
 
     def _user_of(self, credential: str, source: str) -> Principal | None:
@@ -106,7 +108,7 @@ class Verifier:
         key_id, _, secret = credential.partition(":")
         found = self._authorizer.policy.find_key(key_id)
         is_right = hmac.compare_digest(digest_of(secret), found[1].digest if found else _NO_DIGEST)
-        return Principal(found[0], source=source, credential=key_id) if found and is_right else None
+        return _holder_of(*found, source) if found and is_right else None
 
     async def _user_after_catching_up(self, credential: str, source: str) -> Principal:
         """The key may just have been created."""
@@ -123,7 +125,7 @@ class Verifier:
         if found and found[1].sealed_secret and not secret and signature.key_id not in self._unreadable:
             self._unreadable.add(signature.key_id)
             log.error("this node's secrets_key does not decrypt a signing secret", key_id=signature.key_id)
-        return Principal(found[0], source=source, credential=found[1].id) if found and secret and is_right else None
+        return _holder_of(*found, source) if found and secret and is_right else None
 
     async def _signer_after_catching_up(self, signature: Signature, source: str) -> Principal:
         await self._catch_up()
@@ -154,3 +156,10 @@ class Verifier:
         except (Refused, TimeoutError):
             return False
         return True
+
+
+def _holder_of(name: str, key: AccessKey, source: str) -> Principal:
+    """Return the principal of a caller that has proved a key. Only such a caller learns that the key has expired."""
+    if key.expires_ms and key.expires_ms <= time.time() * 1_000:
+        raise Refused(Error.UNAUTHENTICATED, "the access key has expired")
+    return Principal(name, source=source, credential=key.id, expires_ms=key.expires_ms)

@@ -15,22 +15,17 @@ _SERVER_BITS = (1 << 32) - 1
 
 
 class Identities:
-    """Numbers frames under a random instance id of this process, which is replaced before the sequence wraps."""
+    """Draws each identity at random. From a sequence, one caller could tell those of others, and claim them first."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
-        self._instance = 0
-        self._sequence = SEQUENCE_MAX
 
     def of(self, given: Identity) -> Identity:
         """Return `given` if it has an instance, otherwise a new identity. The deadline is kept, even if it is 0."""
         if given.instance:
             return given
-        if self._sequence == SEQUENCE_MAX:
-            self._instance = self._random.getrandbits(64) or 1
-            self._sequence = 0
-        self._sequence += 1
-        return Identity(self._instance, self._sequence, given.deadline_ms)
+        bits = self._random.getrandbits(96)
+        return Identity(bits >> 32 or 1, bits & SEQUENCE_MAX or 1, given.deadline_ms)
 
 
 def instance_of_producer(name: str) -> int:
@@ -39,7 +34,7 @@ def instance_of_producer(name: str) -> int:
 
 
 def for_producer(identity: Identity, name: str) -> Identity:
-    """Mark an identity of this process as a named producer's. The lower half of the instance keeps it unique."""
+    """Mark an identity of this process as a named producer's. Its other 64 bits keep it unique."""
     instance = instance_of_producer(name) | identity.instance & _SERVER_BITS
     return Identity(instance, identity.sequence, identity.deadline_ms)
 

@@ -23,6 +23,7 @@ from tallymq.service.core.upgrade import require_version
 from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, Link, Page, Progress, Read
 from tallymq.service.features.mirrors.source import find_stream
 from tallymq.txn.messages.copies import position_of
+from tallymq.txn.metadata.owners import stop_reason
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import StoreCopies
 from tallymq.txn.model.draft import reading
@@ -100,8 +101,10 @@ class Copier:
         name, position = self._topic.name, self._position()
         groups = self._mirror.groups if monotonic() >= self._groups_due_s else ()
         limits = self._target.page_bytes_max, int(self._wait_s * 1_000)
+        self._require_active_owner()
         link = self._target.link_of(self._mirror)
         page = await link.read(Read(name, self._queue, position.checkpoints, groups, *limits))
+        self._require_active_owner()
         page.topic.check_target(self._topic)
         if page.checkpoints != position.checkpoints:
             await self._store(page, position.version)
@@ -113,6 +116,11 @@ class Copier:
             await self._advance(group, {each.site: each for each in page.finished if each.group == group})
         may_move = groups != self._mirror.groups or any(each.before_time_ms != ALL_MS for each in page.finished)
         self._wait_s = GROUPS_S if may_move else IDLE_S
+
+    def _require_active_owner(self) -> None:
+        if reason := stop_reason(reading(self._cluster.metadata.view), self._mirror):
+            hint = "To take it over, run its `tallymq mirror create` again."
+            raise Refused(Error.UNAUTHENTICATED, message=f"The mirror has stopped, because {reason}.", hint=hint)
 
     async def _store(self, page: Page, version: int) -> None:
         topic, admission = self._topic, self._target.admission

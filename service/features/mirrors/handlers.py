@@ -51,6 +51,7 @@ def _message(status: MirrorStatus) -> pb.Mirror:
         source=mirror.source,
         servers=mirror.servers,
         groups=mirror.groups,
+        owner=mirror.owner,
         tls=bool(mirror.tls_ca),
         topics=[pb.MirroredTopic(**fields_of(each)) for each in status.topics],
     )

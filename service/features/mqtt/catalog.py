@@ -37,12 +37,14 @@ class Catalog:
         self._core = core
         self._tokens = Tokens(core.cluster_name)
         self._cache: dict[_Question, Topics] = {}
+        self._levels: dict[str, frozenset[str]] = {}
+        self._level_lookups = Coalescer(self._look_up_levels)
         self._lookups = Coalescer(self._look_up)
         self._ends = Coalescer(self._find_end)
 
     def forget(self) -> None:
         """Drop the cached answers, and those that are on their way."""
-        self._cache = {}
+        self._cache, self._levels = {}, {}
 
     async def topic_for(self, principal: Principal, name: str) -> str:
         """Return the topic that stores the messages of an MQTT topic name."""
@@ -53,6 +55,22 @@ class Catalog:
     async def topics_for(self, principal: Principal, pattern: str) -> Topics:
         """Return the topics whose messages may match a filter."""
         return await self._topics((principal, first_level(pattern), False))
+
+    async def levels(self, principal: Principal) -> frozenset[str]:
+        """Return the first levels that name a topic of a principal's tenant, whether or not it may use them."""
+        cache, tenant = self._levels, tenant_subject(principal.name)
+        if (found := cache.get(tenant)) is None:
+            found = cache[tenant] = (await self._level_lookups.submit(from_any_host(principal), None))[0]
+        return found
+
+    async def _look_up_levels(self, principal: Principal, _callers: list[None]) -> frozenset[str]:
+        try:
+            return frozenset(await on_store(self._core, MqttStore.find_levels, principal))
+        except Refused as refused:
+            if refused.name != Error.UPGRADE_UNFINISHED:
+                raise
+        # A leader of an older release names only the topics that the caller may use.
+        return frozenset()
 
     async def _topics(self, question: _Question) -> Topics:
         # Only answers are shared between hosts, so that the audit log has the address of each denied client.
@@ -73,7 +91,7 @@ class Catalog:
             return found
         try:
             # With one queue, subscribers get the messages of all names in order, as they do from other brokers.
-            await self._core.forwarding.call(TopicAdmin.create_topic, principal, catch_all, 1)
+            await self._core.forwarding.call(TopicAdmin.create_topic, principal.direct(), catch_all, 1)
         except Refused as refused:
             if refused.name not in (Error.TOPIC_EXISTS, Error.PERMISSION_DENIED):
                 raise

@@ -35,7 +35,9 @@ GONE = (Error.UNKNOWN_TOPIC, Error.TOPIC_DELETING)
 class Subscriber(Protocol):
     """The subscriptions of one session."""
 
-    principal: Principal
+    @property
+    def principal(self) -> Principal:
+        """As whom its topics are read."""
 
     def offer(self, stored: Stored, matching: list[Subscription]) -> None:
         """Take a message. A subscriber that can take no more removes its readers from their feeds."""

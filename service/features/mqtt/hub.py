@@ -28,7 +28,7 @@ from tallymq.service.features.mqtt.feeds import Feeds
 from tallymq.service.features.mqtt.model import Client, Login
 from tallymq.service.features.mqtt.publisher import Publisher
 from tallymq.service.features.mqtt.session import Session
-from tallymq.service.features.mqtt.store import MqttStore, News
+from tallymq.service.features.mqtt.store import Grants, MqttStore, News
 from tallymq.service.features.mqtt.subscriptions import Services
 from tallymq.txn.model.commands import CloseMqttSession
 
@@ -57,7 +57,7 @@ class Hub:
         self._latest: dict[tuple[str, str], tuple[Session, asyncio.Event]] = {}
         """By principal and client ID: the last session here, and whether it has been given up."""
         self._closing: set[int] = set()
-        self._checks = Coalescer(self._check_client)
+        self._grants = Coalescer(self._find_grants)
         self._changed = asyncio.Event()
         self._tasks.start(self._poll())
         self._tasks.start(self._follow_changes())
@@ -86,6 +86,8 @@ class Hub:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(CLOSE_S):
                         await previous[1].wait()
+            if principal.name:
+                await self._update_access(session, principal)
             await session.open()
             if principal.expires_ms:
                 left_s, expired = (
@@ -172,11 +174,21 @@ class Hub:
 
     async def _refresh(self, session: Session) -> None:
         try:
-            await self._checks.submit(from_any_host(session.principal), None)
+            await self._update_access(session, from_any_host(session.principal))
             await session.refresh()
         except Refused as refused:
             # Even after a retryable error: the session may have lost its grants, and its client will connect again.
             session.end(refused)
 
-    async def _check_client(self, principal: Principal, _callers: list[None]) -> None:
+    async def _update_access(self, session: Session, principal: Principal) -> None:
+        session.access.update((await self._grants.submit(principal, None))[0])
+
+    async def _find_grants(self, principal: Principal, _callers: list[None]) -> Grants:
+        try:
+            return await on_store(self.core, MqttStore.find_grants, principal)
+        except Refused as refused:
+            if refused.name != Error.UPGRADE_UNFINISHED:
+                raise
+        # While the leader is of an older release, there are no such grants.
         await on_store(self.core, MqttStore.check_client, principal)
+        return Grants([], 0)

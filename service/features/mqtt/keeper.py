@@ -126,7 +126,8 @@ class MqttKeeper:
         try:
             stored = msgpack.decode(pending.will, type=StoredWill)
             message = msgpack.decode(stored.will.message, type=Publication)
-            await self._publisher.publish_once(stored.principal, stored.will.topic, message, key.hex())
+            principal = self._store.publisher_of(stored, message.name)
+            await self._publisher.publish_once(principal, stored.will.topic, message, key.hex())
         except DecodeError:
             log.warning("dropped an unreadable will")
         except Refused as refused:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Sequence
-from functools import partial
 from itertools import groupby
 
 import structlog
@@ -14,10 +13,11 @@ from msgspec import msgpack
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.mqtt.access import Access
 from tallymq.service.features.mqtt.calls import on_store
 from tallymq.service.features.mqtt.checkpoints import Checkpoints
 from tallymq.service.features.mqtt.epochs import carry_over
-from tallymq.service.features.mqtt.model import RETAIN, Client, Login, Options, Progress, Publication
+from tallymq.service.features.mqtt.model import RETAIN, Client, Login, Options, Place, Progress, Publication, Stored
 from tallymq.service.features.mqtt.outbox import Outbox
 from tallymq.service.features.mqtt.publisher import check_publication
 from tallymq.service.features.mqtt.store import SESSION_EXPIRY_S_MAX, VALUE_BYTES_MAX, MqttStore, Will
@@ -40,6 +40,7 @@ class Session:
     def __init__(self, services: Services, number: int, principal: Principal, login: Login, client: Client) -> None:
         self.number = number
         self.principal = principal
+        self.access = Access(principal, login.client_id)
         self.login = login
         self.expiry_s = min(login.expiry_s, SESSION_EXPIRY_S_MAX)
         self.with_will = False
@@ -53,31 +54,32 @@ class Session:
         self._lock = asyncio.Lock()
         """Held while the subscriptions change."""
         self._checkpoints = Checkpoints(self._save if self.expiry_s else None, self._tasks)
-        load, clock_ms = partial(services.catalog.load, principal), services.core.forwarding.directory.clock_ms
-        self.outbox = Outbox(client, login.receive_max, self._checkpoints, self._tasks, load, clock_ms)
-        self._subscriptions = Subscriptions(services, principal, login, self.outbox, self._tasks, self.end)
+        clock_ms = services.core.forwarding.directory.clock_ms
+        self.outbox = Outbox(client, login.receive_max, self._checkpoints, self._tasks, self._load, clock_ms)
+        self._subscriptions = Subscriptions(services, self.access, login, self.outbox, self._tasks, self.end)
         self._restored = Progress()
         self._unreleased: dict[int, str] = {}
         self._has_started = self._may_be_open = False
 
     async def open(self) -> None:
         """Take the session, from another connection if need be."""
-        services, login, will = self._services, self.login, None
+        services, login, principal, will = self._services, self.login, self.principal, None
         if login.will is not None:
             delay_s = min(login.will_delay_s, SESSION_EXPIRY_S_MAX)
-            will = Will(await self._topic_for(login.will), msgpack.encode(login.will), 1_000 * delay_s)
+            principal, topic = await self._target_of(login.will)
+            will = Will(topic, msgpack.encode(login.will), 1_000 * delay_s)
         asked = (login.client_id, services.server, self.number, login.clean_start, 1_000 * self.expiry_s, will)
         async with self._lock:
             self._may_be_open = True
             try:
-                opened = await on_store(services.core, MqttStore.open_session, self.principal, *asked)
+                opened = await on_store(services.core, MqttStore.open_session, principal, *asked)
             except Refused as refused:
                 self._may_be_open = not refused.row.definite
                 raise
             self.index, self.is_resumed = opened.index, opened.is_resumed
             if opened.progress:
                 self._restored = msgpack.decode(opened.progress, type=Progress)
-                await carry_over(services.core, self.principal, self._restored)
+                await carry_over(services.core, self.access.to_read(), self._restored)
                 await self._subscriptions.restore(self._restored)
 
     def start(self) -> None:
@@ -106,17 +108,17 @@ class Session:
     async def publish(self, messages: Sequence[Publication]) -> list[Refused | None]:
         """Store messages of QoS 0 or 1 in order, and return the error of each."""
         errors: list[Refused | None] = [None] * len(messages)
-        frames: dict[int, tuple[str, int | None]] = {}
+        frames: dict[int, tuple[tuple[Principal, str], int | None]] = {}
         for at, message in enumerate(messages):
             try:
                 # A retained message goes alone, because it has limits of its own.
-                frames[at] = await self._topic_for(message), at if RETAIN in message.headers else None
+                frames[at] = await self._target_of(message), at if RETAIN in message.headers else None
             except Refused as refused:
                 errors[at] = _final(refused)
-        for (topic, _), group in groupby(frames, frames.__getitem__):
+        for (target, _), group in groupby(frames, frames.__getitem__):
             run = list(group)
             try:
-                await self._services.publisher.publish(self.principal, topic, [messages[at] for at in run])
+                await self._services.publisher.publish(*target, [messages[at] for at in run])
             except Refused as refused:
                 for at in run:
                     errors[at] = _final(refused)
@@ -135,8 +137,7 @@ class Session:
         """Store the QoS 2 message of a reserved packet ID unless that was done before, and return its error."""
         if request_id := self._unreleased[packet_id]:
             try:
-                topic = await self._topic_for(message)
-                await self._services.publisher.publish_once(self.principal, topic, message, request_id)
+                await self._services.publisher.publish_once(*await self._target_of(message), message, request_id)
             except Refused as refused:
                 return _final(refused)
             # The session may outlast the topic's memory of the request id.
@@ -178,9 +179,19 @@ class Session:
         async with self._lock:
             await self._subscriptions.refresh()
 
-    async def _topic_for(self, message: Publication) -> str:
+    async def _target_of(self, message: Publication) -> tuple[Principal, str]:
+        """Return as whom a message is published, and to which topic."""
         check_publication(message)
-        return await self._services.catalog.topic_for(self.principal, message.name)
+        principal = self.access.to_publish(message.name)
+        return principal, await self._services.catalog.topic_for(principal, message.name)
+
+    async def _load(self, place: Place) -> Stored | None:
+        """Return a message that an earlier connection had in flight, if the client may still read it."""
+        load, reader = self._services.catalog.load, self.access.to_read()
+        stored = await load(reader, place)
+        if stored is not None and self.access.to_consume(stored.message.name) != reader:
+            return await load(self.principal, place)
+        return stored
 
     def _progress(self) -> bytes:
         subscriptions, positions = list(self._subscriptions.by_filter.values()), self._subscriptions.positions()

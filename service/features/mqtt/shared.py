@@ -49,14 +49,14 @@ class Member:
         for shard in set((await forwarding.topic(principal, self._topic)).queue_shards):
             await forwarding.join_group(principal, self._group, self._topic, shard, start_at_latest=start_at_latest)
 
-    async def run(self, deliver: Deliver) -> None:
+    async def run(self, deliver: Deliver, is_shadowed: Callable[[Stored], bool]) -> None:
         """Deliver until cancelled, then give back what the client has not acknowledged. Raises Refused."""
         count = BATCH_MESSAGES
         try:
             while not self._core.draining.begun.is_set():
                 for each in await self._receive(count):
                     stored = self._catalog.stored(each)
-                    if self._tree.match(stored.message.name):
+                    if self._tree.match(stored.message.name) and not is_shadowed(stored):
                         self._open[each.receipt] = each
                         deliver(stored, partial(self._finish, each.receipt))
                     else:

@@ -19,11 +19,13 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.mqtt_grants import Filters
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.consumption.group_options import options_of
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model import keys
+from tallymq.txn.model.access import Grant
 from tallymq.txn.model.commands import (
     CloseMqttSession,
     Command,
@@ -64,6 +66,15 @@ class StoredWill(Struct, frozen=True):
 
     principal: Principal
     will: Will
+    client_id: str = ""
+    user_id: int = 0
+
+
+class Grants(Struct, frozen=True):
+    """A principal's grants on MQTT topics, at a revision of the access state."""
+
+    grants: list[Grant]
+    revision: int
 
 
 class Topics(Struct, frozen=True):
@@ -116,7 +127,10 @@ class MqttStore:
         action = Action.PUBLISH if to_publish else Action.CONSUME
         if name is not None:
             topic = self._cluster.find_topic(name) or self._cluster.find_topic(catch_all)
-            self._authorizer.authorize(principal, action, Resource("topic", topic.name if topic else catch_all or name))
+            used, named = Resource("topic", topic.name if topic else catch_all or name), Resource("topic", name)
+            # A caller that may use neither is denied the named topic, and so does not learn whether that exists.
+            is_hidden = not any(self._authorizer.allows(principal, action, each) for each in (used, named))
+            self._authorizer.authorize(principal, action, named if is_hidden else used)
             return Topics({topic.name: topic.topic_id} if topic else {}, id_next)
         tenant = tenant_subject(principal.name)
         ids = {
@@ -130,7 +144,26 @@ class MqttStore:
         return Topics(ids, id_next)
 
     async def check_client(self, principal: Principal) -> None:
-        """Raise Refused unless the caller may stay connected."""
+        """Raise Refused unless the caller may stay connected. Servers of the second release call it."""
+
+    async def find_grants(self, principal: Principal) -> Grants:
+        """Return the caller's grants on MQTT topics. Raises Refused unless it may stay connected."""
+        policy = self._authorizer.policy
+        return Grants(policy.mqtt_grants(principal.name), policy.revision)
+
+    async def find_levels(self, principal: Principal) -> list[str]:
+        """Return the first levels that name a topic of the caller's tenant. They are for its server, not for it."""
+        id_next, tenant = (await self._read()).counts().topic_id_next, tenant_subject(principal.name)
+        names = [each.name for each in lookup.topics(self._cluster.metadata.view, tenant, id_next)]
+        return [name.removeprefix(tenant) for name in names if tenant_subject(name) == tenant]
+
+    def publisher_of(self, stored: StoredWill, name: str) -> Principal:
+        """Return who publishes a will to an MQTT topic, by the grants as they are now. Raises Refused."""
+        principal = stored.principal
+        if self._authorizer.user_id(principal, self._cluster.metadata.view) != stored.user_id:
+            raise Refused(Error.UNAUTHENTICATED, "its user was deleted")
+        filters = Filters(self._authorizer.policy.mqtt_grants(principal.name), principal.name, stored.client_id)
+        return principal.over_mqtt() if filters.cover("publish", name) else principal
 
     async def open_session(
         self,
@@ -144,12 +177,13 @@ class MqttStore:
     ) -> MqttSessionOpened:
         """Give a connection the caller's session of this client ID. Each principal has its own client IDs."""
         check_present(server, "server")
-        stored, delay_ms = b"", 0
+        stored, delay_ms, user_id = b"", 0, self._authorizer.user_id(principal, self._cluster.metadata.view)
         if will is not None:
-            # The expiry of a token ends the connection, and must not suppress its will.
-            stored, delay_ms = msgpack.encode(StoredWill(principal._replace(expires_ms=0), will)), will.delay_ms
+            # The expiry of a credential ends the connection, and must not suppress its will.
+            stored = msgpack.encode(StoredWill(principal.direct()._replace(expires_ms=0), will, client_id, user_id))
+            delay_ms = will.delay_ms
         check_value(stored, "the will", expiry_ms)
-        session = hashlib.sha256(msgpack.encode((principal.name, client_id))).digest()
+        session = session_id(principal.name, user_id, client_id)
         tenant = tenant_subject(principal.name)
         opened = await self._propose(
             OpenMqttSession(session, tenant, server, connection, clean_start, expiry_ms, stored, delay_ms)
@@ -258,6 +292,11 @@ def may_open_session(authorizer: Authorizer, principal: Principal, will: Will | 
 def may_share(authorizer: Authorizer, principal: Principal, share: str, pattern: str, **_: object) -> None:
     """Require the right to consume as the group of a shared subscription."""
     authorizer.authorize(principal, Action.CONSUME, Resource("consumer_group", shared_group(principal, share, pattern)))
+
+
+def session_id(name: str, user_id: int, client_id: str) -> bytes:
+    """Return the ID of a session. `user_id` keeps a user from resuming the sessions of an earlier one of its name."""
+    return hashlib.sha256(msgpack.encode((name, client_id, user_id) if user_id else (name, client_id))).digest()
 
 
 def shared_group(principal: Principal, share: str, pattern: str) -> str:

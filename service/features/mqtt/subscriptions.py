@@ -15,6 +15,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.mqtt.access import Access
 from tallymq.service.features.mqtt.calls import on_store
 from tallymq.service.features.mqtt.catalog import Catalog
 from tallymq.service.features.mqtt.feeds import GONE, Feeds, Reader, earliest
@@ -28,11 +29,11 @@ from tallymq.service.features.mqtt.model import (
     Stored,
     Subscription,
 )
-from tallymq.service.features.mqtt.names import first_level, parse_filter
+from tallymq.service.features.mqtt.names import WILDCARDS, first_level, parse_filter
 from tallymq.service.features.mqtt.outbox import Outbox
 from tallymq.service.features.mqtt.publisher import Publisher
 from tallymq.service.features.mqtt.shared import Member
-from tallymq.service.features.mqtt.store import MqttStore
+from tallymq.service.features.mqtt.store import MqttStore, Topics
 from tallymq.txn.metadata.tenant import tenant_subject
 
 SUBSCRIPTIONS_MAX = 256
@@ -56,13 +57,13 @@ class Subscriptions:
     def __init__(
         self,
         services: Services,
-        principal: Principal,
+        access: Access,
         login: Login,
         outbox: Outbox,
         tasks: Tasks,
         end: Callable[[Refused], None],
     ) -> None:
-        self.principal = principal
+        self._access = access
         self.by_filter: dict[str, Subscription] = {}
         self._services = services
         self._login = login
@@ -78,6 +79,13 @@ class Subscriptions:
         self._retained_due: dict[str, None] = {}
         """The filters whose retained messages have yet to be queued."""
         self._is_sending_retained = False
+        self._levels: frozenset[str] = frozenset()
+        """The first levels that name a topic. Only filters that begin with a wildcard need them."""
+
+    @property
+    def principal(self) -> Principal:
+        """As whom the topics of the subscriptions are read."""
+        return self._access.to_read()
 
     async def restore(self, progress: Progress) -> None:
         """Continue from what was stored. A subscription that is no longer allowed is dropped."""
@@ -153,7 +161,7 @@ class Subscriptions:
     async def refresh(self) -> None:
         """Follow a change of topics or grants."""
         for text, each in self.by_filter.items():
-            topics = await self._services.catalog.topics_for(self.principal, parse_filter(text)[1])
+            topics = await self._topics_for(parse_filter(text)[1])
             if topics.ids != {name: start.topic_id for name, start in each.starts.items()}:
                 with self.changing():
                     self.by_filter[text] = await self._bound(each)
@@ -165,7 +173,7 @@ class Subscriptions:
         wanting = [
             each.options
             for each in matching
-            if not (is_own and each.options.no_local) and not _is_shadowed(stored, each)
+            if not (is_own and each.options.no_local) and not self._is_shadowed(each, stored)
         ]
         if not wanting:
             return
@@ -176,11 +184,30 @@ class Subscriptions:
             if self._outbox.is_full:
                 self._pause_during(self._outbox.emptied)
 
+    def _is_shadowed(self, subscription: Subscription, stored: Stored) -> bool:
+        """Return whether a message of the catch-all topic would pass for one of another topic, or of the server."""
+        name, topic = stored.message.name, stored.place.topic
+        if name.startswith("$"):
+            return True
+        if not self._levels and len(subscription.starts) == 1:
+            return False
+        level = first_level(name)
+        named = tenant_subject(topic) + level
+        return named != topic and (level in self._levels or named in subscription.starts)
+
+    async def _topics_for(self, pattern: str) -> Topics:
+        """Authorize a filter, and return its topics."""
+        catalog = self._services.catalog
+        topics = await catalog.topics_for(self._access.to_consume(pattern), pattern)
+        if self._levels or first_level(pattern) in WILDCARDS:
+            self._levels = await catalog.levels(self._access.principal)
+        return topics
+
     async def _bound(self, subscription: Subscription) -> Subscription:
         """Return a subscription with a start on each topic that it now covers."""
         text, catalog = subscription.options.filter, self._services.catalog
         share, pattern = parse_filter(text)
-        topics, starts = await catalog.topics_for(self.principal, pattern), {}
+        topics, starts = await self._topics_for(pattern), {}
         if share:
             await on_store(
                 self._services.core, MqttStore.keep_group, self.principal, share, pattern, self._login.expiry_s
@@ -216,8 +243,8 @@ class Subscriptions:
                 elif (each, topic) in members:
                     self._members[each, topic] = members.pop((each, topic))
                 elif self._is_running:
-                    deliver = partial(self._offer_shared, each.options)
-                    self._members[each, topic] = self._tasks.start(self._member(text, topic).run(deliver))
+                    deliver, is_shadowed = partial(self._offer_shared, each.options), partial(self._is_shadowed, each)
+                    self._members[each, topic] = self._tasks.start(self._member(text, topic).run(deliver, is_shadowed))
         for unused in members.values():
             unused.cancel()
         self._readers = {topic: self._reader(topic, subscriptions) for topic, subscriptions in by_topic.items()}
@@ -241,7 +268,7 @@ class Subscriptions:
             subscription = self.by_filter[text]
             for topic in subscription.starts:
                 async for stored in self._services.catalog.retained(self.principal, topic, text):
-                    if text in self.by_filter and not _is_shadowed(stored, subscription):
+                    if text in self.by_filter and not self._is_shadowed(subscription, stored):
                         self._outbox.add(_delivery(stored, [subscription.options]), stored)
                     if self._outbox.is_full:
                         await self._outbox.emptied()
@@ -271,11 +298,3 @@ def _delivery(stored: Stored, wanting: list[Options]) -> Delivery:
     keeps_flag = RETAIN in stored.message.headers and any(each.retain_as_published for each in wanting)
     identifiers = [each.identifier for each in wanting if each.identifier]
     return Delivery(stored.place, qos, keeps_flag or bool(stored.place.retained), identifiers)
-
-
-def _is_shadowed(stored: Stored, subscription: Subscription) -> bool:
-    """Return whether a message of the catch-all topic would pass for one of another topic of the subscription."""
-    if len(subscription.starts) == 1:
-        return False
-    named = tenant_subject(stored.place.topic) + first_level(stored.message.name)
-    return named != stored.place.topic and named in subscription.starts

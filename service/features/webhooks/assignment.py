@@ -17,7 +17,9 @@ from tallymq.service.config.allow_list import AllowList
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.features.webhooks.values import signing_key, target_of
+from tallymq.txn.metadata import access
 from tallymq.txn.metadata import webhook as stored
+from tallymq.txn.metadata.owners import stop_reason
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.webhook import Webhook
 
@@ -108,6 +110,8 @@ class Assigner:
         return [reported.get((each.id, each.revision)) or self._unreported(each) for each in webhooks]
 
     def _unreported(self, webhook: Webhook) -> Status:
+        if reason := stop_reason(reading(self._cluster.metadata.view), webhook):
+            return Status(state="blocked", last_error=reason)
         if not self._job(webhook).key:
             return Status(
                 state="blocked", last_error=f"the secrets_key of {self._cluster.node} does not fit its secret"
@@ -130,12 +134,13 @@ class Assigner:
             self._inherited_revision = stored.revision(reading(metadata.view))
 
     def _planned(self) -> list[tuple[Webhook, str]]:
-        """Return each webhook with the worker that should run it, or ""."""
+        """Return each webhook whose owner is active, with the worker that should run it, or ""."""
         draft = reading(self._cluster.metadata.view)
         targets = {name: each.targets for name, each in self._workers.items()}
-        if (inputs := (stored.revision(draft), targets)) != self._plan_inputs:
+        if (inputs := (stored.revision(draft), access.state(draft).revision, targets)) != self._plan_inputs:
             lists = {name: AllowList(each) for name, each in targets.items()}
-            self._plan, self._plan_inputs = [(each, _choose(each, lists)) for each in stored.listed(draft)], inputs
+            active = [each for each in stored.listed(draft) if not stop_reason(draft, each)]
+            self._plan, self._plan_inputs = [(each, _choose(each, lists)) for each in active], inputs
         return self._plan
 
     def _job(self, webhook: Webhook) -> Job:

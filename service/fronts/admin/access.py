@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.access import Principal
@@ -24,10 +24,18 @@ class AccessHandlers:
     _call: Calls
 
     async def create_user(self, request: pb.CreateUserRequest, principal: Principal) -> pb.UserReply:
-        return _reply(await self._call(AccessAdmin.create_user, principal, request.name, _key(request), request.secret))
+        key = await self._new_key(request, principal)
+        return _reply(await self._call(AccessAdmin.create_user, principal, request.name, key, request.secret))
 
     async def add_user_key(self, request: pb.AddUserKeyRequest, principal: Principal) -> pb.UserReply:
-        return _reply(await self._call(AccessAdmin.add_key, principal, request.name, _key(request), request.secret))
+        key = await self._new_key(request, principal)
+        return _reply(await self._call(AccessAdmin.add_key, principal, request.name, key, request.secret))
+
+    async def _new_key(self, request: pb.CreateUserRequest | pb.AddUserKeyRequest, principal: Principal) -> AccessKey:
+        key = replace(_key(request), expires_ms=request.expires_time_ms)
+        if key.expires_ms:
+            await self._call(AccessAdmin.check_key_expiry, principal, request.name, key.expires_ms)
+        return key
 
     async def delete_user_key(self, request: pb.DeleteUserKeyRequest, principal: Principal) -> pb.UserReply:
         return _reply(await self._call(AccessAdmin.delete_key, principal, request.name, request.key_id))
@@ -35,6 +43,12 @@ class AccessHandlers:
     async def delete_user(self, request: pb.DeleteUserRequest, principal: Principal) -> pb.DeleteUserReply:
         await self._call(AccessAdmin.delete_user, principal, request.name)
         return pb.DeleteUserReply()
+
+    async def suspend_user(self, request: pb.SuspendUserRequest, principal: Principal) -> pb.UserReply:
+        return _reply(await self._call(AccessAdmin.suspend_user, principal, request.name))
+
+    async def resume_user(self, request: pb.ResumeUserRequest, principal: Principal) -> pb.UserReply:
+        return _reply(await self._call(AccessAdmin.resume_user, principal, request.name))
 
     async def get_user(self, request: pb.GetUserRequest, principal: Principal) -> pb.UserReply:
         return _reply(await self._call(AccessAdmin.get_user, principal, request.name))
@@ -89,7 +103,11 @@ def _user(user: User) -> pb.User:
     return pb.User(
         name=user.name,
         created_time_ms=user.state.created_ms,
-        keys=[pb.UserKey(key_id=key.id, created_time_ms=key.created_ms) for key in user.state.keys],
+        suspended_time_ms=user.state.suspended_ms,
+        keys=[
+            pb.UserKey(key_id=key.id, created_time_ms=key.created_ms, expires_time_ms=key.expires_ms)
+            for key in user.state.keys
+        ],
         grants=[pb.Grant(**asdict(grant)) for grant in user.state.grants],
     )
 

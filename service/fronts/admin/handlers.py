@@ -279,6 +279,19 @@ class Admin(AccessHandlers):
         )
         return pb.UpdateUserQuotasReply(user=quotas.account_message(user))
 
+    async def update_default_quotas(
+        self, request: pb.UpdateDefaultQuotasRequest, principal: Principal
+    ) -> pb.DefaultQuotasReply:
+        changes = quotas.changes_of(request.quotas)
+        found = await self._call(TenantAdmin.update_default_quotas, principal, request.kind, changes)
+        return pb.DefaultQuotasReply(quotas=quotas.quotas_message(found))
+
+    async def get_default_quotas(
+        self, request: pb.GetDefaultQuotasRequest, principal: Principal
+    ) -> pb.DefaultQuotasReply:
+        found = await self._call(TenantAdmin.get_default_quotas, principal, request.kind)
+        return pb.DefaultQuotasReply(quotas=quotas.quotas_message(found))
+
     async def get_user_quotas(self, request: pb.GetUserQuotasRequest, principal: Principal) -> pb.GetUserQuotasReply:
         user = await self._call(TenantAdmin.get_user_quotas, principal, request.name)
         return pb.GetUserQuotasReply(user=quotas.account_message(user))

@@ -176,7 +176,15 @@ REFUNDS = [
     c.PrepareEach(IDENTITY, "group", "principal", (keyed(5, 7),), 9, (Request("r", b"f", 1),)),
     c.PrepareOnce(IDENTITY, "group", "principal", (keyed(5, 7),), 9, LISTED, Request("r", b"f", 1)),
 ]
+IDENTITIES = [
+    c.SuspendUser("u", True),
+    c.PutDefaultQuotas("user", c.Quotas(1), ("topics",)),
+    c.CreateUser("u", c.AccessKey("id", bytes(32), expires_ms=1 << 41)),
+    c.AddKey("u", c.AccessKey("id", bytes(32), expires_ms=1 << 41)),
+    c.PutMirror(Mirror("m", "paris", ("a:1",), ("t",), owner="ann")),
+]
 COMMANDS += CROSS_SHARD + REFUNDS
+COMMANDS += IDENTITIES
 NODES = (c.PutNode, c.BeginAdd, c.Join, c.BeginRemove, c.BeginReplace, c.CancelOperation, c.EndOperation)
 
 
@@ -375,6 +383,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert [c.machine_version([command]) for command in COMMANDS if type(command) is c.Lease] == [1, 7, 11, 11]
     assert [type(command) for command in COMMANDS if c.machine_version([command]) == 10] == [c.DropDeadLetters]
     assert [command for command in COMMANDS if c.machine_version([command]) == 11] == REFUNDS
+    assert {c.machine_version([command]) for command in IDENTITIES} == {12}
     assert STATE_MACHINE_VERSION == 12
     assert c.machine_version([c.RaiseVersion(8)]) == 8
 

@@ -21,6 +21,7 @@ from tallymq.service.core import revocation
 from tallymq.service.core.access import CLUSTER, SYSTEM, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.policy import Policy
 from tallymq.service.core.produce.model import Frame, HalfFrame, Handle
@@ -330,7 +331,7 @@ def streams(secured, caller):
     ]
 
 
-@pytest.mark.parametrize("cause", ["grant", "key", "token"])
+@pytest.mark.parametrize("cause", ["grant", "key", "token", "suspension"])
 async def test_a_revocation_ends_every_stream_and_long_poll(secured, monkeypatch, cause):
     caller, other = [await secured.user(name, *PRODUCER, *CONSUMER) for name in ("ann", "bob")]
     caller = caller._replace(credential="jwt", expires_ms=now_ms() + 3_600_000) if cause == "token" else caller
@@ -341,6 +342,8 @@ async def test_a_revocation_ends_every_stream_and_long_poll(secured, monkeypatch
         await secured.access.remove_grants(ROOT, "ann", grants(*PRODUCER, CONSUMER[0]))
     elif cause == "key":
         await secured.access.delete_key(ROOT, "ann", caller.credential)
+    elif cause == "suspension":
+        await secured.access.suspend_user(ROOT, "ann")
     else:
         monkeypatch.setattr("tallymq.service.core.access.time", type("Later", (), {"time": lambda: 1e12}))
     async with asyncio.timeout(SECONDS / 2):
@@ -368,6 +371,31 @@ async def test_unsent_messages_of_a_forwarded_stream_are_released_when_its_crede
             monkeypatch.setattr("tallymq.service.core.access.time", type("Later", (), {"time": lambda: 1e12}))
         assert (await opened.ended).name == "UNAUTHENTICATED"
     assert len(await secured.broker.fetch(other, OPTIONS, wait_ms=30_000)) == 1
+
+
+@pytest.mark.parametrize("mode", AuthMode)
+@pytest.mark.parametrize("credential", ["key", "jwt", "certificate", "webhook", "mqtt:key"])
+def test_a_suspended_principal_may_do_nothing_in_any_mode(mode, credential):
+    authorizer, user = Authorizer(), UserState((AccessKey("key", b""),), grants("administer cluster"), suspended_ms=1)
+    authorizer.policy = Policy(mode, {"ann": user})
+    with pytest.raises(Refused, match="ann is suspended"):
+        authorizer.authorize(Principal("ann", credential=credential), Action.DISCOVER, CLUSTER)
+
+
+async def test_a_key_that_expires_ends_its_streams_and_signs_in_no_more(secured, monkeypatch):
+    (key_id, secret), expires_ms = generate_key(), now_ms() + 3_600_000
+    await secured.user("ann", *PRODUCER, *CONSUMER)
+    await secured.access.add_key(ROOT, "ann", AccessKey(key_id, digest_of(secret), expires_ms=expires_ms))
+    sign_in = partial(secured.core.authenticator.authenticate, Caller("127.0.0.1"))
+    ending = [asyncio.create_task(each) for each in streams(secured, await sign_in([f"Bearer {key_id}:{secret}"]))]
+    await until(lambda: len(secured.parts.authorizer.open_calls._open) == 7)
+    for module in ("access", "identity.verifier"):
+        monkeypatch.setattr(f"tallymq.service.core.{module}.time", SimpleNamespace(time=lambda: expires_ms / 1_000 + 1))
+    async with asyncio.timeout(SECONDS / 2):
+        assert {error.name for error in await asyncio.gather(*ending, return_exceptions=True)} == {"UNAUTHENTICATED"}
+    for given, reason in ((secret, "has expired"), ("wrong", "unknown or its secret is wrong")):
+        with pytest.raises(Refused, match=reason):
+            await sign_in([f"Bearer {key_id}:{given}"])
 
 
 def test_a_node_serves_no_data_until_it_knows_that_its_policy_is_current():

@@ -31,6 +31,7 @@ HARMLESS = """
     DeleteMirror DeleteTenant DeleteTopic DeleteUser DeleteUserKey DeleteWebhook DrainNode EndBackup Extend Join
     JoinGroup Nack NegativeAcknowledge PutGroup Release RemoveGrants RemoveNode ResizeCluster RollBack Rollback
     SetAuthMode TransferShard UndrainNode UpdateGroup UpdateTenant UpdateTopic UpdateUserQuotas UpdateWebhook
+    ResumeUser SuspendUser UpdateDefaultQuotas
 """
 """The changes whose repeat has no further effect."""
 

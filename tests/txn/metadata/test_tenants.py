@@ -41,7 +41,7 @@ def test_deleting_a_tenant_needs_it_empty_and_takes_only_its_users_quotas():
 
 def test_the_numbers_of_tenants_and_users_are_limited_and_deletions_free_them(monkeypatch):
     monkeypatch.setattr(tenant, "TENANTS_MAX", 1)
-    monkeypatch.setattr(tenant, "USERS_WITH_QUOTAS_MAX", 1)
+    monkeypatch.setattr(tenant, "OLD_USERS_WITH_QUOTAS_MAX", 1)
     shard = Shard()
     shard.apply(put("a/", True), put("a/x", in_doubt=1))
     assert shard.apply(put("b/", True), put("y", in_doubt=1)) == (Rejection.TOO_MANY_QUOTAS,) * 2

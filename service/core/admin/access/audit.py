@@ -17,8 +17,9 @@ from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, 
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.policy import tenant_of
-from tallymq.txn.metadata import audit
+from tallymq.txn.metadata import audit, deletions
 from tallymq.txn.model.audit import AuditRecord
+from tallymq.txn.model.draft import reading
 
 SCANNED_AT_ONCE, SCANNED_MAX = 250, 10_000
 """Records read in one time slice, and by one call."""
@@ -64,6 +65,11 @@ class AuditAdmin:
         metadata = self._cluster.metadata
         await self._cluster.catch_up(metadata)
         since_ms, found = max(wanted.since_ms, metadata.clock_ms - self._kept_ms), list[AuditRecord]()
+        if tenant and not self._authorizer.allows(principal, Action.MANAGE_ACCESS, CLUSTER):
+            # Older records are those of an earlier tenant of this name.
+            since_ms = max(
+                since_ms, deletions.last(reading(metadata.view), deletions.TENANTS, f"{tenant}/").time_ms + 1
+            )
         for _ in range(SCANNED_MAX // SCANNED_AT_ONCE):
             page = audit.page(metadata.view, after, since_ms, SCANNED_AT_ONCE)
             for stored in page:

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import chain
 
 from tallymq.proto.broker_logic.quotas import TOPICS_MAX, Account, check_quotas, subject_of_tenant
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, from_outcome
+from tallymq.service.core.policy import MQTT_TOPIC
 from tallymq.service.core.quotas.accounts import Accounts
 from tallymq.service.core.replica_queries import group_pages
-from tallymq.service.core.upgrade import require_version
-from tallymq.txn.metadata import webhook
-from tallymq.txn.metadata.tenant import tenant_subject
+from tallymq.service.core.upgrade import enable_version, require_version
+from tallymq.txn.metadata import mirror, webhook
+from tallymq.txn.metadata.tenant import defaults, tenant_subject
 from tallymq.txn.model.access import Grant
-from tallymq.txn.model.commands import DeleteTenant, PutQuotas, machine_version
+from tallymq.txn.model.commands import DeleteTenant, PutDefaultQuotas, PutQuotas, machine_version
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.types import Quotas
+from tallymq.txn.model.types import MACHINE_VERSION_12, Quotas
 from tallymq.txn.queries import quotas as queries
 
 
@@ -48,10 +51,11 @@ class TenantAdmin:
         return await self._put(subject_of_tenant(name), changes)
 
     async def delete_tenant(self, principal: Principal, name: str) -> None:
-        """Delete a tenant that has no topics, groups, users or grants left, which a successor would inherit."""
+        """Delete a tenant that has nothing left which a successor would inherit."""
         subject = subject_of_tenant(name)
         await self._require_tenant(subject)
-        if remnant := self._remnant(subject):
+        await enable_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_12)
+        if remnant := next(chain(self._remnants(subject), self._principals(subject)), ""):
             raise Refused(Error.TENANT_NOT_EMPTY, remnant)
         await self._cluster.require(self._cluster.metadata, DeleteTenant(subject))
 
@@ -76,8 +80,7 @@ class TenantAdmin:
         _check_user(name)
         if not tenant_subject(name) and (changes.get("stored_bytes") or changes.get("topics")):
             raise Refused(Error.OUT_OF_RANGE, "only a tenant's user can have a quota on stored bytes or topics")
-        if changes.get("groups"):
-            raise Refused(Error.OUT_OF_RANGE, "only a tenant can have a quota on groups")
+        _check_user_quotas(changes)
         return await self._put(name, changes)
 
     async def get_user_quotas(self, principal: Principal, name: str) -> Account:
@@ -85,6 +88,23 @@ class TenantAdmin:
         _check_user(name)
         await self._cluster.catch_up(self._cluster.metadata)
         return self.accounts.of([name])[0]
+
+    async def update_default_quotas(self, principal: Principal, kind: str, changes: dict[str, int]) -> Quotas:
+        """Change the quotas that each new "tenant" or "user" gets."""
+        _check_kind(kind)
+        check_quotas(changes)
+        if kind == "user":
+            _check_user_quotas(changes)
+        metadata = self._cluster.metadata
+        await require_version(self._cluster, metadata, MACHINE_VERSION_12)
+        await self._cluster.require(metadata, PutDefaultQuotas(kind, Quotas(**changes), tuple(changes)))
+        return defaults(reading(metadata.view), kind)
+
+    async def get_default_quotas(self, principal: Principal, kind: str) -> Quotas:
+        """Return the quotas that each new "tenant" or "user" gets."""
+        _check_kind(kind)
+        await self._cluster.catch_up(self._cluster.metadata)
+        return defaults(reading(self._cluster.metadata.view), kind)
 
     async def _put(self, subject: str, changes: dict[str, int], *, create: bool = False) -> Account:
         check_quotas(changes)
@@ -107,24 +127,31 @@ class TenantAdmin:
             raise Refused(Error.UNKNOWN_TENANT, subject[:-1])
         return table
 
-    def _remnant(self, subject: str) -> str:
-        """Describe something that still belongs to a tenant, or return ""."""
+    def _remnants(self, subject: str) -> Iterator[str]:
+        """Describe what still belongs to a tenant, or reads or writes its topics."""
         view = self._cluster.metadata.view
         if count := queries.topic_count(view, subject, TOPICS_MAX):
-            return f"topics: {count:,}"
-        if webhooks := webhook.listed(reading(view), subject):
-            return f"webhook {webhooks[0].name}"
+            yield f"topics: {count:,}"
+        for hook in webhook.listed(reading(view)):
+            if hook.name.startswith(subject) or hook.topic.startswith(subject):
+                yield f"webhook {hook.name}"
+        for each in mirror.mirrors(reading(view)):
+            if any(name.startswith(subject) for name in (*each.topics, *each.groups)):
+                yield f"mirror {each.name}"
         for page in group_pages(self._cluster.metadata):
             for group in page:
                 if group.info is not None and group.name.startswith(subject):
-                    return f"consumer group {group.name}"
+                    yield f"consumer group {group.name}"
+
+    def _principals(self, subject: str) -> Iterator[str]:
+        """Describe a tenant's users, and the grants of others on it."""
         for name, user in self._authorizer.policy.users.items():
             if tenant_subject(name) == subject:
-                return f"user {name}"
+                yield f"user {name}"
             for grant in user.grants:
-                if (grant.pattern + "/" if grant.kind == "tenant" else grant.pattern).startswith(subject):
-                    return f"a grant of {name}"
-        return ""
+                pattern = grant.pattern + "/" if grant.kind == "tenant" else grant.pattern
+                if grant.kind != MQTT_TOPIC and pattern.startswith(subject):
+                    yield f"a grant of {name}"
 
 
 def may_describe_tenant(authorizer: Authorizer, principal: Principal, name: str) -> None:
@@ -136,6 +163,16 @@ def may_see_quotas(authorizer: Authorizer, principal: Principal, name: str) -> N
     """Admit callers that ask about themselves, or about a user that they manage."""
     action = Action.DISCOVER if name == principal.name else Action.MANAGE_ACCESS
     authorizer.authorize(principal, action, Resource("user", name))
+
+
+def _check_kind(kind: str) -> None:
+    if kind not in ("tenant", "user"):
+        raise Refused(Error.OUT_OF_RANGE if kind else Error.MISSING_FIELD, "kind, which is tenant or user")
+
+
+def _check_user_quotas(changes: dict[str, int]) -> None:
+    if changes.get("groups"):
+        raise Refused(Error.OUT_OF_RANGE, "only a tenant can have a quota on groups")
 
 
 def _check_user(name: str) -> None:

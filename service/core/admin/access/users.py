@@ -12,13 +12,21 @@ from typing import cast
 from msgspec.structs import replace
 
 from tallymq.proto.access_keys import KEY_ID, digest_of
-from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX, check_items, check_name, check_range, check_text
+from tallymq.proto.broker_logic.validation import (
+    NAME_BYTES_MAX,
+    TIME_MS_MAX,
+    check_items,
+    check_name,
+    check_range,
+    check_text,
+)
 from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.secrets import Secrets
-from tallymq.service.core.policy import Kind, tenant_of
-from tallymq.service.core.upgrade import require_version
+from tallymq.service.core.mqtt_grants import CLIENT_ID, Filters, check_pattern, expand
+from tallymq.service.core.policy import MQTT_TOPIC, Kind, tenant_of
+from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.core.watching import poll_until
 from tallymq.txn.metadata.access import GRANTS_MAX
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState
@@ -32,7 +40,10 @@ from tallymq.txn.model.commands import (
     DeleteUser,
     RecoverAdministrator,
     SetAuthMode,
+    SuspendUser,
+    machine_version,
 )
+from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12
 
 USERS_LISTED_MAX = 100
 """Users per page. With the most grants and the longest names, a page has 3 MB."""
@@ -49,6 +60,7 @@ _PERMISSIONS_OF: dict[str, tuple[str, ...]] = {
     "topic": ("describe", "publish", "consume", "administer"),
     "consumer_group": ("describe", "consume", "administer"),
     "producer_group": ("describe", "decide", "administer"),
+    MQTT_TOPIC: ("publish", "consume"),
 }
 _PREFIX = re.compile(r"([A-Za-z0-9._-]+/)?[A-Za-z0-9._-]*\*")
 
@@ -91,6 +103,14 @@ class AccessAdmin:
         _check_key(name, key)
         return await self._change_user(name, AddKey(name, self._sealed(key, secret)))
 
+    async def check_key_expiry(self, principal: Principal, name: str, expires_ms: int) -> None:
+        """Raise Refused unless a new key can expire then. Call it first: an older leader would ignore the expiry."""
+        check_range(expires_ms, 0, TIME_MS_MAX, "expires_time_ms")
+        await self._cluster.catch_up(self._cluster.metadata)
+        if expires_ms <= self._cluster.metadata.clock_ms:
+            raise _invalid("A new key must expire in the future.")
+        await require_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_12)
+
     async def delete_key(self, principal: Principal, name: str, key_id: str) -> User:
         """Delete one of a user's keys."""
         await self._authorize_held_grants(principal, name)
@@ -98,9 +118,19 @@ class AccessAdmin:
         return await self._change_user(name, DeleteKey(name, key_id))
 
     async def delete_user(self, principal: Principal, name: str) -> None:
-        """Delete a user with its keys and grants."""
+        """Delete a user with its keys, grants and quotas. Its webhooks and mirrors stop."""
         await self._authorize_held_grants(principal, name)
         await self._change(DeleteUser(name))
+
+    async def suspend_user(self, principal: Principal, name: str) -> User:
+        """Reject every call of a principal, and stop its streams, webhooks and mirrors. A repeat succeeds."""
+        await self._authorize_held_grants(principal, name)
+        return await self._change_user(name, SuspendUser(name, suspended=True))
+
+    async def resume_user(self, principal: Principal, name: str) -> User:
+        """Lift a suspension. A repeat succeeds."""
+        await self._authorize_held_grants(principal, name)
+        return await self._change_user(name, SuspendUser(name, suspended=False))
 
     async def get_user(self, principal: Principal, name: str) -> User:
         """Return a principal that has keys or grants."""
@@ -126,6 +156,8 @@ class AccessAdmin:
 
     async def add_grants(self, principal: Principal, name: str, grants: Sequence[Grant]) -> User:
         """Add grants to any name. The caller must administer that name and everything that the grants cover."""
+        if any(grant.kind == MQTT_TOPIC for grant in grants):
+            await require_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_12)
         return await self._change_user(name, ChangeGrants(name, add=tuple(grants)))
 
     async def remove_grants(self, principal: Principal, name: str, grants: Sequence[Grant]) -> User:
@@ -166,15 +198,19 @@ class AccessAdmin:
         if name not in ("", principal.name):
             _check_principal(name)
         _check_grant(wanted)
-        policy = self._authorizer.policy
-        return policy.allows(name or principal.name, ACTIONS[wanted.permission], _resource(wanted)), policy.mode
+        policy, name = self._authorizer.policy, name or principal.name
+        if wanted.kind == MQTT_TOPIC:
+            # A placeholder in the question stands for any client ID.
+            asked = expand(wanted.pattern, name, CLIENT_ID) or wanted.pattern
+            return Filters(policy.mqtt_grants(name), name, CLIENT_ID).cover(wanted.permission, asked), policy.mode
+        return policy.allows(name, ACTIONS[wanted.permission], _resource(name, wanted)), policy.mode
 
     async def _authorize_held_grants(self, principal: Principal, name: str) -> None:
         """A key gives all the user's grants, so a caller that changes the user must administer those too."""
         _check_principal(name)
         await self._cluster.catch_up(self._cluster.metadata)
         for grant in self._authorizer.policy.grants(name):
-            self._authorizer.authorize(principal, Action.MANAGE_ACCESS, _resource(grant))
+            self._authorizer.authorize(principal, Action.MANAGE_ACCESS, _resource(name, grant))
 
     def _sealed(self, key: AccessKey, secret: str) -> AccessKey:
         check_text(secret, 0, SECRET_BYTES_MAX, "secret")
@@ -189,7 +225,9 @@ class AccessAdmin:
     async def _change(self, command: Command) -> None:
         """Commit a change, and give the other nodes a moment to apply it, so that a new key works on each at once."""
         cluster, metadata = self._cluster, self._cluster.metadata
-        await require_version(cluster, metadata)
+        # No revocation waits for an upgrade, but the newer rules apply as soon as all nodes have them.
+        await enable_version(cluster, metadata, MACHINE_VERSION_12)
+        await require_version(cluster, metadata, max(machine_version([command]), MACHINE_VERSION_11))
         await cluster.require(metadata, command)
         index = metadata.last_index
 
@@ -215,7 +253,7 @@ def may_change_grants(authorizer: Authorizer, principal: Principal, name: str, g
     check_items(len(grants), 1, GRANTS_MAX, "grants")
     for grant in grants:
         _check_grant(grant)
-        authorizer.authorize(principal, Action.MANAGE_ACCESS, _resource(grant))
+        authorizer.authorize(principal, Action.MANAGE_ACCESS, _resource(name, grant))
 
 
 def may_see_permission(authorizer: Authorizer, principal: Principal, name: str, **_: object) -> None:
@@ -226,8 +264,9 @@ def may_see_permission(authorizer: Authorizer, principal: Principal, name: str, 
         authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("user", name))
 
 
-def _resource(grant: Grant) -> Resource:
-    return Resource(cast("Kind", grant.kind), grant.pattern)
+def _resource(name: str, grant: Grant) -> Resource:
+    """Return what a grant of `name` covers. MQTT topics lie within the tenant of that name, so it stands for them."""
+    return Resource("user", name) if grant.kind == MQTT_TOPIC else Resource(cast("Kind", grant.kind), grant.pattern)
 
 
 def _check_principal(name: str) -> None:
@@ -250,12 +289,15 @@ def _check_key_id(key_id: str) -> None:
 def _check_key(name: str, key: AccessKey) -> None:
     check_name(name, "name")
     _check_key_id(key.id)
+    check_range(key.expires_ms, 0, TIME_MS_MAX, "expires_time_ms")
     if len(key.digest) != DIGEST_BYTES:
         raise _invalid(f"secret_sha256 must have {2 * DIGEST_BYTES} hexadecimal digits.")
 
 
 def _check_administrator(name: str, key: AccessKey) -> None:
     _check_key(name, key)
+    if key.expires_ms:
+        raise _invalid("This administrator's key cannot expire.")
     if tenant_of(name):
         raise _invalid(f"{name} belongs to a tenant, and so cannot administer the cluster.")
 
@@ -269,5 +311,7 @@ def _check_grant(grant: Grant) -> None:
     check_text(grant.pattern, 0, 0 if grant.kind == "cluster" else NAME_BYTES_MAX, "pattern")
     if grant.kind == "tenant":
         check_name(f"{grant.pattern}/x", "tenant")
+    elif grant.kind == MQTT_TOPIC:
+        check_pattern(grant.pattern)
     elif grant.kind != "cluster" and not _PREFIX.fullmatch(grant.pattern):
         check_name(grant.pattern, "pattern")

@@ -16,7 +16,8 @@ CHANGES = {
     *("add_node", "remove_node", "replace_node", "transfer_shard", "cancel_operation", "join"),
     *("create_mirror", "delete_mirror"),
     *("create_webhook", "update_webhook", "delete_webhook"),
-    *("create_tenant", "update_tenant", "delete_tenant", "update_user_quotas"),
+    *("create_tenant", "update_tenant", "delete_tenant", "update_user_quotas", "update_default_quotas"),
+    *("suspend_user", "resume_user"),
     *("create_user", "delete_user", "add_key", "delete_key", "add_grants", "remove_grants", "set_auth_mode"),
     *("recover_administrator", "claim_filter", "hold_filter"),
 }
@@ -24,6 +25,7 @@ OMITTED = {
     *("source", "tls_ca", "tls_certificate", "tls_key", "credential", "sealed_secrets", "session", "pause_ms"),
     *("token", "certificate_request", "format_version", "format_version_max", "has_joined", "machine_version"),
     *("dry_run", "request_id", "after", "limit", "redrive", "digest", "created_ms", "secret", "sealed_secret"),
+    *("owner", "is_orphaned"),
 }
 
 

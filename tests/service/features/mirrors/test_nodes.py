@@ -9,12 +9,13 @@ from tallymq import AsyncTally
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import broker_pb2, messaging_pb2
 from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.features.mirrors import FEATURE, copier
 from tallymq.service.features.mirrors.model import Login
 from tallymq.service.features.mirrors.validation import checked_mirror
 from tallymq.txn.model.mirror import Mirror
+from tests.service.core.identity.support import Users
 from tests.service.observability.test_alerts import holding
 from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.certificates import Authority
@@ -90,6 +91,27 @@ async def test_only_committed_messages_cross_and_they_keep_their_ids(paris, toky
     assert await texts(tokyo) == ["a", "d", "e"]
     originals = await stored(paris)
     assert [(each.inbox_id, each.origin) for each in await stored(tokyo)] == [(each.id, "paris") for each in originals]
+
+
+async def test_a_mirror_waits_for_its_suspended_owner_and_needs_a_new_one_after_a_deletion(paris, tokyo):
+    admin, definition = admin_of(tokyo.node.parts.broker), Mirror("m", "", (str(paris.node.address),), ("t",))
+
+    async def stopped(reason, text):
+        await publish(paris, text)
+        await until(lambda: any(reason in each.error for each in streams(tokyo)))
+        assert text not in await texts(tokyo)
+
+    await Users(tokyo).grant_all("ann")
+    assert (await admin.mirrors.create_mirror(Principal("ann"), definition, Login())).mirror.owner == "ann"
+    await admin.access.suspend_user(SYSTEM, "ann")
+    await stopped("ann is suspended", "a")
+    await admin.access.resume_user(SYSTEM, "ann")
+    await copied(tokyo, 1)
+    await admin.access.delete_user(SYSTEM, "ann")
+    await Users(tokyo).grant_all("ann")
+    await stopped("ann was deleted", "b")
+    await admin.mirrors.create_mirror(Principal("ann"), definition, Login())
+    await copied(tokyo, 2)
 
 
 async def test_copies_do_not_return_and_a_header_makes_no_origin(paris, tokyo):

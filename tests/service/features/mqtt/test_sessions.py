@@ -22,7 +22,7 @@ from tallymq.service.features.mqtt.front.packets import Kind
 from tallymq.service.features.mqtt.front.reasons import Reason
 from tallymq.service.features.mqtt.front.wire import Property
 from tallymq.service.features.mqtt.model import Publication
-from tallymq.service.features.mqtt.store import shared_group
+from tallymq.service.features.mqtt.store import StoredWill, Will, shared_group
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant
 from tallymq.txn.model.commands import CloseMqttSession, DropMqttServer, SaveMqttSession, UpdateGroup
@@ -30,7 +30,7 @@ from tallymq.txn.model.keys import GROUPS, MQTT, end_of
 from tallymq.txn.model.types import GroupOptions
 from tallymq.txn.mqtt import layout
 from tallymq.txn.queries import lookup
-from tests.service.features.mqtt.raw import SECONDS, Raw, connect_packet, publish_packet
+from tests.service.features.mqtt.raw import SECONDS, Raw, connect_packet, publish_packet, subscribe_packet
 from tests.service.running import running
 from tests.support.operations import admin_of
 from tests.support.ports import free_port
@@ -357,6 +357,95 @@ async def test_grants_decide_and_their_revocation_ends_connections(world):
     assert await reader.payloads(1) == [b"public"]
     await world.admin.access.remove_grants(SYSTEM, "ann", [Grant("consume", "topic", "t")])
     assert await reader.ending() == Reason.NOT_AUTHORIZED
+
+
+async def test_a_denial_does_not_tell_whether_a_topic_exists(world):
+    await world.enforce()
+    await world.admin.topics.create_topic(SYSTEM, "mqtt")
+    client, denials = await world.connect(key=await world.user("ann", "publish topic t")), []
+    for _ in range(2):
+        client.send(publish_packet("payroll/x") + subscribe_packet("payroll/x"))
+        denials.append([await client.expect(Kind.PUBACK), await client.expect(Kind.SUBACK)])
+        await world.admin.topics.create_topic(SYSTEM, "payroll")
+    assert denials[0] == denials[1]
+    assert all(b"ann lacks" in each for each in denials[0])
+
+
+@pytest.mark.parametrize("share", ["", "$share/g/"])
+@pytest.mark.parametrize("readable", ["*", "mqtt"])
+async def test_a_message_of_the_catch_all_passes_for_none_of_another_topic_or_of_the_server(world, share, readable):
+    await world.enforce()
+    await world.admin.topics.create_topic(SYSTEM, "mqtt", 1)
+    client = await world.subscriber(
+        f"{share}+/door", key=await world.user("ann", f"consume topic {readable}", "consume consumer_group *")
+    )
+    assert await client.subscribe(f"{share}$SYS/#") == 1
+    for name in ("t/door", "$SYS/door", "garage/door", "garage/door"):
+        await world.core.simple.send(SYSTEM, [Message("mqtt", name.encode(), name)])
+    assert await client.payloads(2) == [b"garage/door"] * 2
+
+
+@pytest.mark.parametrize("level", ["t", "home"])
+async def test_a_grant_by_client_id_confines_each_device_to_its_own_names(world, level):
+    await world.enforce()
+    await world.admin.topics.create_topic(SYSTEM, "mqtt", 1)
+    own = [f"{permission} mqtt_topic {level}/${{client_id}}/#" for permission in ("publish", "consume")]
+    key = await world.user("fleet", *own, "consume consumer_group g.*")
+    backend = await world.subscriber(f"{level}/#", key=await world.user("backend", "administer topic *"))
+    for name in ("b", "a"):
+        await backend.publish(f"{level}/{name}/in", name.encode(), retain=True)
+        await backend.payloads(1)
+    first = await world.subscriber(f"{level}/a/in", "a", key=key, expiry_s=600)
+    sent = await first.message()
+    device = await world.connect("a", key=key, expiry_s=600, will=f"{level}/a/gone")
+    assert (await device.message()).payload == sent.payload == b"a"
+
+    denied = [await device.subscribe(f"{level}/{rest}") for rest in ("b/in", "+/in", "#")]
+    denied += [await device.publish(f"{level}/b/out", qos=qos) for qos in (1, 2)]
+    denied.append((await world.connect("c", key=key, will=f"{level}/a/gone")).reason)
+    denied.append(await (await world.connect("+", key=key)).subscribe(f"{level}/+/in"))
+    assert denied == [Reason.NOT_AUTHORIZED] * 7
+    with pytest.raises(Refused, match="fleet lacks"):
+        await world.core.simple.send(Principal("fleet", credential=key[0]), [Message("t", b"", "t/a/out")])
+    assert await device.subscribe("#") == await device.subscribe(f"$share/g/{level}/a/job") == 1
+    for name in ("b/in", "a/job"):
+        await backend.publish(f"{level}/{name}", name.encode())
+        await backend.payloads(1)
+    assert await device.payloads(1) == [b"a/job"]
+    assert await device.publish(f"{level}/a/out", b"reading", 2, retain=True) == 0
+    assert await backend.payloads(1) == [b"reading"]
+
+    await world.admin.access.remove_grants(SYSTEM, "fleet", [Grant(*own[1].split())])
+    assert await device.ending() == Reason.NOT_AUTHORIZED
+    assert await backend.payloads(1) == [b"a"], "its will"
+
+
+async def test_a_suspended_user_keeps_its_sessions_and_a_successor_gets_none(world):
+    key = await world.user("ann", "consume topic t")
+    client = await world.subscriber("t/a", "phone", key=key, expiry_s=600)
+    await world.admin.access.suspend_user(SYSTEM, "ann")
+    assert await client.ending() == (await world.connect(key=key)).reason == Reason.NOT_AUTHORIZED
+    await world.send("t/a", b"missed")
+    await world.admin.access.resume_user(SYSTEM, "ann")
+    assert await (await world.connect("phone", key=key, expiry_s=600)).payloads(1) == [b"missed"]
+    await world.admin.access.delete_user(SYSTEM, "ann")
+    successor = await world.connect("phone", key=await world.user("ann", "consume topic t"), expiry_s=600)
+    assert (successor.reason, successor.is_resumed) == (0, 0)
+
+
+async def test_a_will_is_judged_by_the_user_and_the_grants_of_the_time_when_it_is_due(world):
+    access, ann = world.admin.access, Principal("jwt:ann", credential="jwt")
+    granted = [Grant("publish", "mqtt_topic", each) for each in ("t/${client_id}", "t/other")]
+    await access.add_grants(SYSTEM, ann.name, granted)
+    await world.connect()
+    will = StoredWill(ann, Will("t", b"", 0), "a")
+    assert world.store.publisher_of(will, "t/a") == ann.over_mqtt()
+    await access.remove_grants(SYSTEM, ann.name, granted[:1])
+    assert world.store.publisher_of(will, "t/a") == ann
+    await access.delete_user(SYSTEM, ann.name)
+    await access.add_grants(SYSTEM, ann.name, granted)
+    with pytest.raises(Refused, match="deleted"):
+        world.store.publisher_of(will, "t/a")
 
 
 async def test_an_expiring_token_ends_the_connection_and_leaves_the_will(world, monkeypatch):

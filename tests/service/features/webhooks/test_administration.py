@@ -94,6 +94,26 @@ async def test_a_webhook_has_the_grants_and_quotas_of_its_owner(hooks, receiver)
     assert (seen.webhook.url, "whsec_" in repr(seen)) == (f"http://{receiver.address}", False)
 
 
+async def test_a_webhook_waits_for_its_suspended_owner_and_does_not_revive_for_a_successor(hooks, receiver):
+    access, reading = hooks.admin.access, [Grant("consume", "topic", "orders")]
+    await access.add_grants(SYSTEM, "ann", reading)
+    await hooks.create(by=ANN)
+    await hooks.until_state("active")
+    await access.suspend_user(SYSTEM, "ann")
+    await hooks.publish(1)
+    await eventually(hooks.status, lambda status: status.last_error == "its owner ann is suspended")
+    assert not receiver.requests
+    await access.resume_user(SYSTEM, "ann")
+    await hooks.until_settled()
+
+    await access.delete_user(SYSTEM, "ann")
+    await access.add_grants(SYSTEM, "ann", reading)
+    await eventually(hooks.status, lambda status: status.last_error == "its owner ann was deleted")
+    assigner = Assigner(hooks.node.node.parts.cluster, Secrets(), ())
+    assert await assigner.heartbeat("a", (receiver.address,), {}) == {}
+    await hooks.update(ANN, url=receiver.url)
+
+
 @pytest.mark.long
 async def test_a_tenant_with_a_webhook_is_not_deleted(hooks):
     await hooks.admin.tenants.create_tenant(SYSTEM, "acme", {})

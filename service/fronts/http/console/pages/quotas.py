@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from tallymq._base.formats import size_text
 from tallymq.proto import admin_pb2 as pb
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.pages.topics import size_or_off
 from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, url
@@ -85,14 +86,39 @@ async def _show(visit: Visit) -> View:
 _EMPTY = "An empty quota means no limit. Beyond a quota, callers get the error QUOTA_EXCEEDED."
 
 
-async def _ask_create(_visit: Visit) -> Prompt:
+async def _defaults(kind: str, visit: Visit) -> pb.Quotas:
+    return (await visit.admin.get_default_quotas(pb.GetDefaultQuotasRequest(kind=kind), visit.principal)).quotas
+
+
+async def _ask_defaults(kind: str, back: str, visit: Visit) -> Prompt:
+    plan = [f"Each new {kind} gets these quotas. Existing {kind}s keep theirs.", _EMPTY]
+    return Prompt(f"Quotas of new {kind}s", "Apply", url(back), plan, _fields(await _defaults(kind, visit)))
+
+
+async def _change_defaults(kind: str, back: str, visit: Visit) -> Done:
+    request = pb.UpdateDefaultQuotasRequest(kind=kind, quotas=_changes(visit, await _defaults(kind, visit)))
+    await visit.admin.update_default_quotas(request, visit.principal)
+    return Done(url(back), "The default quotas are stored.")
+
+
+async def _tenant_defaults(visit: Visit) -> pb.Quotas:
+    try:
+        return await _defaults("tenant", visit)
+    except Refused as refused:
+        if refused.name != Error.UPGRADE_UNFINISHED:
+            raise
+    # While the leader is of an older release, there are none.
+    return pb.Quotas()
+
+
+async def _ask_create(visit: Visit) -> Prompt:
     plan = ["The tenant owns the topics, groups and users whose names begin with its name and a slash.", _EMPTY]
-    fields = [Field("name", "Name", required=True), *_fields(pb.Quotas())]
+    fields = [Field("name", "Name", required=True), *_fields(await _tenant_defaults(visit))]
     return Prompt("Create a tenant", "Create tenant", url("quotas"), plan, fields)
 
 
 async def _create(visit: Visit) -> Done:
-    request = pb.CreateTenantRequest(name=visit.text("name"), quotas=_changes(visit, pb.Quotas()))
+    request = pb.CreateTenantRequest(name=visit.text("name"), quotas=_changes(visit, await _tenant_defaults(visit)))
     await visit.admin.create_tenant(request, visit.principal)
     return Done(url("tenant", name=request.name), f"Tenant {request.name} is ready.")
 
@@ -136,5 +162,9 @@ ROUTES: tuple[Page | Action, ...] = (
     Action("tenant/create", "quotas", _ask_create, _create),
     Action("tenant/quotas", "quotas", partial(_ask_change, "tenant"), partial(_change, "tenant")),
     Action("tenant/delete", "quotas", _ask_delete, _delete),
+    *(
+        Action(f"{kind}/defaults", page, partial(_ask_defaults, kind, page), partial(_change_defaults, kind, page))
+        for kind, page in (("tenant", "quotas"), ("user", "users"))
+    ),
     Action("user/quotas", "users", partial(_ask_change, "user"), partial(_change, "user")),
 )

@@ -7,6 +7,8 @@ from functools import partial
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.access_keys import digest_of, generate_key
+from tallymq.proto.broker_logic.validation import TIME_MS_MAX
+from tallymq.proto.parsing import duration
 from tallymq.service.fronts.http.console.formats import counted
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.pages.quotas import usage_of
@@ -30,7 +32,10 @@ _PERMISSIONS = {
     "decide": "decide: run a producer group's transactions",
     "administer": "administer: create, change and delete",
 }
-_KINDS = {kind: kind.replace("_", " ") for kind in ("topic", "consumer_group", "producer_group", "tenant", "cluster")}
+_KINDS = {
+    kind: kind.replace("_", " ") for kind in ("topic", "consumer_group", "producer_group", "tenant", "cluster")
+} | {"mqtt_topic": "MQTT topic"}
+_EXPIRY = Field("expires_after", "Key expires after", help="Such as 90d. Empty for never.")
 
 
 async def _list(visit: Visit) -> View:
@@ -60,22 +65,24 @@ def _address(visit: Visit) -> str:
 async def _ask_create(_visit: Visit) -> Prompt:
     field = Field("name", "Name", help="A tenant's users are named TENANT/NAME.", required=True)
     plan = ["The user gets an access key, which is shown once, and no grants yet."]
-    return Prompt("Create a user", "Create user", url("users"), plan, [field])
+    return Prompt("Create a user", "Create user", url("users"), plan, [field, _EXPIRY])
 
 
 async def _ask_add_key(visit: Visit) -> Prompt:
     name = (await _get(visit)).name
     plan = ["The new key is shown once. To rotate keys, move the programs to it and then delete the old one."]
-    return Prompt(f"Add a key for {name}", "Add key", _address(visit), plan, hidden={"name": name})
+    return Prompt(f"Add a key for {name}", "Add key", _address(visit), plan, [_EXPIRY], {"name": name})
 
 
 async def _make_key(is_new_user: bool, visit: Visit) -> View:
     name, (key_id, secret) = visit.text("name"), generate_key()
     fields = {"name": name, "key_id": key_id, "secret_sha256": digest_of(secret).hex()}
+    after_ms = visit.parsed("expires_after", duration, None)
+    expires_ms = 0 if after_ms is None else min(visit.core.forwarding.directory.clock_ms() + after_ms, TIME_MS_MAX)
     if is_new_user:
-        await visit.admin.create_user(pb.CreateUserRequest(**fields), visit.principal)
+        await visit.admin.create_user(pb.CreateUserRequest(expires_time_ms=expires_ms, **fields), visit.principal)
     else:
-        await visit.admin.add_user_key(pb.AddUserKeyRequest(**fields), visit.principal)
+        await visit.admin.add_user_key(pb.AddUserKeyRequest(expires_time_ms=expires_ms, **fields), visit.principal)
     return View("new_key.html", {"name": name, "key": f"{key_id}:{secret}"})
 
 
@@ -103,7 +110,11 @@ async def _ask_grant(visit: Visit) -> Prompt:
     fields = (
         Field("permission", "Permission", choices=_PERMISSIONS),
         Field("kind", "On", choices=_KINDS),
-        Field("pattern", "Name", help="A name, or a prefix and *, such as orders.*. Empty for the cluster."),
+        Field(
+            "pattern",
+            "Name",
+            help="Such as orders, orders.* or, for MQTT, devices/${client_id}/#. Empty for the cluster.",
+        ),
     )
     return Prompt(f"Grant {name} a permission", "Grant", _address(visit), fields=fields, hidden={"name": name})
 
@@ -125,14 +136,40 @@ async def _revoke(visit: Visit) -> Done:
     request = pb.RemoveGrantsRequest(name=visit.text("name"), grants=[_grant(visit)])
     user = (await visit.admin.remove_grants(request, visit.principal)).user
     # A principal with neither keys nor grants no longer exists.
-    return Done(_address(visit) if user.keys or user.grants else url("users"), "The grant is revoked.")
+    return Done(
+        _address(visit) if user.keys or user.grants or user.suspended_time_ms else url("users"), "The grant is revoked."
+    )
+
+
+async def _ask_suspend(visit: Visit) -> Prompt:
+    name = (await _get(visit)).name
+    plan = [f"Every call of {name} is rejected, and its connections, webhooks and mirrors stop. Nothing is deleted."]
+    if name == visit.principal.name:
+        plan.append("You are signed in as this user, and will be signed out.")
+    return Prompt(f"Suspend {name}", "Suspend", _address(visit), plan, hidden={"name": name}, is_destructive=True)
+
+
+async def _suspend(visit: Visit) -> Done:
+    await visit.admin.suspend_user(pb.SuspendUserRequest(name=visit.text("name")), visit.principal)
+    return Done(_address(visit), "The user is suspended.")
+
+
+async def _ask_resume(visit: Visit) -> Prompt:
+    name = (await _get(visit)).name
+    plan = [f"The keys and grants of {name} work again, and its webhooks and mirrors continue."]
+    return Prompt(f"Resume {name}", "Resume", _address(visit), plan, hidden={"name": name})
+
+
+async def _resume(visit: Visit) -> Done:
+    await visit.admin.resume_user(pb.ResumeUserRequest(name=visit.text("name")), visit.principal)
+    return Done(_address(visit), "The user is active.")
 
 
 async def _ask_delete(visit: Visit) -> Prompt:
     user = await _get(visit)
     plan = [
         f"{counted(len(user.keys), 'access key')} and {counted(len(user.grants), 'grant')} will be deleted.",
-        "Programs that use them are rejected at once.",
+        "Programs that use them are rejected at once, and the user's webhooks and mirrors stop.",
     ]
     return deletion_prompt(visit, "user", user.name, _address(visit), plan)
 
@@ -152,5 +189,7 @@ ROUTES: tuple[Page | Action, ...] = (
     Action("user/delete-key", "users", _ask_delete_key, _delete_key),
     Action("user/grant", "users", _ask_grant, _add_grant),
     Action("user/revoke", "users", _ask_revoke, _revoke),
+    Action("user/suspend", "users", _ask_suspend, _suspend),
+    Action("user/resume", "users", _ask_resume, _resume),
     Action("user/delete", "users", _ask_delete, _delete),
 )
