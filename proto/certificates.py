@@ -56,6 +56,12 @@ def leaf(
     )
 
 
+def authority_of(key: SigningKey, bundle: Sequence[x509.Certificate]) -> x509.Certificate | None:
+    """Return the certificate of a key, wherever it is in a bundle. Of several, return the one that expires last."""
+    own = [each for each in bundle if each.public_key() == key.public_key()]
+    return max(own, key=lambda each: each.not_valid_after_utc, default=None)
+
+
 def node_uri(cluster: str, node: str) -> str:
     """Return the URI subject alternative name that only node certificates have."""
     return f"tallymq://{cluster}/{node}"

@@ -20,7 +20,7 @@ CA_DAYS = 3650
 
 
 class Authority:
-    """The CA of one directory: ca.pem and ca-key.pem."""
+    """The CA of one directory: ca-key.pem, and ca.pem, which may hold other CAs too."""
 
     def __init__(self, directory: Path, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
         self.directory = directory
@@ -48,7 +48,7 @@ class Authority:
     @classmethod
     def _load(cls, directory: Path) -> Authority:
         try:
-            certificate = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
+            bundle = x509.load_pem_x509_certificates((directory / "ca.pem").read_bytes())
             key = serialization.load_pem_private_key((directory / "ca-key.pem").read_bytes(), password=None)
         except (ValueError, TypeError) as error:
             raise Failure(
@@ -57,14 +57,14 @@ class Authority:
                 hint="Choose another --out.",
                 definite=True,
             ) from error
-        if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
+        if not isinstance(key, ec.EllipticCurvePrivateKey) or not (own := certificates.authority_of(key, bundle)):
             raise Failure(
                 Exit.REFUSED,
                 f"ca.pem and ca-key.pem in {directory} are not a CA made by `tallymq certs`.",
                 hint="Choose another --out.",
                 definite=True,
             )
-        return cls(directory, certificate, key)
+        return cls(directory, own, key)
 
     @classmethod
     def _make(cls, directory: Path) -> Authority:
@@ -85,11 +85,13 @@ class Authority:
         _write(authority.certificate_path, certificate.public_bytes(serialization.Encoding.PEM), mode=0o644)
         return authority
 
-    def issue(self, name: str, hosts: Sequence[str], days: int, *, is_gateway: bool = False) -> tuple[str, Path, Path]:
+    def issue(
+        self, name: str, hosts: Sequence[str], days: int, cluster: str = "", *, is_gateway: bool = False
+    ) -> tuple[str, Path, Path]:
         """Write NAME.pem and NAME-key.pem; return the name and both paths."""
         key = ec.generate_private_key(ec.SECP256R1())
         certificate = certificates.leaf(
-            self.certificate, self.key, key.public_key(), name, hosts, days, is_gateway=is_gateway
+            self.certificate, self.key, key.public_key(), name, hosts, days, cluster, is_gateway=is_gateway
         )
         certificate_path, key_path = self.directory / f"{name}.pem", self.directory / f"{name}-key.pem"
         _write_key(key_path, key)

@@ -39,9 +39,17 @@ CA_NAME = "ca"
 @click.option("--days", type=click.IntRange(1, 825), default=365, show_default=True, help="How long they are valid.")
 @click.option("--force", is_flag=True, help="Replace certificates of these names. The CA is never replaced.")
 @click.option("--gateway", is_flag=True, help="Make certificates for gateways, which may act for any client.")
+@click.option("--node-of", metavar="CLUSTER", default="", help="Mark them as nodes of this cluster, as joining does.")
 @pass_run
 def certs(
-    run: Run, names: tuple[str, ...], out: Path, hosts: tuple[str, ...], days: int, force: bool, gateway: bool
+    run: Run,
+    names: tuple[str, ...],
+    out: Path,
+    hosts: tuple[str, ...],
+    days: int,
+    force: bool,
+    gateway: bool,
+    node_of: str,
 ) -> None:
     """Make a CA, once, and a certificate for each NAME (a node, a client or a gateway).
 
@@ -50,6 +58,8 @@ def certs(
     can be added later. Guard ca-key.pem, or use your own CA.
     """
     check_names(names, hosts)
+    if node_of and (gateway or not NAME.match(node_of)):
+        raise click.UsageError("--node-of takes the name of a cluster, and does not apply to --gateway.")
     taken = [path for name in names for path in (out / f"{name}.pem", out / f"{name}-key.pem") if path.exists()]
     if taken and not force:
         raise Failure(
@@ -59,7 +69,7 @@ def certs(
             definite=True,
         )
     authority = open_authority(out)
-    written = [authority.issue(name, hosts, days, is_gateway=gateway) for name in dict.fromkeys(names)]
+    written = [authority.issue(name, hosts, days, node_of, is_gateway=gateway) for name in dict.fromkeys(names)]
     items = [
         {"name": name, "certificate": str(certificate), "key": str(key), "ca": str(authority.certificate_path)}
         for name, certificate, key in written

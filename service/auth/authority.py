@@ -50,9 +50,8 @@ class Authority:
             raise AuthorityUnusable(f"cannot use peer_ca {ca} with peer_ca_key {key}: {error}") from None
         if not isinstance(found, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
             raise AuthorityUnusable(f"peer_ca_key {key} is neither an elliptic-curve key nor an RSA key")
-        for issuer in issuers:
-            if issuer.public_key() == found.public_key():
-                return cls(pem, issuer, found)
+        if issuer := certificates.authority_of(found, issuers):
+            return cls(pem, issuer, found)
         raise AuthorityUnusable(f"peer_ca_key {key} is not the key of a certificate in peer_ca {ca}")
 
     @property

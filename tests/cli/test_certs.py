@@ -1,8 +1,10 @@
 """`tallymq certs` creates working certificates for mutual TLS, and never overwrites them by accident."""
 
 import os
+import ssl
 import stat
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import grpc
@@ -92,6 +94,42 @@ def test_a_node_added_later_has_the_same_ca(bare: Tallymq, tmp_path: Path) -> No
     ca = x509.load_pem_x509_certificate((tmp_path / "ca.pem").read_bytes())
     for name in ("node1", "node2"):
         x509.load_pem_x509_certificate((tmp_path / f"{name}.pem").read_bytes()).verify_directly_issued_by(ca)
+
+
+def test_the_ca_is_found_at_any_place_in_its_bundle(bare: Tallymq, tmp_path: Path) -> None:
+    for name in ("old", "new"):
+        assert bare("certs", "node1", "--out", str(tmp_path / name)).code == 0
+    old, new = ((tmp_path / name / "ca.pem").read_bytes() for name in ("old", "new"))
+    for bundle, code in ((old + new, 0), (new, 4), (new + old, 0)):
+        (tmp_path / "old/ca.pem").write_bytes(bundle)
+        assert bare("certs", "node1", "--out", str(tmp_path / "old"), "--force").code == code
+        issued = x509.load_pem_x509_certificate((tmp_path / "old/node1.pem").read_bytes())
+        issued.verify_directly_issued_by(x509.load_pem_x509_certificate(old))
+
+
+def test_a_certificate_can_be_marked_as_a_nodes(bare: Tallymq, tmp_path: Path) -> None:
+    for wrong in (("a/b",), ("bank", "--gateway")):
+        assert bare("certs", "node1", "--out", str(tmp_path), "--node-of", *wrong).code == 2
+    assert bare("certs", "node1", "--out", str(tmp_path), "--node-of", "bank").code == 0
+    extensions = x509.load_pem_x509_certificate((tmp_path / "node1.pem").read_bytes()).extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert names.get_values_for_type(x509.UniformResourceIdentifier) == ["tallymq://bank/node1"]
+
+
+def test_certificates_pass_the_strict_checks_of_python_3_13(bare: Tallymq, tmp_path: Path) -> None:
+    assert bare("certs", "node1", "--out", str(tmp_path)).code == 0
+    client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    for context in (client, server):
+        context.load_verify_locations(tmp_path / "ca.pem")
+        context.load_cert_chain(tmp_path / "node1.pem", tmp_path / "node1-key.pem")
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+    down, up = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = client.wrap_bio(down, up, server_hostname="node1"), server.wrap_bio(up, down, server_side=True)
+    for end in ends * 2:
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    assert all(end.getpeercert() for end in ends)
 
 
 def test_a_ca_without_its_certificate_or_key_is_rejected(bare: Tallymq, tmp_path: Path) -> None:

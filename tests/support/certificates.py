@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from tallymq.proto.certificates import GATEWAY_URI
+from tallymq.proto.certificates import GATEWAY_URI, key_usage
 from tallymq.raftlog.settings import TlsFiles
 
 
@@ -24,6 +24,7 @@ class Authority:
         self.certificate = (
             builder(subject, subject, self.key.public_key())
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            .add_extension(key_usage(signs_certificates=True), critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(self.key.public_key()), critical=False)
             .sign(self.key, hashes.SHA256())
         )
