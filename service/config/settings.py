@@ -110,6 +110,8 @@ CORE_SETTINGS: tuple[Setting, ...] = (
     Setting("jwt_audience", "string", "", "", "The `aud` that they must have."),
     Setting("jwt_keys", "path", "", "JWKS or PEM", "The issuer's public keys; read again when they change."),
     Setting("jwt_keys_url", "string", "", "", "Instead, the HTTPS URL of the issuer's JWKS."),
+    Setting("jwt_keys_ca", "path", "", "PEM", "The authority of that URL's certificate, instead of the system's."),
+    Setting("jwt_keys_token", "path", "", "", "A file with a bearer token for that URL; read for every request."),
     Setting("jwt_tenant_claim", "string", "", "", "A claim that every token must have, and that names its tenant."),
     Setting("secrets_key", "path", "", "", "Keys that encrypt signing keys and mirrors' secrets; same on all nodes."),
     _integer("login_failures_per_second", 20, "logins/s", 0, 1_000_000, "Per client host; further ones wait. 0: any."),
@@ -297,6 +299,8 @@ class ServerSettings:
     jwt_audience: str
     jwt_keys: Path | None
     jwt_keys_url: str
+    jwt_keys_ca: Path | None
+    jwt_keys_token: Path | None
     jwt_tenant_claim: str
     secrets_key: Path | None
     login_failures_per_second: int

@@ -137,6 +137,8 @@ def _credential_in(header: str) -> str:
             return ""
     elif scheme != "bearer":
         return ""
-    if len(value) > CREDENTIAL_BYTES_MAX or not value.isascii():
-        return ""
-    return value if is_access_key(value) or (scheme == "bearer" and JWT.fullmatch(value)) else ""
+    if is_access_key(value):
+        # Without its impossible secret, it fails like any wrong key.
+        return value if len(value) <= CREDENTIAL_BYTES_MAX and value.isascii() else value.partition(":")[0]
+    # The front has limited the length. Only the verifier can tell whether a long token is meant for this cluster.
+    return value if scheme == "bearer" and JWT.fullmatch(value) else ""

@@ -11,6 +11,7 @@ from typing import Any
 import jwt
 
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX
+from tallymq.proto.credentials import CREDENTIAL_BYTES_MAX
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
@@ -18,6 +19,7 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import check_protected
 from tallymq.service.core.identity.issuer_keys import IssuerKeys
 from tallymq.service.core.identity.key_formats import KeysUnusable
+from tallymq.service.core.identity.key_sources import KeysUrl
 from tallymq.service.core.policy import JWT_PREFIX, tenant_of
 from tallymq.service.core.time_slices import SharedTimeSlice
 
@@ -34,15 +36,16 @@ _REASONS: dict[type, str] = {
 
 
 class Tokens:
-    """The JWT settings of a node. Raises SettingsError if the file of keys is unusable."""
+    """The JWT settings of a node. Raises SettingsError if one of their files is unusable."""
 
     def __init__(self, settings: ServerSettings) -> None:
         self._issuer, self._audience = settings.jwt_issuer, settings.jwt_audience
         self._tenant_claim = settings.jwt_tenant_claim
         try:
-            self._source = IssuerKeys(settings.jwt_keys or settings.jwt_keys_url)
+            self._source = IssuerKeys(settings.jwt_keys or KeysUrl(settings))
         except KeysUnusable as error:
-            raise SettingsError(f"jwt_keys {settings.jwt_keys} cannot be used: {error}") from None
+            source = f"jwt_keys {settings.jwt_keys}" if settings.jwt_keys else "jwt_keys_url"
+            raise SettingsError(f"{source} cannot be used: {error}") from None
         self._verified = OrderedDict[bytes, Principal]()
         self._verified_by = self._source.keys
         self._slice = SharedTimeSlice()
@@ -71,6 +74,8 @@ class Tokens:
             if header is None:
                 return None
             check_protected(is_protected)
+            if len(token) > CREDENTIAL_BYTES_MAX:
+                raise _rejected(f"has more than {CREDENTIAL_BYTES_MAX:,} characters")
             principal = self._verified[digest] = self._principal_of(await self._claims(token, header))
             if len(self._verified) > CACHED_MAX:
                 self._verified.popitem(last=False)

@@ -60,7 +60,7 @@ async def test_a_header_of_a_proxy_is_ignored_but_a_wrong_key_fails_even_with_au
         Caller("::ffff:127.0.0.1", certified_name="bob"), [foreign[0], f"Bearer {key}"]
     )
     assert (found.name, found.source, found.credential) == ("alice", "127.0.0.1", key[:19])
-    for bad in (key[:19], key + "0"):
+    for bad in (key[:19], key + "0", key + "é", key + "0" * 7_000):
         with pytest.raises(Refused, match="UNAUTHENTICATED"):
             await users.authenticate(f"Bearer {bad}")
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import ssl
 import time
 from contextlib import asynccontextmanager
 
@@ -25,6 +26,7 @@ from tallymq.service.server.preflight import check_settings
 from tests.service.core.identity.support import Issuer, Users, jwks
 from tests.service.running import SECONDS, running
 from tests.support.certificates import Authority
+from tests.support.receiver import Receiver
 from tests.support.waiting import until
 
 ISSUER = Issuer()
@@ -124,6 +126,30 @@ async def test_keys_are_fetched_once_for_many_tokens_and_kept_if_the_url_fails()
         assert not replies
 
 
+async def test_the_token_for_the_keys_is_current_and_reaches_only_its_issuer(tmp_path):
+    files, token = Authority(tmp_path).issue("issuer"), tmp_path / "token"
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(files.certificate, files.key)
+    first, second, unknown = ISSUER.token(sub="node"), ISSUER.token(sub="rotated"), Issuer("unknown").token()
+    token.write_text(f"{first}\n")
+    async with Receiver(tls=tls) as issuer, Receiver(tls=tls) as other:
+        issuer.answer = lambda _: web.Response(text=jwks(ISSUER))
+        async with verifying(jwt_keys_url=issuer.url, jwt_keys_ca=files.ca, jwt_keys_token=token) as name_of:
+            assert await name_of(ISSUER.token()) == "jwt:billing"
+            issuer.answer = lambda _: web.Response(status=307, headers={"Location": other.url})
+            for text in (second, ISSUER.token(iss="another")):
+                token.write_text(text)
+                with pytest.raises(Refused, match="NOT_READY"):
+                    await name_of(unknown)
+        token.write_text(first)
+        stranger = Authority(tmp_path, "stranger").path
+        async with verifying(jwt_keys_url=other.url, jwt_keys_ca=stranger, jwt_keys_token=token) as name_of:
+            with pytest.raises(Refused, match="NOT_READY"):
+                await name_of(ISSUER.token())
+    assert {each.headers["Authorization"] for each in issuer.requests} == {f"Bearer {first}", f"Bearer {second}"}
+    assert other.requests == []
+
+
 def test_keys_are_read_as_people_save_them(tmp_path):
     certificate = Authority(tmp_path).issue("issuer").certificate.read_text()
     for text in (jwks(ISSUER), json.dumps(ISSUER.jwk), ISSUER.pem, json.dumps(ISSUER.pem), f"# 2027\n{certificate}"):
@@ -169,6 +195,9 @@ def test_unusable_keys_are_rejected_with_the_reason():
         ({"jwt_keys": "keys", "jwt_audience": ""}, "JWTs need"),
         ({"jwt_keys": "https://issuer.test/keys"}, "goes into jwt_keys_url"),
         ({"jwt_keys_url": "http://issuer.test/keys"}, "must be https"),
+        ({"jwt_keys_url": "http://127.0.0.1/keys", "jwt_keys_token": __file__}, "begins with https"),
+        ({"jwt_keys_url": "https://issuer.test/keys", "jwt_keys_token": __file__}, "one token"),
+        ({"jwt_keys_url": "https://issuer.test/keys", "jwt_keys_ca": __file__}, "no PEM certificate"),
         ({"jwt_keys": "no-such-file"}, "cannot be read"),
     ],
 )
@@ -184,6 +213,9 @@ async def test_a_token_of_another_issuer_is_ignored_unless_the_caller_would_be_d
         assert (await users.authenticate(own)).name == "jwt:billing"
         with pytest.raises(Refused, match="only over TLS"):
             await users.authenticate(own, Caller("192.0.2.1"))
+        assert (await users.authenticate(f"Bearer {ISSUER.token(iss='other', groups='g' * 6_000)}")).name == ""
+        with pytest.raises(Refused, match="more than 7,000 characters"):
+            await users.authenticate(f"Bearer {ISSUER.token(groups='g' * 6_000)}")
         await users.enforce()
         assert (await users.authenticate(foreign, Caller("127.0.0.1", certified_name="bob"))).name == "bob"
         with pytest.raises(Refused, match="jwt_issuer"):
