@@ -14,7 +14,15 @@ from tallymq.raftlog.errors import RaftLogError
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
 from tallymq.service.bootstrap.joining import JoinArguments, check_join, join, parse_join_arguments
-from tallymq.service.config.loading import FEATURE_SETTINGS, SETTINGS, SettingsError, canonical_key, is_gateway, load
+from tallymq.service.config.loading import (
+    FEATURE_SETTINGS,
+    SETTINGS,
+    SettingsError,
+    canonical_key,
+    is_gateway,
+    is_set,
+    load,
+)
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.config.text import trimmed
 from tallymq.service.config.values import BadValue, read_path
@@ -135,6 +143,8 @@ def _read(given: argparse.Namespace, options: dict[str, str]) -> ServerSettings:
             raise SettingsError("a gateway does not join the cluster: leave out --join and --token, and use --server")
         files = {key: value for option, key in GATEWAY_OPTIONS.items() if (value := getattr(given, option))}
         return load(config, os.environ, files | options)
+    if given.fallback_data and not is_set("data", config, os.environ, options):
+        options = options | {"data": given.fallback_data}
     if given.join is not None:
         request = _join_request(given, options)
         return check_join(request) if given.check else load(join(request), os.environ, options)
@@ -170,6 +180,7 @@ def _add_settings_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--config", metavar="FILE", help="TOML file with settings; see docs/configuration.md")
     parser.add_argument("--node", metavar="NAME", help="name of this node")
     parser.add_argument("--data", metavar="DIRECTORY", help="data directory")
+    parser.add_argument("--fallback-data", metavar="DIRECTORY", help="data directory, unless the settings name one")
     parser.add_argument("--listen", metavar="HOST:PORT", help="where clients connect (127.0.0.1:7070)")
     parser.add_argument("--listen-peers", metavar="HOST:PORT", help="where other nodes connect (127.0.0.1:7071)")
     parser.add_argument("--listen-metrics", metavar="HOST:PORT", help="metrics and health (127.0.0.1:7072)")

@@ -5,9 +5,13 @@ import re
 import shlex
 import subprocess
 import sys
-from pathlib import Path
+from pathlib import Path, PurePosixPath
+from string import Template
 
 import pytest
+
+from tallymq.cli.cluster_init import Layout, Machine
+from tallymq.service.__main__ import read_settings
 
 UNIT = Path(__file__).resolve().parents[1] / "packaging" / "systemd" / "tallymqd.service"
 
@@ -29,9 +33,23 @@ def test_systemd_finds_nothing_wrong_with_the_unit(tmp_path: Path) -> None:
     assert replaced == 1
     unit = tmp_path / UNIT.name
     unit.write_text(text, encoding="utf-8")
+    machines = [Machine(name, name, 7070, "") for name in "abc"]
+    Layout(machines, {"data": "/srv/50% é"}, PurePosixPath("/opt/my mq"), ()).write(tmp_path / "out")
+    drop_in = (tmp_path / "out/a/systemd.conf").read_text(encoding="utf-8")
+    assert 'ReadWritePaths="/srv/50%% é" "/opt/my mq/certificates"' in drop_in
+    (tmp_path / "tallymqd.service.d").mkdir()
+    (tmp_path / "tallymqd.service.d/systemd.conf").write_text(drop_in, encoding="utf-8")
     command = ["systemd-analyze", "verify", unit]
     ran = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert (ran.returncode, ran.stdout + ran.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(("text", "expected"), [("", "state"), ('data = "{}/own"', "own")])
+def test_the_units_directory_applies_only_if_the_settings_name_none(tmp_path: Path, text: str, expected: str) -> None:
+    (tmp_path / "node.toml").write_text(text.format(tmp_path), encoding="utf-8")
+    variables = {"CONFIG": tmp_path / "node.toml", "STATE_DIRECTORY": tmp_path / "state"}
+    _program, *arguments = shlex.split(Template(parsed()["Service"]["ExecStart"]).substitute(variables))
+    assert read_settings(arguments).data == tmp_path / expected
 
 
 @pytest.mark.long
@@ -39,7 +57,7 @@ def test_the_units_command_starts_the_program_with_options_it_has(tmp_path: Path
     service = parsed()["Service"]
     configuration = tmp_path / "node.toml"
     configuration.write_text("nonsense = 1\n", encoding="utf-8")
-    command = service["ExecStart"].replace("/etc/tallymq/node.toml", str(configuration))
+    command = service["ExecStart"].replace("${CONFIG}", str(configuration))
     _program, *arguments = shlex.split(command.replace("${STATE_DIRECTORY}", str(tmp_path / "data")))
     ran = subprocess.run(
         [sys.executable, "-m", "tallymq.service", *arguments], capture_output=True, text=True, timeout=120, check=False

@@ -28,6 +28,9 @@ SIGNERS = 2
 """How many nodes get the CA's key, with which they admit new nodes and renew certificates."""
 CERTIFICATE_DAYS = 365
 CERTIFICATES = "certificates"
+CONFIG_DIR, DATA = "/etc/tallymq", "/var/lib/tallymq"
+"""The paths of the systemd unit."""
+DROP_IN = "systemd.conf"
 PEER_OFFSET, HTTP_OFFSET = 1, 2
 """The distances of a node's other ports from its client port."""
 PORT_MAX = 65_535 - HTTP_OFFSET
@@ -138,6 +141,21 @@ class Layout:
             certificate.unlink()
             key.unlink()
             folder.with_name("node.toml").write_text(self._configuration(machine, files), encoding="utf-8")
+            if self.needs_drop_in:
+                folder.with_name(DROP_IN).write_text(self._drop_in(), encoding="utf-8")
+
+    @property
+    def needs_drop_in(self) -> bool:
+        """Whether the paths differ from those that the systemd unit reads and may write."""
+        return (str(self.config_dir), self.shared["data"]) != (CONFIG_DIR, DATA)
+
+    def _drop_in(self) -> str:
+        config = _systemd(f"CONFIG={self.config_dir / 'node.toml'}")
+        data, certificates = _systemd(self.shared["data"]), _systemd(self.config_dir / CERTIFICATES)
+        return (
+            f"# Copy this file to /etc/systemd/system/tallymqd.service.d/.\n[Unit]\nRequiresMountsFor={data}\n\n"
+            f"[Service]\nEnvironment={config}\nReadWritePaths={data} {certificates}\n"
+        )
 
     def _configuration(self, machine: Machine, files: Mapping[str, Path]) -> str:
         listeners = {
@@ -158,6 +176,11 @@ class Layout:
 def _toml(values: Mapping[str, object]) -> str:
     """Return a line for each value that is set. JSON writes integers, printable strings and lists as TOML does."""
     return "".join(f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in values.items() if value)
+
+
+def _systemd(value: object) -> str:
+    """Return a printable value as one word of a unit file."""
+    return json.dumps(str(value), ensure_ascii=False).replace("%", "%%")
 
 
 def _write_atomically(layout: Layout, out: Path) -> None:
@@ -185,9 +208,9 @@ def _write_atomically(layout: Layout, out: Path) -> None:
 @click.argument("machines", nargs=-1, required=True, metavar="[NODE=]HOST[:PORT][/ZONE]...")
 @click.option("--out", type=click.Path(path_type=Path), default="tallymq-cluster", show_default=True,
               help="The directory to create.")  # fmt: skip
-@click.option("--config-dir", type=_absolute_path, default="/etc/tallymq", show_default=True, metavar="PATH",
+@click.option("--config-dir", type=_absolute_path, default=CONFIG_DIR, show_default=True, metavar="PATH",
               help="Where a node's folder will be on its machine.")  # fmt: skip
-@click.option("--data", type=_absolute_path, default="/var/lib/tallymq", show_default=True, metavar="PATH",
+@click.option("--data", type=_absolute_path, default=DATA, show_default=True, metavar="PATH",
               help="The data directory on each machine.")  # fmt: skip
 @click.option("--san", "hosts", multiple=True, metavar="HOST", help="A load balancer's name; may be repeated.")
 @click.option("--shards", type=click.IntRange(1, 4096), help="The setting `shards`.")
@@ -212,12 +235,15 @@ def cluster_init(
     check_names((), hosts)
     name, out = run.settings.get("cluster") or "tallymq", out.expanduser()
     shared = {"cluster": name, "data": str(data), "shards": shards, "replication_factor": replication_factor}
-    _write_atomically(Layout(members, shared, config_dir, hosts), out)
+    layout = Layout(members, shared, config_dir, hosts)
+    _write_atomically(layout, out)
     items = [{"node": each.node, "client_address": each.address(), "folder": str(out / each.node)} for each in members]
     run.printer.list(items, COLUMNS, "")
     start = shlex.join(("tallymqd", "--config", str(config_dir / "node.toml")))
     options = ("--server", ",".join(each.address() for each in members), "--tls-ca", str(out / "ca.pem"))
     run.printer.say(f"Copy each folder to {config_dir} on its machine, and run there: {start}")
+    if layout.needs_drop_in:
+        run.printer.say(f"Under systemd, create {data}, and copy {DROP_IN} to /etc/systemd/system/tallymqd.service.d/.")
     run.printer.say(f"Then check the cluster: tallymq {shlex.join(options)} cluster health")
     run.printer.say(f"Guard {out}: its keys control the cluster.")
     run.printer.say("Any client can use the cluster until authorization is on: see docs/runbooks/deployment.md.")

@@ -107,6 +107,11 @@ def is_gateway(file: Path | None, environment: Mapping[str, str], options: Mappi
     return _says_gateway(_collect(file, environment, options))
 
 
+def is_set(key: str, file: Path | None, environment: Mapping[str, str], options: Mapping[str, str]) -> bool:
+    """Return whether any source gives a setting. Raises SettingsError."""
+    return key in _collect(file, environment, options)
+
+
 def _says_gateway(given: Mapping[str, Given]) -> bool:
     return "gateway" in given and bool(given["gateway"].value)
 
@@ -450,6 +455,9 @@ def _check_jwt(settings: ServerSettings) -> None:
         raise _Contradiction(("jwt_keys",), "jwt_keys is a file; a URL goes into jwt_keys_url")
     if settings.jwt_keys_url and not _is_protected_url(settings.jwt_keys_url):
         raise _Contradiction(("jwt_keys_url",), "jwt_keys_url must be https://HOST/..., or http:// on loopback")
+    for key in ("jwt_keys_ca", "jwt_keys_token"):
+        if settings.value(key) and urlsplit(settings.jwt_keys_url).scheme != "https":
+            raise _Contradiction((key, "jwt_keys_url"), f"{key} needs a jwt_keys_url that begins with https://")
 
 
 def _is_protected_url(text: str) -> bool:
