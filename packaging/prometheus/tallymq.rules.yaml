@@ -30,6 +30,29 @@ groups:
           description: >-
             Its shards keep working while a majority of their replicas is up. Start the node again, or replace it with
             `tallymq node replace`. `tallymq cluster health` shows how many more failures the cluster tolerates.
+      # A pod that is Pending has no address and so no target. Its peers still know that it is a member.
+      - alert: TallyMQNodeMissing
+        expr: max by (job, peer) (tallymq_peer_connected) == 0
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "No node of {{ $labels.job }} is connected to the member {{ $labels.peer }}."
+          description: >-
+            It is stopped, cut off, or its pod cannot be scheduled. Bring it back, or run `tallymq node replace` or
+            `tallymq node remove`. Do not restart another node meanwhile.
+      - alert: TallyMQGatewaysDown
+        expr: >-
+          count by (job) (last_over_time(tallymq_gateway_ready[1d]))
+          unless max by (job) (tallymq_gateway_ready) == 1
+        for: 5m
+        labels:
+          severity: page
+        annotations:
+          summary: "No gateway of {{ $labels.job }} is ready."
+          description: >-
+            They are stopped, cannot be scheduled, or reach no node; their logs say which. If you removed them on
+            purpose, silence this alert for a day.
       - alert: TallyMQShardWithoutLeader
         expr: max by (job, shard) (tallymq_shard_has_leader) == 0
         for: 30s
@@ -41,7 +64,7 @@ groups:
             A majority of its voters is down or partitioned. `tallymq cluster health` says which,
             and what to do.
       - alert: TallyMQWritesRefused
-        expr: max by (instance) (tallymq_writes_refused) > 0
+        expr: max by (job, instance) (tallymq_writes_refused) > 0
         for: 1m
         labels:
           severity: page
@@ -81,7 +104,7 @@ groups:
             Its transactions stay in doubt, so consumers do not get their messages. Start a producer of the group, and
             see that it can read its database. `tallymq transaction list --in-doubt` lists them.
       - alert: TallyMQTransactionsUnanswered
-        expr: max by (shard) (tallymq_transactions_unanswered) > 0
+        expr: max by (job, shard) (tallymq_transactions_unanswered) > 0
         for: 1m
         labels:
           severity: page
@@ -102,7 +125,7 @@ groups:
             An early sign of TallyMQTransactionsUnanswered. `tallymq transaction list --in-doubt --older 10m` shows the
             groups whose producers are down or silent.
       - alert: TallyMQResolutionsUntold
-        expr: max by (shard) (tallymq_resolutions_undelivered_seconds) > 300
+        expr: max by (job, shard) (tallymq_resolutions_undelivered_seconds) > 300
         for: 1m
         labels:
           severity: page
@@ -121,7 +144,7 @@ groups:
             A client made its own transaction inconsistent. The node's log names the shard, at `a participant
             rejected its coordinator's decision`.
       - alert: TallyMQGroupBehind
-        expr: max by (group, topic) (tallymq_group_lag_seconds) > 900
+        expr: max by (job, group, topic) (tallymq_group_lag_seconds) > 900
         for: 1m
         labels:
           severity: ticket
@@ -161,7 +184,7 @@ groups:
             They will be deleted for good. Redrive them with `tallymq dead-letter redrive GROUP TOPIC`, or keep them
             with `tallymq group update GROUP --keep-dead-letters forever --expire-after never`.
       - alert: TallyMQMirrorBehind
-        expr: max by (mirror, topic) (tallymq_mirror_lag_seconds) > 300
+        expr: max by (job, mirror, topic) (tallymq_mirror_lag_seconds) > 300
         for: 1m
         labels:
           severity: ticket
@@ -190,8 +213,8 @@ groups:
             `tallymq webhook show GROUP` has the last error. Its messages wait until the topic's retention ends.
       - alert: TallyMQRelayBacklogGrowing
         expr: >-
-          max by (table, group) (tallymq_relay_backlog_seconds) > 300
-          or max by (table, group) (tallymq_relay_backlog_rows > 10000 and deriv(tallymq_relay_backlog_rows[5m]) > 0)
+          max by (job, table, group) (tallymq_relay_backlog_seconds) > 300
+          or max by (job, table, group) (tallymq_relay_backlog_rows > 10000 and deriv(tallymq_relay_backlog_rows[5m]) > 0)
         for: 5m
         labels:
           severity: page
@@ -202,8 +225,8 @@ groups:
             whether the cluster is unavailable. A paused or throttled topic holds its rows back too.
       - alert: TallyMQRelayDown
         expr: >-
-          max by (table, group) (last_over_time(tallymq_relay_up[1d]))
-          unless max by (table, group) (tallymq_relay_up) == 1
+          max by (job, table, group) (last_over_time(tallymq_relay_up[1d]))
+          unless max by (job, table, group) (tallymq_relay_up) == 1
         for: 5m
         labels:
           severity: page
@@ -213,7 +236,7 @@ groups:
             Its rows wait, and their number is unknown. Start `tallymq relay`, or read in its log why it cannot use
             the database.
       - alert: TallyMQRelayRowsRejected
-        expr: max by (table, group) (tallymq_relay_rejected_rows) > 0
+        expr: max by (job, table, group) (tallymq_relay_rejected_rows) > 0
         for: 5m
         labels:
           severity: ticket
@@ -232,7 +255,7 @@ groups:
             New connections fail once it has expired. Replace the file; the node reloads it. If the cluster should have
             renewed it, the node's log says why not, at `a certificate was not renewed`.
       - alert: TallyMQCertificateReloadFailed
-        expr: max by (instance) (tallymq_certificate_reload_failed) > 0
+        expr: max by (job, instance) (tallymq_certificate_reload_failed) > 0
         for: 5m
         labels:
           severity: ticket

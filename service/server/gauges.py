@@ -31,6 +31,7 @@ def add_gauges(
 ) -> None:
     """Register the gauges of the service's components."""
     _add_shard_gauges(metrics, cluster, sessions, consumers)
+    _add_peer_gauges(metrics, cluster)
     _add_lag_gauges(metrics, group_lags)
     _add_disk_gauges(metrics, cluster)
     _add_retention_gauges(metrics, cluster, retention)
@@ -68,6 +69,14 @@ def _add_shard_gauges(metrics: Metrics, cluster: Cluster, sessions: Sessions, co
     metrics.gauge("tallymq_shard_applied_index", "Highest Raft index applied here", applied)
     metrics.gauge("tallymq_sessions", "Producers' sessions open here", lambda: [({}, len(sessions))])
     metrics.gauge("tallymq_subscriptions", "Subscriptions open here", lambda: [({}, consumers.count())])
+
+
+def _add_peer_gauges(metrics: Metrics, cluster: Cluster) -> None:
+    def connected() -> Samples:
+        peers = cluster.host.connected_peers()
+        return [({"peer": each.node}, float(each.node in peers)) for each in cluster.nodes if each.node != cluster.node]
+
+    metrics.gauge("tallymq_peer_connected", "1 if this node is connected to that member", connected)
 
 
 def _add_lag_gauges(metrics: Metrics, lags: GroupLags) -> None:

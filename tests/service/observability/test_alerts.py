@@ -24,7 +24,7 @@ RULES = Path(__file__).resolve().parents[3] / "packaging/prometheus/tallymq.rule
 RULE = re.compile(r"- alert: (\w+)\n +expr: (.+(?:\n {10}.+)*)\n(?: +for: \w+\n)?"
                   r" +labels:\n +severity: (?:page|ticket)\n"
                   r" +annotations:\n +summary: \".+\"\n +description: >-\n")  # fmt: skip
-HIGHEST = re.compile(r"max by \((?:shard|instance|group, topic|mirror, topic)\) \((\w+)\) > (\d+)")
+HIGHEST = re.compile(r"max by \(job, (?:shard|instance|group, topic|mirror, topic)\) \((\w+)\) > (\d+)")
 NOBODY = re.compile(r"max by \(job, shard\) \((\w+)\) == 0")
 
 
@@ -138,9 +138,15 @@ async def test_alerts_ask_for_metrics_that_a_node_has(instant: Running) -> None:
     names = {family.name for family in text_string_to_metric_families(instant.node._metrics.page().decode())}
     names |= {family.name for family in webhook_metrics.families([])} | RELAY_METRICS.keys()
     for name, expression in rules().items():
-        asked = set(re.findall(r"tallymq_\w+", expression)) - {"tallymq_process_running"}  # A supervisor metric.
+        asked = set(re.findall(r"tallymq_\w+", expression))
         assert asked, name
+        asked -= {"tallymq_process_running", "tallymq_gateway_ready"}  # Of a supervisor and a gateway.
         assert {each.removesuffix("_total") for each in asked} <= {each.removesuffix("_total") for each in names}, name
+
+
+def test_no_alert_merges_clusters() -> None:
+    for name, expression in rules().items():
+        assert all("job" in labels.split(", ") for labels in re.findall(r" by \((.*?)\)", expression)), name
 
 
 def test_the_manual_lists_every_alert() -> None:
@@ -174,6 +180,8 @@ SUPERVISED = {
 DEAD_LETTERS = 'tallymq_dead_letters{job="mq",instance="%s",group="g",topic="t"}'
 EXPIRY = 'tallymq_certificate_expiry_timestamp_seconds{job="mq",instance="a",certificate="%s"}'
 WEBHOOK = 'tallymq_webhook_up{job="mq",instance="a",group="%s",kind="messages"}'
+PEER = 'tallymq_peer_connected{job="mq",instance="%s",peer="c"}'
+TWO_NODES = target("mq", "a", UP) | target("mq", "b", UP)
 RELAY = 'tallymq_relay_up{job="relay",instance="%s",table="t",group="g"}'
 OUTAGES = {
     "healthy": (target("mq", "a", UP) | {'up{job="web",instance="w"}': "0x40"}, {}),
@@ -181,6 +189,14 @@ OUTAGES = {
     "one node": (target("mq", "a", UP) | target("mq", "b", DIES), {NODE_DOWN: 1}),
     "all nodes": (target("mq", "a", DIES) | target("mq", "b", DIES), {NODE_DOWN: 2, ALL_DOWN: 1}),
     "targets removed by service discovery": (target("mq", "a", VANISHES), {ALL_DOWN: 1}),
+    "a pod that stays Pending": (
+        TWO_NODES | target("mq", "c", VANISHES) | {PEER % "a": "1 1 0x38", PEER % "b": "1 1 0x38"},
+        {"TallyMQNodeMissing": 1},
+    ),
+    "a removed node": (TWO_NODES | target("mq", "c", VANISHES) | {PEER % "a": "1 1 0 stale"}, {}),
+    "one broken link": (TWO_NODES | {PEER % "a": "0x40", PEER % "b": "1x40"}, {}),
+    "gateways that stay Pending": only(gateway_ready="1 1 stale", fires=["GatewaysDown"]),
+    "a ready gateway": only(gateway_ready="1x40"),
     "one of two clusters": (target("mq", "a", UP) | target("other", "b", DIES), {NODE_DOWN: 1, ALL_DOWN: 1}),
     "never up": ({'up{job="tallymq",instance="a"}': "0x40"}, {NODE_DOWN: 1, ALL_DOWN: 1}),
     "dead letters whose shard changes leader": (
