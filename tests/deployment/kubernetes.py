@@ -7,7 +7,7 @@ import shlex
 import shutil
 import ssl
 
-from tests.deployment.files import NAMESPACE, image_environment, render_chart
+from tests.deployment.files import NAMESPACE, image_environment, output_of, render_chart
 
 
 class Kubernetes:
@@ -28,6 +28,8 @@ class Kubernetes:
                 case ["helm", "install" | "upgrade", "tallymq", "packaging/helm/tallymq", *options]:
                     self.helm_options += [each for each in options if each not in ("--reuse-values", "--wait")]
                     self.objects = render_chart(*self.helm_options)
+                    if line.startswith("helm upgrade") and ("Job", "tallymq-check") in self.objects:
+                        output_of(self.check_upgrade())
                     if "--wait" in options:
                         self._reconcile()
                 case ["kubectl", "exec", pod, "--", *_]:
@@ -40,7 +42,7 @@ class Kubernetes:
 
     def _kubectl(self, words):
         match words:
-            case ["create", "secret", "generic", name, source]:
+            case ["create", "secret", "generic", name, source, *_]:
                 key, _, path = source.removeprefix("--from-file=").rpartition("=")
                 path = self._engine.volume("operator") / path
                 files = {key: path} if key else {each.name: each for each in path.iterdir()}
@@ -55,12 +57,25 @@ class Kubernetes:
                     self.pods[name].stop()
                 for name in names:
                     self._start(name, self.objects["StatefulSet", "tallymq"]["spec"]["template"])
-            case ["rollout", "status", "statefulset/tallymq"]:
-                self._wait_until_ready(self.pods)
+            case ["rollout", "restart" | "status" as action, "statefulset/tallymq"]:
+                self._roll_out(restart=action == "restart")
             case ["port-forward", pod, "7070", "&"]:
                 self._engine.forward_ports(self.pods[pod])
             case _:
                 raise ValueError(f"cannot imitate kubectl {words}")
+
+    def _roll_out(self, *, restart):
+        for name in sorted(self.pods, reverse=True):
+            if restart:
+                self.pods[name].stop()
+                self._start(name, self._templates[name])
+            self._wait_until_ready([name])
+
+    def check_upgrade(self):
+        """Run the hook that precedes an upgrade."""
+        (container,) = self.objects["Job", "tallymq-check"]["spec"]["template"]["spec"]["containers"]
+        pod = self._engine.container("check", directory="/")
+        return pod.run(*container["command"], *container["args"])
 
     def probe(self, name, kind):
         """Return whether a pod passes a probe. Like the kubelet, dial its address and verify no certificate."""

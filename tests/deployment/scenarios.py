@@ -108,6 +108,28 @@ def chart(engine):
     return cluster
 
 
+def chart_with_a_node_down(engine):
+    cluster, link = chart(engine), 'tallymq_peer_connected{peer="tallymq-1"}'
+    wait_for("the hook's consent", lambda: cluster.check_upgrade().returncode == 0, TIMEOUT_S)
+    cluster.pods["tallymq-1"].wait_until("its link", lambda: f"{link} 1.0" in scrape(engine, cluster, "tallymq"))
+    cluster.pods["tallymq-1"].stop()
+    wait_for("the hook's objection", lambda: "could lose the quorum" in cluster.check_upgrade().stderr, TIMEOUT_S)
+    wait_for("the alert's metric", lambda: f"{link} 0.0" in scrape(engine, cluster, "tallymq"), TIMEOUT_S)
+
+
+def chart_with_a_new_ca(engine):
+    cluster = Kubernetes(engine)
+    cluster.follow(runbook("kubernetes", "Installing")[:2])
+    cluster.follow([runbook("kubernetes", "Installing")[2].replace(",gateways.replicas=2", "")])
+    cluster.follow(["kubectl port-forward tallymq-0 7070 &"])
+    engine.operator.shell("tallymq context add mq --server localhost --tls-ca tallymq-certs/ca.pem --use")
+    cluster.follow(runbook("kubernetes", "Adding a node"))
+    wait_for_operations(engine)
+    cluster.follow(runbook("kubernetes", "Changing the CA"))
+    cluster.follow(["kubectl rollout restart statefulset/tallymq"])
+    assert "4 of 4" in engine.operator.shell("tallymq --tls-ca new-certs/ca.pem cluster health")
+
+
 def chart_without_tls_or_quorum(engine):
     cluster = Kubernetes(engine)
     cluster.helm_options += ["--set", "tls.enabled=false"]

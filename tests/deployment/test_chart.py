@@ -14,6 +14,7 @@ IMAGE = ("--set", "image.repository=example.com/tallymq")
 EVERYTHING = """
 image: {repository: example.com/tallymq, pullSecrets: [registry]}
 storage: {className: fast}
+serviceAccountIssuer: https://issuer.example.com
 serviceMonitor: {enabled: true, labels: {release: prometheus}}
 nodes: &workload
   replicas: 5
@@ -74,6 +75,26 @@ def test_settings_become_variables_in_the_forms_that_a_node_reads(objects):
     assert [variables[f"TALLYMQ_{name}"] for name in names] == ["1073741824", "10s", "false", "ann,bo"]
 
 
+def test_every_node_takes_its_ca_from_the_secret_even_if_it_has_joined(objects):
+    variables = {each["name"]: each.get("value") for each in pod_of(objects)["containers"][0]["env"]}
+    assert variables["TALLYMQ_PEER_CA"] == "/etc/tallymq/tls/ca.pem"
+    assert variables["TALLYMQ_PEER_CERTIFICATE"] == variables["TALLYMQ_SERVER_CERTIFICATE"]
+
+
+def test_only_nodes_get_a_token_and_only_for_the_api_server(objects):
+    assert [kind for (kind, _), each in objects.items() if "serviceAccountToken" in str(each)] == ["StatefulSet"]
+    url = {"name": "TALLYMQ_JWT_KEYS_URL", "value": "https://kubernetes.default.svc/openid/v1/jwks"}
+    assert url in pod_of(objects)["containers"][0]["env"]
+    assert "serviceAccountToken" not in str(render_chart(*IMAGE))
+
+
+def test_an_upgrade_and_a_rollback_first_check_every_node(objects):
+    job = objects["Job", "tallymq-check"]
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
+    urls = [f"https://tallymq-{ordinal}.tallymq-nodes.mq.svc.cluster.local:7072" for ordinal in range(5)]
+    assert pod_of(objects, "Job", "tallymq-check")["containers"][0]["args"] == urls
+
+
 def test_gateways_do_not_get_the_key_of_the_ca(objects):
     items = pod_of(objects, "Deployment", "tallymq-gateway")["volumes"][0]["secret"]["items"]
     assert {each["key"] for each in items} == {"ca.pem", "gateway.pem", "gateway-key.pem"}
@@ -131,6 +152,7 @@ def test_adding_a_node_restarts_no_other():
         ("nodes.replicas=2", "at least bootstrap.nodes"),
         ("relay.replicas=1", "set relay.secretName"),
         ("nodes.replica=4", "replica"),
+        ("serviceAccountIssuer=a,nodes.settings.jwt_keys_url=https://b", "a cluster has one issuer"),
         ("storage.size=20GB", "size"),
         ("nodes.settings.shards=8", "nodes.settings.shards is set by the chart"),
     ],

@@ -18,7 +18,8 @@ pytestmark = [pytest.mark.needs_root, pytest.mark.needs_nft, pytest.mark.needs_c
         "three_machines",
         pytest.param("one_container", marks=pytest.mark.soak),
         pytest.param("compose", marks=pytest.mark.needs_compose),
-        pytest.param("chart", marks=pytest.mark.needs_helm),
+        pytest.param("chart_with_a_node_down", marks=pytest.mark.needs_helm),
+        pytest.param("chart_with_a_new_ca", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
         pytest.param("chart_without_tls_or_quorum", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
         pytest.param("chart_membership", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
         pytest.param(

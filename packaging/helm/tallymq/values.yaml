@@ -32,6 +32,11 @@ tls:
   # The Secret with ca.pem and ca-key.pem, and for gateways gateway.pem and gateway-key.pem. By default, NAME-tls.
   secretName: ""
 
+# Accept the tokens of this Kubernetes cluster's service accounts. It is the `issuer` in the output of
+# `kubectl get --raw /.well-known/openid-configuration`. Nodes then get a token, to read the API server's keys.
+serviceAccountIssuer: ""
+serviceAccountAudience: tallymq
+
 # The volume of each node. A StatefulSet cannot change this later: edit the claims instead.
 storage:
   size: 20Gi

@@ -10,6 +10,8 @@ issue_certificate() {
     for host in $(echo "$TALLYMQ_HTTP_HOSTS" | tr , ' '); do
         set -- "$@" --san "$host"
     done
+    # Where the same CA may sign clients, a node that is behind knows a new member only by this mark.
+    [ -z "${TALLYMQ_CLIENT_CA:-}" ] || [ -z "${CLUSTER:-}" ] || set -- "$@" --node-of "$CLUSTER"
     tallymq certs "$TALLYMQ_NODE" --out /run/tallymq --force "$@" >/dev/null
 }
 [ ! -d /etc/tallymq/tls ] || issue_certificate

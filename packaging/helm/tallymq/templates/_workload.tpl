@@ -1,6 +1,6 @@
 {{/*
 What nodes, gateways and relays share. Each template takes a workload: a dict with `root` (the chart's context),
-`component` (node, gateway or relay), `name` and `values` (such as .Values.nodes).
+`component` (node, gateway, relay or upgrade-check), `name` and `values` (such as .Values.nodes).
 */}}
 
 {{- define "tallymq.selector" -}}
@@ -64,6 +64,7 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- if ne .component "upgrade-check" }}
 ports:
   {{- if ne .component "relay" }}
   - {name: client, containerPort: 7070}
@@ -72,6 +73,7 @@ ports:
   {{- if .values.mqtt }}
   - {name: mqtt, containerPort: {{ include "tallymq.mqttPort" . }}}
   {{- end }}
+{{- end }}
 {{- end }}
 
 {{- define "tallymq.mqttPort" -}}

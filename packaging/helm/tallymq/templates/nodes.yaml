@@ -3,6 +3,11 @@
 {{- if lt (int .Values.nodes.replicas) (int .Values.bootstrap.nodes) -}}
 {{- fail "nodes.replicas must be at least bootstrap.nodes" -}}
 {{- end -}}
+{{- range $written, $_ := .Values.nodes.settings -}}
+{{- if and $.Values.serviceAccountIssuer (regexMatch "(?i)^jwt[_-](issuer|audience|keys)" $written) -}}
+{{- fail (printf "nodes.settings.%s is set by serviceAccountIssuer: a cluster has one issuer" $written) -}}
+{{- end -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -11,7 +16,8 @@ metadata:
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.nodes.replicas }}
-  # No pod is ready without a quorum, so they must start together. Updates still restart one at a time.
+  # No pod is ready without a quorum, so they must start together. An update then restarts one at a time, but
+  # ignores the state of lower ordinals: see upgrade-check.yaml.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "tallymq.selector" $workload | nindent 6 }}
@@ -36,6 +42,7 @@ spec:
           {{- include "tallymq.container" $workload | nindent 10 }}
           env:
             {{- include "tallymq.env" $workload | nindent 12 }}
+            - {name: CLUSTER, value: {{ include "tallymq.cluster" . | quote }}}
             - {name: JOIN_ADDRESSES, value: {{ include "tallymq.addresses" . | quote }}}
             - {name: JOIN_ONLY, value: {{ quote .Values.joinOnly }}}
             - {name: TALLYMQ_DATA, value: /var/lib/tallymq/tallymq-data}
@@ -45,7 +52,18 @@ spec:
             {{- if .Values.tls.enabled }}
             - {name: TALLYMQ_SERVER_CERTIFICATE, value: /run/tallymq/$(TALLYMQ_NODE).pem}
             - {name: TALLYMQ_SERVER_KEY, value: /run/tallymq/$(TALLYMQ_NODE)-key.pem}
+            # These override the copies that a joined node has in its volume, which would miss a new CA.
+            - {name: TALLYMQ_PEER_CERTIFICATE, value: /run/tallymq/$(TALLYMQ_NODE).pem}
+            - {name: TALLYMQ_PEER_KEY, value: /run/tallymq/$(TALLYMQ_NODE)-key.pem}
+            - {name: TALLYMQ_PEER_CA, value: /etc/tallymq/tls/ca.pem}
             - {name: TALLYMQ_PEER_CA_KEY, value: /etc/tallymq/tls/ca-key.pem}
+            {{- end }}
+            {{- if .Values.serviceAccountIssuer }}
+            - {name: TALLYMQ_JWT_ISSUER, value: {{ quote .Values.serviceAccountIssuer }}}
+            - {name: TALLYMQ_JWT_AUDIENCE, value: {{ .Values.serviceAccountAudience | default "tallymq" | quote }}}
+            - {name: TALLYMQ_JWT_KEYS_URL, value: "https://kubernetes.default.svc/openid/v1/jwks"}
+            - {name: TALLYMQ_JWT_KEYS_CA, value: /etc/tallymq/issuer/ca.crt}
+            - {name: TALLYMQ_JWT_KEYS_TOKEN, value: /etc/tallymq/issuer/token}
             {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/tallymq}
@@ -54,6 +72,9 @@ spec:
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/tallymq/tls, readOnly: true}
             - {name: certificates, mountPath: /run/tallymq}
+            {{- end }}
+            {{- if .Values.serviceAccountIssuer }}
+            - {name: issuer, mountPath: /etc/tallymq/issuer, readOnly: true}
             {{- end }}
             {{- with .Values.nodes.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -73,6 +94,14 @@ spec:
               - {key: ca-key.pem, path: ca-key.pem}
         - name: certificates
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        {{- end }}
+        {{- if .Values.serviceAccountIssuer }}
+        - name: issuer
+          projected:
+            defaultMode: 0440
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
         {{- with .Values.nodes.extraVolumes }}
         {{- toYaml . | nindent 8 }}

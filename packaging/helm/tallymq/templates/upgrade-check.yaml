@@ -1,0 +1,39 @@
+{{- if not .Values.maintenance -}}
+{{- $name := include "tallymq.name" . -}}
+{{- $values := pick .Values.nodes "nodeSelector" "tolerations" "serviceAccountName" -}}
+{{- $_ := set $values "terminationGracePeriodSeconds" 1 -}}
+{{- $_ := set $values "resources" (dict "requests" (dict "cpu" "50m" "memory" "32Mi")) -}}
+{{- $workload := dict "root" . "component" "upgrade-check" "name" $name "values" $values -}}
+# Stops an upgrade or a rollback that would restart a healthy node while another is down.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-check
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+  {{- include "tallymq.metadata" $workload | nindent 2 }}
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: 240
+  ttlSecondsAfterFinished: 86400
+  template:
+    metadata:
+      labels: {{- include "tallymq.selector" $workload | nindent 8 }}
+    spec:
+      restartPolicy: Never
+      {{- include "tallymq.pod" $workload | nindent 6 }}
+      containers:
+        - name: check
+          {{- include "tallymq.container" $workload | nindent 10 }}
+          command:
+            - python3
+            - -c
+            - |
+              {{- .Files.Get "files/check_upgrade.py" | trim | nindent 14 }}
+          args:
+            {{- range until (int .Values.nodes.replicas) }}
+            - {{ ternary "https" "http" $.Values.tls.enabled }}://{{ $name }}-{{ . }}.{{ include "tallymq.domain" $ }}:7072
+            {{- end }}
+{{- end }}

@@ -1,0 +1,26 @@
+"""The chart's hook admits a rollout only if it stops no healthy node while another is down."""
+
+import itertools
+import runpy
+
+from tests.deployment.files import CHART
+
+SCRIPT = runpy.run_path(str(CHART / "files/check_upgrade.py"))
+HEALTHY, DOWN, SILENT, objection = (SCRIPT[name] for name in ("HEALTHY", "DOWN", "SILENT", "objection"))
+
+
+def stops_a_second_node(states):
+    """Follow the controller for pods that stay down: it deletes from the top, and waits for each replaced pod."""
+    return any(DOWN in states for _ in itertools.takewhile(HEALTHY.__eq__, reversed(states)))
+
+
+def test_a_rollout_is_rejected_if_it_would_or_may_later_stop_a_second_node():
+    for states in itertools.product((HEALTHY, DOWN), repeat=4):
+        # The rollout goes on if it repairs the pods at the top.
+        repaired = list(itertools.dropwhile(DOWN.__eq__, reversed(states)))[::-1]
+        assert bool(objection(list(states))) == stops_a_second_node(repaired), states
+
+
+def test_nodes_that_cannot_be_reached_are_not_taken_for_stopped_ones():
+    assert "Network policies" in objection([SILENT, SILENT, DOWN])
+    assert objection([HEALTHY, HEALTHY, SILENT]) == ""
