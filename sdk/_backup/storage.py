@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import os
 import tempfile
 from collections.abc import Iterator
@@ -14,6 +16,8 @@ from tallymq._backup.errors import BackupError
 from tallymq.proto.refusals import Error
 
 DRAFT_SUFFIX = ".draft"
+PUT_BYTES_MAX = 5 << 30
+"""S3's limit for one request, far above any file of a backup."""
 
 
 class Storage(Protocol):
@@ -125,9 +129,14 @@ class Bucket:
         self.url = f"s3://{root}"
         try:
             import s3fs
+            from botocore.config import Config
         except ImportError:
             raise BackupError(Error.BACKUP_URL_INVALID, 'An s3:// URL needs `pip install "tallymq[s3]"`.') from None
         self._files = s3fs.S3FileSystem(use_listings_cache=False, skip_instance_cache=True)
+        # From 1.36 on, botocore adds checksum headers that many other stores reject. All of them know Content-MD5.
+        for name in ("request_checksum_calculation", "response_checksum_validation"):
+            if name in Config.OPTION_DEFAULTS and f"AWS_{name.upper()}" not in os.environ:
+                self._files.config_kwargs = {name: "when_required", **self._files.config_kwargs}
 
     # s3fs passes on the exceptions of botocore and aiohttp, which share no base class.
 
@@ -146,8 +155,9 @@ class Bucket:
         return None
 
     def write(self, name: str, content: bytes) -> None:
+        md5 = base64.b64encode(hashlib.md5(content, usedforsecurity=False).digest()).decode()
         with _reporting("write", f"{self.url}/{name}", Exception):
-            self._files.pipe_file(f"{self.url}/{name}", content)
+            self._files.pipe_file(f"{self.url}/{name}", content, chunksize=PUT_BYTES_MAX, ContentMD5=md5)
 
     def delete(self, name: str) -> None:
         with _reporting("delete", f"{self.url}/{name}", Exception), suppress(FileNotFoundError):

@@ -75,6 +75,8 @@ class Receiver:
         return [each.data for each in self.requests]
 
     async def _handle(self, raw):
+        if raw.headers.get("Expect") == "100-continue":
+            await raw.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         request = Request(dict(raw.headers), await raw.content.read(), time.monotonic(), raw)
         self.requests.append(request)
         self.in_flight += 1

@@ -11,11 +11,8 @@ from tests.support.waiting import wait_for
 KEY, SECRET = "tests", "not-a-secret"
 
 
-@contextmanager
-def s3_server(folder, bucket, monkeypatch):
-    """Serve one bucket, and set the environment so that clients use this server and no other source of credentials."""
-    port = free_port()
-    (folder / bucket).mkdir(parents=True)
+def use_endpoint(port, monkeypatch):
+    """Set the environment so that clients use this port, and no other source of credentials."""
     for name in [name for name in os.environ if name.startswith(("AWS_", "FSSPEC_", "RCLONE_"))]:
         monkeypatch.delenv(name)
     for name, value in {
@@ -29,6 +26,14 @@ def s3_server(folder, bucket, monkeypatch):
         "no_proxy": "127.0.0.1",
     }.items():
         monkeypatch.setenv(name, value)
+
+
+@contextmanager
+def s3_server(folder, bucket, monkeypatch):
+    """Serve one bucket to the clients of this process and its children."""
+    port = free_port()
+    (folder / bucket).mkdir(parents=True)
+    use_endpoint(port, monkeypatch)
 
     def listens():
         assert server.poll() is None
