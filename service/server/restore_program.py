@@ -13,11 +13,12 @@ import shutil
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from tallymq._backup.epochs import record_restored, restored_nodes
 from tallymq._backup.errors import BackupError
 from tallymq._backup.manifest import Chunk, Manifest, encode_manifest
 from tallymq._backup.progress import Progress
 from tallymq._backup.repository import Repository
-from tallymq._backup.storage import open_storage
+from tallymq._backup.storage import Storage, open_storage
 from tallymq.proto.refusals import BY_NAME, Error
 from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX
 from tallymq.raftlog.errors import DirectoryFull
@@ -56,10 +57,14 @@ def run(given: argparse.Namespace, settings: ServerSettings) -> int:
         raise SettingsError("--epoch needs --backup ID, because all nodes must restore the same backup")
     logs.set_up("error")
     try:
-        repository = Repository(open_storage(given.url))
+        storage = open_storage(given.url)
+        repository = Repository(storage)
         manifest = repository.read_manifest(repository.find(given.backup))
         epoch = _choose_epoch(manifest, given.epoch)
+        if given.epoch is not None:
+            _check_epoch_unused(storage, epoch, settings)
         remarks = _restore(repository, manifest, settings, epoch)
+        _record_epoch(storage, epoch, settings)
     except BackupError as error:
         complain(f"{error} {BY_NAME[error.name].hint}")
         return USAGE if error.name == Error.BACKUP_URL_INVALID else FAILURE
@@ -97,9 +102,38 @@ def _choose_epoch(manifest: Manifest, token: str | None) -> int:
     return int(found[1])
 
 
+def _nodes(settings: ServerSettings) -> Sequence[ServerSettings]:
+    return nodes_of(settings) if settings.processes > 1 else (settings,)
+
+
+def _check_epoch_unused(storage: Storage, epoch: int, settings: ServerSettings) -> None:
+    """Raise SettingsError if these nodes, or those of another cluster, were restored into the epoch before."""
+    try:
+        restored = restored_nodes(storage, epoch)
+    except BackupError as error:
+        complain(f"warning: cannot check whether the epoch was used before. {error}")
+        return
+    nodes = _nodes(settings)
+    others = {member.node for member in nodes[0].members} - {each.node for each in nodes}
+    if used := sorted(restored - others):
+        raise SettingsError(
+            f"epoch {epoch} was already used to restore {', '.join(used)}, and nothing was changed. Using it again "
+            "could lose acknowledged writes and repeat fencing tokens: replace a single node with `tallymq node "
+            "replace`, or restore all nodes again, the first without --epoch"
+        )
+
+
+def _record_epoch(storage: Storage, epoch: int, settings: ServerSettings) -> None:
+    """A failure is only a warning: backups may be read-only, and a restore must work then too."""
+    try:
+        record_restored(storage, epoch, [each.node for each in _nodes(settings)])
+    except BackupError as error:
+        complain(f"warning: cannot record the epoch, so take care never to use it again for this node. {error}")
+
+
 def _restore(repository: Repository, manifest: Manifest, settings: ServerSettings, epoch: int) -> Sequence[str]:
     """Check all that is cheap to check, then fill the directories. Return the remarks for the operator."""
-    nodes = nodes_of(settings) if settings.processes > 1 else (settings,)
+    nodes = _nodes(settings)
     _check_backup(manifest, nodes[0])
     if read_epoch(settings.data).unfinished != "restore":
         for node in nodes:

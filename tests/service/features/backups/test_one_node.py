@@ -164,6 +164,20 @@ def test_an_epoch_is_rejected_with_another_backup(cli, url, tmp_path):
     assert (done.returncode, "does not belong to backup" in done.stderr, second.data.exists()) == (2, True, False)
 
 
+def test_an_epoch_is_rejected_for_a_node_that_had_it_and_for_another_cluster(cli, url, tmp_path):
+    cli("backup", "create", url)
+    first, second, _ = Cluster.create(tmp_path, 3, SMALL).nodes
+    options = tallymqd("restore", url, "--config", first.folder / "node.toml").stdout.split()[-4:]
+    shutil.rmtree(first.data)
+    for settings in (("--config", first.folder / "node.toml"), ("--node", "other", "--data", first.data)):
+        done = tallymqd("restore", url, *settings, *options)
+        assert (done.returncode, "already used to restore" in done.stderr, first.data.exists()) == (2, True, False)
+    shutil.rmtree(url / "epochs")
+    (url / "epochs").touch()
+    done = tallymqd("restore", url, "--config", second.folder / "node.toml", *options)
+    assert (done.returncode, "cannot record the epoch" in done.stderr) == (0, True)
+
+
 @pytest.mark.soak
 def test_a_restore_of_several_processes_that_is_killed_between_two_can_be_run_again(cli, url, tmp_path):
     cli("backup", "create", url)
