@@ -1196,7 +1196,7 @@ class MirrorPage(_message.Message):
     def __init__(self, topic: _Optional[_Union[MirrorSource, _Mapping]] = ..., checkpoints: _Optional[_Iterable[_Union[MirrorCheckpoint, _Mapping]]] = ..., batches: _Optional[_Iterable[_Union[MirrorBatch, _Mapping]]] = ..., finished: _Optional[_Iterable[_Union[MirrorFinished, _Mapping]]] = ..., missed: _Optional[int] = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ...) -> None: ...
 
 class Webhook(_message.Message):
-    __slots__ = ("name", "checks", "topic", "url", "owner", "concurrency", "timeout_ms", "overlap_end_time_ms", "state", "server", "succeeded", "failed", "last_error", "last_error_time_ms")
+    __slots__ = ("name", "checks", "topic", "url", "owner", "concurrency", "timeout_ms", "overlap_end_time_ms", "state", "server", "succeeded", "failed", "last_error", "last_error_time_ms", "secret_unencrypted")
     NAME_FIELD_NUMBER: _ClassVar[int]
     CHECKS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -1211,6 +1211,7 @@ class Webhook(_message.Message):
     FAILED_FIELD_NUMBER: _ClassVar[int]
     LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
     LAST_ERROR_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    SECRET_UNENCRYPTED_FIELD_NUMBER: _ClassVar[int]
     name: str
     checks: bool
     topic: str
@@ -1225,7 +1226,8 @@ class Webhook(_message.Message):
     failed: int
     last_error: str
     last_error_time_ms: int
-    def __init__(self, name: _Optional[str] = ..., checks: bool = ..., topic: _Optional[str] = ..., url: _Optional[str] = ..., owner: _Optional[str] = ..., concurrency: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., overlap_end_time_ms: _Optional[int] = ..., state: _Optional[str] = ..., server: _Optional[str] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., last_error: _Optional[str] = ..., last_error_time_ms: _Optional[int] = ...) -> None: ...
+    secret_unencrypted: bool
+    def __init__(self, name: _Optional[str] = ..., checks: bool = ..., topic: _Optional[str] = ..., url: _Optional[str] = ..., owner: _Optional[str] = ..., concurrency: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., overlap_end_time_ms: _Optional[int] = ..., state: _Optional[str] = ..., server: _Optional[str] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., last_error: _Optional[str] = ..., last_error_time_ms: _Optional[int] = ..., secret_unencrypted: bool = ...) -> None: ...
 
 class CreateWebhookRequest(_message.Message):
     __slots__ = ("name", "checks", "topic", "url", "secret", "concurrency", "timeout_ms", "start_at_latest", "start_at_time_ms", "dry_run")

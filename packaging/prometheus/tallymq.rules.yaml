@@ -208,7 +208,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "The webhook of {{ $labels.group }} has been down or blocked for ten minutes."
+          summary: "The webhook of {{ $labels.group }} has been down, blocked or disabled for ten minutes."
           description: >-
             `tallymq webhook show GROUP` has the last error. Its messages wait until the topic's retention ends.
       - alert: TallyMQRelayBacklogGrowing

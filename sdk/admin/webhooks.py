@@ -25,13 +25,15 @@ class Webhook:
         owner: The principal whose grants and quotas apply.
         concurrency: The most requests in flight.
         timeout: The longest that a request may take.
-        state: "starting", "active", "down" (the endpoint) or "blocked" (see `last_error`).
+        state: "starting", "active", "down" (the endpoint), "blocked" (see `last_error`), or "disabled" from a 410
+            response until its next update.
         server: The node or gateway that runs it.
         succeeded: Successful requests since it last moved or changed.
         failed: The other requests in that time.
         last_error: The latest failure in that time.
         overlap_end_time: Until when the previous secret signs too.
         last_error_time: When the latest failure was.
+        secret_unencrypted: Whether its secret is stored in the clear, because the nodes had no `secrets_key`.
     """
 
     name: str
@@ -48,6 +50,7 @@ class Webhook:
     last_error: str | None
     overlap_end_time: datetime | None
     last_error_time: datetime | None
+    secret_unencrypted: bool
 
 
 def new_webhook_secret() -> str:

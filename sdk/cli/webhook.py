@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, BinaryIO
 
@@ -74,6 +74,16 @@ def _print(run: Run, found: Webhook, new_secret: str = "") -> None:
         run.printer.say("Give the secret to the receiver now; it is not shown again.")
     else:
         run.printer.one(item_of(found), SETTING_COLUMNS)
+    _warn_if_unencrypted(run, [found])
+
+
+def _warn_if_unencrypted(run: Run, webhooks: Iterable[Webhook]) -> None:
+    names = [each.name for each in webhooks if each.secret_unencrypted]
+    if names and not run.printer.for_programs:
+        run.printer.say(
+            f"warning: the secrets of these webhooks are stored unencrypted, also in backups: {', '.join(names)}. "
+            "Give every node a `secrets_key`, then run `tallymq webhook rotate-secret`."
+        )
 
 
 def _changes_group(flags: Mapping[str, object], *, checks: bool) -> bool:
@@ -140,7 +150,9 @@ def create(
 @pass_run
 def list_(run: Run) -> None:
     """List the webhooks with their states."""
-    run.printer.list([*map(item_of, run.reader.list_webhooks())], LIST_COLUMNS, "No webhooks.")
+    found = run.reader.list_webhooks()
+    run.printer.list([*map(item_of, found)], LIST_COLUMNS, "No webhooks.")
+    _warn_if_unencrypted(run, found)
 
 
 @webhook.command(examples=("tallymq webhook show billing", "tallymq webhook show --checks shop"))
@@ -149,7 +161,9 @@ def list_(run: Run) -> None:
 @pass_run
 def show(run: Run, name: str, checks: bool) -> None:
     """Show the webhook of GROUP, its server and its last error. `tallymq group show` has its lag and limits."""
-    run.printer.one(item_of(run.reader.describe_webhook(name, checks=checks)), (*SETTING_COLUMNS, *STATUS_COLUMNS))
+    found = run.reader.describe_webhook(name, checks=checks)
+    run.printer.one(item_of(found), (*SETTING_COLUMNS, *STATUS_COLUMNS))
+    _warn_if_unencrypted(run, [found])
 
 
 @webhook.command(examples=("tallymq webhook update billing --concurrency 4 --max-rate 50",))
@@ -168,9 +182,15 @@ def update(
     timeout_ms: int | None,
     **group_flags: object,
 ) -> None:
-    """Change the given settings of the webhook of GROUP. This also resets its circuit breaker."""
+    """Change the given settings of the webhook of GROUP. This also resets its circuit breaker.
+
+    Any update, such as --resume alone, enables a webhook that was disabled by the response 410 Gone.
+    """
+    resumes = group_flags["paused"] is False
+    if checks and resumes:
+        group_flags["paused"] = None
     changes_group = _changes_group(group_flags, checks=checks)
-    if not (url or concurrency or timeout_ms or changes_group):
+    if not (url or concurrency or timeout_ms or changes_group or resumes):
         raise click.UsageError("Give a setting to change.")
     changed = run.writer.update_webhook(
         name, checks=checks, url=url, concurrency=concurrency, request_timeout=length(timeout_ms)

@@ -16,18 +16,19 @@ from tallymq.raftlog.settings import TlsFiles
 class Authority:
     """Issues certificates into a folder. Separate authorities do not trust each other."""
 
-    def __init__(self, folder: Path, name: str = "ca") -> None:
+    def __init__(self, folder: Path, name: str = "ca", *, has_key_usage: bool = True) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
         self.key = ec.generate_private_key(ec.SECP256R1())
         subject = _name(f"authority {name}")
-        self.certificate = (
+        draft = (
             builder(subject, subject, self.key.public_key())
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-            .add_extension(key_usage(signs_certificates=True), critical=True)
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(self.key.public_key()), critical=False)
-            .sign(self.key, hashes.SHA256())
         )
+        if has_key_usage:
+            draft = draft.add_extension(key_usage(signs_certificates=True), critical=True)
+        self.certificate = draft.sign(self.key, hashes.SHA256())
         self.path = folder / f"{name}.pem"
         self.path.write_bytes(self.certificate.public_bytes(serialization.Encoding.PEM))
         self.key_path = _write_key(folder / f"{name}-key.pem", self.key)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tallymq.txn.metadata import owners, versioning
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model import keys
-from tallymq.txn.model.commands import CreateWebhook, DeleteWebhook, UpdateWebhook
+from tallymq.txn.model.commands import CreateWebhook, DeleteWebhook, DisableWebhook, UpdateWebhook
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.types import MACHINE_VERSION_12
@@ -49,7 +49,7 @@ def create(draft: Draft, command: CreateWebhook) -> Done | Rejection:
 
 
 def update(draft: Draft, command: UpdateWebhook) -> Done | Rejection:
-    """Change the fields that are set. Repeating a rotation does not displace the previous secret."""
+    """Change the fields that are set, and enable it. Repeating a rotation does not displace the previous secret."""
     known = find(draft, command.id)
     if known is None:
         return Rejection.UNKNOWN_WEBHOOK
@@ -65,7 +65,15 @@ def update(draft: Draft, command: UpdateWebhook) -> Done | Rejection:
         elif command.secret.digest != known.secret.digest:
             until_ms = draft.stamped_ms + command.overlap_ms
             wanted = replace(wanted, previous_secret=known.secret, previous_until_ms=until_ms)
-    return _put(draft, wanted)
+    return _put(draft, replace(wanted, disabled_ms=0))
+
+
+def disable(draft: Draft, command: DisableWebhook) -> Done | Rejection:
+    """Disable a webhook. An answer to an earlier revision, which may have had another URL, changes nothing."""
+    known = find(draft, command.id)
+    if known is None or known.revision != command.revision:
+        return Done()
+    return _put(draft, replace(known, disabled_ms=max(draft.stamped_ms, 1)))
 
 
 def delete(draft: Draft, command: DeleteWebhook) -> Done | Rejection:

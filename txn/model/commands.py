@@ -613,6 +613,15 @@ class UpdateWebhook(BaseCommand, frozen=True, tag=161):
     frees_space = True
 
 
+class DisableWebhook(BaseCommand, frozen=True, tag=163):
+    """Metadata shard: stop a webhook until its next update, unless it has changed since `revision`."""
+
+    id: str
+    revision: int
+
+    frees_space = True
+
+
 class DeleteWebhook(BaseCommand, frozen=True, tag=162):
     """Metadata shard: delete a webhook."""
 
@@ -1116,6 +1125,7 @@ Command = (
     | ExpireGroup
     | CreateWebhook
     | UpdateWebhook
+    | DisableWebhook
     | DeleteWebhook
     | PutQuotas
     | PutDefaultQuotas
@@ -1201,6 +1211,7 @@ _SINCE: dict[type[Struct], int] = {
     ExpireGroup: MACHINE_VERSION_11,
     CreateWebhook: MACHINE_VERSION_11,
     UpdateWebhook: MACHINE_VERSION_11,
+    DisableWebhook: MACHINE_VERSION_12,
     DeleteWebhook: MACHINE_VERSION_11,
     PutQuotas: MACHINE_VERSION_11,
     PutDefaultQuotas: MACHINE_VERSION_12,

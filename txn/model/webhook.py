@@ -34,6 +34,8 @@ class Webhook(Struct, frozen=True):
     """The index of the entry that last changed it."""
     is_orphaned: bool = False
     """Whether its owner was deleted. It then sends nothing until someone sets its URL."""
+    disabled_ms: int = 0
+    """When its endpoint answered 410 Gone; 0 while it is enabled."""
 
     @property
     def checks(self) -> bool:

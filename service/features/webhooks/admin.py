@@ -42,6 +42,7 @@ class DescribedWebhook:
 
     webhook: Webhook
     status: Status
+    is_secret_unencrypted: bool = False
 
 
 class WebhookAdmin:
@@ -152,10 +153,11 @@ class WebhookAdmin:
         return found
 
     def _described(self, principal: Principal, webhook: Webhook, status: Status) -> DescribedWebhook:
+        is_secret_unencrypted = not webhook.secret.is_sealed
         webhook = replace(webhook, secret=NO_SECRET, previous_secret=NO_SECRET)
         if not self._authorizer.allows(principal, Action.ADMINISTER, _group(webhook.name, webhook.checks)):
             webhook = replace(webhook, url=origin_of(webhook.url))
-        return DescribedWebhook(webhook, status)
+        return DescribedWebhook(webhook, status, is_secret_unencrypted)
 
 
 def may_on_group(action: Action) -> Permission:

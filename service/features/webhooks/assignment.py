@@ -1,32 +1,41 @@
 """On the leader of shard 0: gives each webhook to one of the servers whose allow-list admits it.
 
-None of this is replicated. Leases keep deliveries correct even if two servers run a webhook; a single server is what
-makes its concurrency limit and its circuit breaker hold for the whole cluster.
+No assignment is replicated. Leases keep deliveries correct even if two servers run a webhook; a single server is
+what makes its concurrency limit and its circuit breaker hold for the whole cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 
+import structlog
 import xxhash
 from msgspec import Struct
 
 from tallymq.service.config.allow_list import AllowList
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets
+from tallymq.service.core.upgrade import enable_version
 from tallymq.service.features.webhooks.values import signing_key, target_of
 from tallymq.txn.metadata import access
 from tallymq.txn.metadata import webhook as stored
 from tallymq.txn.metadata.owners import stop_reason
+from tallymq.txn.model.commands import DisableWebhook
 from tallymq.txn.model.draft import reading
+from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.model.webhook import Webhook
 
 SILENCE_S = 4.0
 """A worker without a heartbeat for this long loses its webhooks."""
 SETTLE_S = 2.0
 """How long a new leader waits to hear from all workers."""
+DISABLED = "disabled"
+
+log = structlog.get_logger("tallymq.service.features.webhooks")
 
 
 class Status(Struct):
@@ -39,6 +48,14 @@ class Status(Struct):
     failed: int = 0
     last_error: str = ""
     last_error_time_ms: int = 0
+
+
+def first_status(webhook: Webhook, server: str = "") -> Status:
+    """Return the status of a webhook that has made no request yet."""
+    if webhook.disabled_ms:
+        error = "HTTP 410; `tallymq webhook update --resume` enables it again"
+        return Status(webhook.revision, server, DISABLED, last_error=error, last_error_time_ms=webhook.disabled_ms)
+    return Status(webhook.revision, server)
 
 
 class Job(Struct, frozen=True):
@@ -76,6 +93,7 @@ class Assigner:
     ) -> dict[str, Job | None]:
         """Return what a worker is to run, by ID; None for what it already runs. Only servers can call this."""
         await self._catch_up()
+        await self._record_disabled(running)
         self._workers[worker] = own = _Worker(targets, dict(running), time.monotonic())
         elsewhere = {each for other in self._workers.values() if other is not own for each in other.running}
         is_settled = time.monotonic() >= self._settled_s
@@ -90,7 +108,19 @@ class Assigner:
             elif is_free and (job := self._job(webhook)).key:
                 jobs[webhook.id] = job
                 own.running.setdefault(webhook.id, Status())
+                if not webhook.secret.is_sealed:
+                    log.warning("a webhook's secret is unencrypted: set secrets_key and rotate it", webhook=webhook.id)
         return jobs
+
+    async def _record_disabled(self, running: dict[str, Status]) -> None:
+        """Replicate the webhooks that a worker has disabled. Until that succeeds, each heartbeat reports them again."""
+        cluster, metadata = self._cluster, self._cluster.metadata
+        for identifier, status in running.items():
+            known = stored.find(reading(metadata.view), identifier) if status.state == DISABLED else None
+            if known and known.revision == status.revision and not known.disabled_ms:
+                with suppress(Refused):
+                    if await enable_version(cluster, metadata, MACHINE_VERSION_12):
+                        await cluster.require(metadata, DisableWebhook(identifier, status.revision))
 
     async def allows(self, url: str) -> bool:
         """Return whether the allow-list of any server admits a URL."""
@@ -112,6 +142,8 @@ class Assigner:
     def _unreported(self, webhook: Webhook) -> Status:
         if reason := stop_reason(reading(self._cluster.metadata.view), webhook):
             return Status(state="blocked", last_error=reason)
+        if webhook.disabled_ms:
+            return first_status(webhook)
         if not self._job(webhook).key:
             return Status(
                 state="blocked", last_error=f"the secrets_key of {self._cluster.node} does not fit its secret"

@@ -131,11 +131,11 @@ class Delivery:
             self._run.set_state("down" if self._breaker.is_open else "active")
             if reply.outcome is Outcome.OK:
                 await self._acknowledge(message)
+            elif reply.is_gone or reply.outcome is Outcome.UNREACHABLE:
+                await self._broker.release(self._principal, [message.receipt])
             elif is_attempt:
                 delay_ms = reply.retry_after_ms
                 await self._broker.nack(self._principal, [message.receipt], delay_ms=delay_ms, reason=reply.error)
-            elif reply.outcome is Outcome.UNREACHABLE:
-                await self._broker.release(self._principal, [message.receipt])
             else:
                 self._hold(message)
         except Refused as error:

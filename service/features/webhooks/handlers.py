@@ -74,4 +74,5 @@ def _message(described: DescribedWebhook) -> pb.Webhook:
         failed=status.failed,
         last_error=status.last_error,
         last_error_time_ms=status.last_error_time_ms,
+        secret_unencrypted=described.is_secret_unencrypted,
     )

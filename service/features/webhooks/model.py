@@ -14,7 +14,7 @@ import structlog
 from tallymq.service.core.access import WEBHOOK_CREDENTIAL, Principal
 from tallymq.service.core.errors import clipped
 from tallymq.service.core.simple.model import Received, TransactionCheck
-from tallymq.service.features.webhooks.assignment import Status
+from tallymq.service.features.webhooks.assignment import DISABLED, Status
 from tallymq.txn.model.webhook import Webhook
 
 ERROR_BYTES_MAX = 300
@@ -44,6 +44,8 @@ class Reply(NamedTuple):
     retry_after_ms: int = 0
     commit: bool | None = None
     """The answer to a check; None for unknown."""
+    is_gone: bool = False
+    """The endpoint wants no more requests."""
 
 
 class Endpoint(Protocol):
@@ -70,6 +72,18 @@ class Run:
     request_s: float = 0.0
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     """Set to take no more work and finish the requests in flight."""
+    ending: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set to give up the webhook. A disabled one is kept until then, for its status and its metrics."""
+
+    def end(self) -> None:
+        """Finish the requests in flight, and give up the webhook."""
+        self.stopping.set()
+        self.ending.set()
+
+    def disable(self) -> None:
+        """Send nothing more. The next heartbeat has the leader record that."""
+        self.set_state(DISABLED)
+        self.stopping.set()
 
     @property
     def principal(self) -> Principal:
@@ -85,6 +99,8 @@ class Run:
         else:
             self.status.failed += 1
             self.note_error(reply.error)
+        if reply.is_gone:
+            self.disable()
 
     def note_error(self, error: str) -> None:
         """Keep an error for `tallymq webhook show`."""
@@ -92,8 +108,8 @@ class Run:
         self.status.last_error_time_ms = int(time.time() * 1_000)
 
     def set_state(self, state: str) -> None:
-        """Report the state "active", "down" or "blocked"."""
-        if state != self.status.state:
+        """Report the state "active", "down" or "blocked", unless the webhook is disabled."""
+        if self.status.state not in (state, DISABLED):
             self.status.state = state
             error = "" if state == "active" else self.status.last_error
             log.info("webhook state changed", webhook=self.webhook.id, state=state, error=error)

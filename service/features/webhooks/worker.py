@@ -11,7 +11,7 @@ from contextlib import suppress
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.features.webhooks.assignment import Assigner, Job, Status
+from tallymq.service.features.webhooks.assignment import Assigner, Job, first_status
 from tallymq.service.features.webhooks.checks import CheckCallback
 from tallymq.service.features.webhooks.delivery import Delivery
 from tallymq.service.features.webhooks.metrics import families
@@ -82,26 +82,31 @@ class Worker:
         """Stop what is outdated and start what is new. A new revision starts once the old one has ended."""
         for identifier, run in self._runs.items():
             if identifier not in jobs or jobs[identifier] is not None:
-                run.stopping.set()
+                run.end()
         for identifier, job in jobs.items():
             if job is not None and identifier not in self._runs:
-                run = Run(job.webhook, self._connect(job), Status(job.webhook.revision, self._core.node))
+                run = Run(job.webhook, self._connect(job), first_status(job.webhook, self._core.node))
                 self._runs[identifier] = run
                 self._run_tasks.start(self._run(run))
 
     async def _run(self, run: Run) -> None:
         try:
-            with Tasks(_log_failure) as tasks:
-                sender = (CheckCallback if run.webhook.checks else Delivery)(self._core.simple, run, tasks)
-                serving = tasks.start(self._keep_serving(run, sender))
-                await run.stopping.wait()
-                serving.cancel()
-                await tasks.wait()
-                if isinstance(sender, Delivery):
-                    await sender.release_held()
+            if not run.webhook.disabled_ms:
+                await self._send_until_stopped(run)
+            await run.ending.wait()
         finally:
             del self._runs[run.webhook.id]
             await run.endpoint.close()
+
+    async def _send_until_stopped(self, run: Run) -> None:
+        with Tasks(_log_failure) as tasks:
+            sender = (CheckCallback if run.webhook.checks else Delivery)(self._core.simple, run, tasks)
+            serving = tasks.start(self._keep_serving(run, sender))
+            await run.stopping.wait()
+            serving.cancel()
+            await tasks.wait()
+            if isinstance(sender, Delivery):
+                await sender.release_held()
 
     async def _keep_serving(self, run: Run, sender: CheckCallback | Delivery) -> None:
         with self._core.connections.stream(run.principal, f"webhook {run.webhook.id}") as connection:

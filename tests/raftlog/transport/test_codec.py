@@ -177,6 +177,7 @@ REFUNDS = [
     c.PrepareOnce(IDENTITY, "group", "principal", (keyed(5, 7),), 9, LISTED, Request("r", b"f", 1)),
 ]
 IDENTITIES = [
+    c.DisableWebhook("g", 1 << 40),
     c.SuspendUser("u", True),
     c.PutDefaultQuotas("user", c.Quotas(1), ("topics",)),
     c.CreateUser("u", c.AccessKey("id", bytes(32), expires_ms=1 << 41)),

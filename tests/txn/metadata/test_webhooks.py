@@ -1,7 +1,7 @@
 """Webhooks in the state machine."""
 
 from tallymq.txn.metadata import webhook
-from tallymq.txn.model.commands import CreateWebhook, DeleteWebhook, UpdateWebhook
+from tallymq.txn.model.commands import CreateWebhook, DeleteWebhook, DisableWebhook, UpdateWebhook
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.webhook import NO_SECRET, Webhook, WebhookSecret
@@ -25,6 +25,16 @@ def test_a_repeated_rotation_keeps_the_previous_secret_and_the_owner():
     shard.apply(create(), rotate, rotate)
     found = webhook.find(reading(shard.view), "g")
     assert (found.secret.digest, found.previous_secret.digest, found.owner) == (b"2", b"1", "ann")
+
+
+def test_an_answer_to_an_earlier_revision_does_not_disable_a_webhook():
+    shard = Shard()
+    shard.apply(create())
+    disable = DisableWebhook("g", webhook.find(reading(shard.view), "g").revision)
+    shard.apply(disable)
+    assert webhook.find(reading(shard.view), "g").disabled_ms
+    shard.apply(UpdateWebhook("g", "other", "ann", 0, 0, NO_SECRET, 0), disable)
+    assert not webhook.find(reading(shard.view), "g").disabled_ms
 
 
 def test_a_tenant_cannot_use_up_the_clusters_limits(monkeypatch):

@@ -116,6 +116,7 @@ def _reply_to(response: aiohttp.ClientResponse) -> Reply:
         Outcome.UNAVAILABLE if response.status in _UNAVAILABLE else Outcome.REJECTED,
         f"HTTP {response.status}" + ("; redirects are not followed" if 300 <= response.status < 400 else ""),
         retry_after_ms(response.headers.get("Retry-After", ""), time.time()),
+        is_gone=response.status == 410,
     )
 
 

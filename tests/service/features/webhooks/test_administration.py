@@ -1,8 +1,11 @@
 """Validation, secrets, owners and the assignment to servers."""
 
+import asyncio
+import sys
 from contextlib import suppress
 
 import pytest
+from structlog.testing import capture_logs
 
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.core.access import SYSTEM, Principal
@@ -44,6 +47,24 @@ async def test_a_rejected_webhook_is_not_stored(hooks, receiver):
             await hooks.update(url=denied.url)
 
 
+async def tallymq(hooks, *words):
+    command = (sys.executable, "-m", "tallymq.cli", "--server", str(hooks.node.node.address), "webhook", *words)
+    process = await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.PIPE)
+    _, errors = await process.communicate()
+    assert process.returncode == 0, errors
+    return errors.decode()
+
+
+@pytest.mark.long
+async def test_the_log_and_the_commands_warn_of_an_unencrypted_secret(hooks):
+    with capture_logs() as logs:
+        await hooks.create(topic="")
+        await until(lambda: any("secret is unencrypted" in line["event"] for line in logs))
+    assert "stored unencrypted, also in backups: billing" in await tallymq(
+        hooks, "update", "--checks", "billing", "--resume"
+    )
+
+
 @pytest.mark.long
 async def test_both_secrets_sign_during_the_overlap_and_neither_is_stored_or_audited(tmp_path, receiver):
     async def signers():
@@ -63,6 +84,7 @@ async def test_both_secrets_sign_during_the_overlap_and_neither_is_stored_or_aud
         audited = [each for each in await flushed(hooks.node) if each.action.endswith("_webhook")]
         assert (len(audited), receiver.address in repr(audited), "canary" in repr(audited)) == (4, True, False)
         assert "whsec_" not in repr(hooks.node.state())
+        assert not (await hooks.admin.webhooks.get_webhook(SYSTEM, "billing")).is_secret_unencrypted
         without_key = Assigner(hooks.node.node.parts.cluster, Secrets(), ())
         assert await without_key.heartbeat("a", (receiver.address,), {}) == {}
 

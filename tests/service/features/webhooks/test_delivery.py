@@ -17,6 +17,7 @@ from tallymq.service.features.webhooks import delivery
 from tallymq.txn.model.commands import Acknowledge, Lease, NegativeAcknowledge
 from tallymq.txn.model.types import TransactionState
 from tests.service.features.webhooks.support import ANONYMOUS, ATTEMPTS, eventually, webhook_node
+from tests.support.certificates import Authority
 from tests.support.receiver import OTHER_SECRET, SECRET, Receiver
 from tests.support.waiting import until
 
@@ -62,6 +63,22 @@ async def test_events_keep_their_attributes_and_compressed_bodies_arrive_plain(h
     assert (first.get_id(), first.get_type(), first.get_extension("tallymqtag")) == ("7", "paid", None)
     assert [each.get_data() == large for each in events.values()] == [True] * 6
     assert attempts(receiver) == [1] * 7
+
+
+async def test_410_disables_a_webhook_until_it_is_updated_and_spends_no_attempt(hooks, receiver):
+    receiver.answer = lambda _: 410
+    await hooks.publish(1, 2)
+    await hooks.create(concurrency=1)
+    described = await eventually(
+        lambda: hooks.admin.webhooks.get_webhook(SYSTEM, "billing"),
+        lambda found: found.webhook.disabled_ms and found.status.server,
+    )
+    assert (described.status.state, described.status.last_error[:8], receiver.data) == ("disabled", "HTTP 410", [1])
+    assert b'tallymq_webhook_up{group="billing",kind="messages"} 0.0' in hooks.node.node.parts.metrics.page()
+    receiver.answer = lambda _: 204
+    await hooks.update()
+    await hooks.until_settled()
+    assert (sorted(receiver.data), attempts(receiver)) == ([1, 1, 2], [1, 1, 1])
 
 
 async def test_a_rejected_message_is_retried_after_retry_after_and_ends_as_a_dead_letter(hooks, receiver):
@@ -113,11 +130,18 @@ async def test_the_rate_limit_of_the_group_paces_the_requests(hooks, receiver):
 
 
 @pytest.mark.long
-async def test_a_name_is_resolved_on_a_separate_thread_and_verified_by_webhook_ca(tmp_path, made, monkeypatch):
+async def test_a_name_is_resolved_on_a_separate_thread_and_verified_by_webhook_ca(tmp_path, monkeypatch):
+    def strict_as_in_python_3_13():
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
     def resolve(_host, port, *_):
         threads.add(threading.current_thread().name.partition("_")[0])
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port))]
 
+    monkeypatch.setattr(ssl, "create_default_context", strict_as_in_python_3_13)
+    made = Authority(tmp_path / "ca", has_key_usage=False)
     threads, files, tls = set(), made.issue("localhost"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(files.certificate, files.key)
     settings = {"webhook_targets": "localhost", "webhook_ca": str(made.path)}
