@@ -32,6 +32,14 @@ class ResetTo(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     RESET_TO_TIME: _ClassVar[ResetTo]
     RESET_TO_OFFSET: _ClassVar[ResetTo]
 
+class MessageFate(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    MESSAGE_FATE_UNKNOWN: _ClassVar[MessageFate]
+    MESSAGE_FATE_ACKNOWLEDGED: _ClassVar[MessageFate]
+    MESSAGE_FATE_UNFINISHED: _ClassVar[MessageFate]
+    MESSAGE_FATE_DEAD_LETTER: _ClassVar[MessageFate]
+    MESSAGE_FATE_FILTERED: _ClassVar[MessageFate]
+
 class TransactionState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     TRANSACTION_STATE_UNSPECIFIED: _ClassVar[TransactionState]
@@ -112,6 +120,11 @@ RESET_TO_EARLIEST: ResetTo
 RESET_TO_LATEST: ResetTo
 RESET_TO_TIME: ResetTo
 RESET_TO_OFFSET: ResetTo
+MESSAGE_FATE_UNKNOWN: MessageFate
+MESSAGE_FATE_ACKNOWLEDGED: MessageFate
+MESSAGE_FATE_UNFINISHED: MessageFate
+MESSAGE_FATE_DEAD_LETTER: MessageFate
+MESSAGE_FATE_FILTERED: MessageFate
 TRANSACTION_STATE_UNSPECIFIED: TransactionState
 TRANSACTION_STATE_IN_DOUBT: TransactionState
 TRANSACTION_STATE_COMMITTED: TransactionState
@@ -644,6 +657,88 @@ class RedriveDeadLettersRequest(_message.Message):
     limit: int
     dry_run: bool
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+
+class ScanGroupRequest(_message.Message):
+    __slots__ = ("group", "topic", "queue", "offset", "since_time_ms", "with_keys")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    SINCE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    WITH_KEYS_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    topic: str
+    queue: int
+    offset: int
+    since_time_ms: int
+    with_keys: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., since_time_ms: _Optional[int] = ..., with_keys: bool = ...) -> None: ...
+
+class ScanGroupReply(_message.Message):
+    __slots__ = ("topic_id", "first_offset", "start_offset", "next_offset", "stop_offset", "end_offset", "floor_offset", "floor_time_ms", "time_ms", "redriven_until_offset", "messages")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    START_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    STOP_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    FLOOR_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    FLOOR_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    REDRIVEN_UNTIL_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    first_offset: int
+    start_offset: int
+    next_offset: int
+    stop_offset: int
+    end_offset: int
+    floor_offset: int
+    floor_time_ms: int
+    time_ms: int
+    redriven_until_offset: int
+    messages: _containers.RepeatedCompositeFieldContainer[ScannedMessage]
+    def __init__(self, topic_id: _Optional[int] = ..., first_offset: _Optional[int] = ..., start_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., stop_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., floor_time_ms: _Optional[int] = ..., time_ms: _Optional[int] = ..., redriven_until_offset: _Optional[int] = ..., messages: _Optional[_Iterable[_Union[ScannedMessage, _Mapping]]] = ...) -> None: ...
+
+class ScannedMessage(_message.Message):
+    __slots__ = ("offset", "message_id", "fate", "visible_time_ms", "replay_epoch", "redriven", "outbox_id", "keys")
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    FATE_FIELD_NUMBER: _ClassVar[int]
+    VISIBLE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    REPLAY_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    REDRIVEN_FIELD_NUMBER: _ClassVar[int]
+    OUTBOX_ID_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    offset: int
+    message_id: bytes
+    fate: MessageFate
+    visible_time_ms: int
+    replay_epoch: int
+    redriven: bool
+    outbox_id: bytes
+    keys: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, offset: _Optional[int] = ..., message_id: _Optional[bytes] = ..., fate: _Optional[_Union[MessageFate, str]] = ..., visible_time_ms: _Optional[int] = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., outbox_id: _Optional[bytes] = ..., keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class RedeliverMessagesRequest(_message.Message):
+    __slots__ = ("group", "topic", "topic_id", "queue", "offsets")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    topic: str
+    topic_id: int
+    queue: int
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class RedeliverMessagesReply(_message.Message):
+    __slots__ = ("count",)
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    def __init__(self, count: _Optional[int] = ...) -> None: ...
 
 class DiscardDeadLettersRequest(_message.Message):
     __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run")

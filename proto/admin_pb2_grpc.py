@@ -109,6 +109,16 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.DiscardDeadLettersRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.FromString,
                 )
+        self.ScanGroup = channel.unary_unary(
+                '/tallymq.v1.Admin/ScanGroup',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.ScanGroupRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.ScanGroupReply.FromString,
+                )
+        self.RedeliverMessages = channel.unary_unary(
+                '/tallymq.v1.Admin/RedeliverMessages',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.RedeliverMessagesRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.RedeliverMessagesReply.FromString,
+                )
         self.Browse = channel.unary_unary(
                 '/tallymq.v1.Admin/Browse',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.BrowseRequest.SerializeToString,
@@ -566,6 +576,20 @@ class AdminServicer(object):
 
     def DiscardDeadLetters(self, request, context):
         """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ScanGroup(self, request, context):
+        """Lists messages with their fates for a group. Nodes other than the queue's leader return NOT_LEADER.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RedeliverMessages(self, request, context):
+        """Delivers finished messages to one group again. Nodes other than the queue's leader return NOT_LEADER.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1115,6 +1139,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DiscardDeadLetters,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.DiscardDeadLettersRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.SerializeToString,
+            ),
+            'ScanGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.ScanGroup,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.ScanGroupRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.ScanGroupReply.SerializeToString,
+            ),
+            'RedeliverMessages': grpc.unary_unary_rpc_method_handler(
+                    servicer.RedeliverMessages,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.RedeliverMessagesRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.RedeliverMessagesReply.SerializeToString,
             ),
             'Browse': grpc.unary_unary_rpc_method_handler(
                     servicer.Browse,
@@ -1740,6 +1774,40 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/DiscardDeadLetters',
             tallymq_dot_proto_dot_admin__pb2.DiscardDeadLettersRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ScanGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/ScanGroup',
+            tallymq_dot_proto_dot_admin__pb2.ScanGroupRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.ScanGroupReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RedeliverMessages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/RedeliverMessages',
+            tallymq_dot_proto_dot_admin__pb2.RedeliverMessagesRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.RedeliverMessagesReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -80,6 +80,10 @@ class AdminStub:
     """Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
     DiscardDeadLetters: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DiscardDeadLettersRequest, _admin_pb2.HandledDeadLetters]
     """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
+    ScanGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ScanGroupRequest, _admin_pb2.ScanGroupReply]
+    """Lists messages with their fates for a group. Nodes other than the queue's leader return NOT_LEADER."""
+    RedeliverMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RedeliverMessagesRequest, _admin_pb2.RedeliverMessagesReply]
+    """Delivers finished messages to one group again. Nodes other than the queue's leader return NOT_LEADER."""
     Browse: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BrowseRequest, _admin_pb2.BrowseReply]
     """Reads without leasing. Nodes other than the leader of the queue's shard return NOT_LEADER with its address."""
     ListDelayedMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListDelayedMessagesRequest, _admin_pb2.ListDelayedMessagesReply]
@@ -265,6 +269,10 @@ class AdminAsyncStub(AdminStub):
     """Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
     DiscardDeadLetters: _aio.UnaryUnaryMultiCallable[_admin_pb2.DiscardDeadLettersRequest, _admin_pb2.HandledDeadLetters]  # type: ignore[assignment]
     """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
+    ScanGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.ScanGroupRequest, _admin_pb2.ScanGroupReply]  # type: ignore[assignment]
+    """Lists messages with their fates for a group. Nodes other than the queue's leader return NOT_LEADER."""
+    RedeliverMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.RedeliverMessagesRequest, _admin_pb2.RedeliverMessagesReply]  # type: ignore[assignment]
+    """Delivers finished messages to one group again. Nodes other than the queue's leader return NOT_LEADER."""
     Browse: _aio.UnaryUnaryMultiCallable[_admin_pb2.BrowseRequest, _admin_pb2.BrowseReply]  # type: ignore[assignment]
     """Reads without leasing. Nodes other than the leader of the queue's shard return NOT_LEADER with its address."""
     ListDelayedMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListDelayedMessagesRequest, _admin_pb2.ListDelayedMessagesReply]  # type: ignore[assignment]
@@ -543,6 +551,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.HandledDeadLetters, _abc.Awaitable[_admin_pb2.HandledDeadLetters]]:
         """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
+
+    @_abc_1.abstractmethod
+    def ScanGroup(
+        self,
+        request: _admin_pb2.ScanGroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ScanGroupReply, _abc.Awaitable[_admin_pb2.ScanGroupReply]]:
+        """Lists messages with their fates for a group. Nodes other than the queue's leader return NOT_LEADER."""
+
+    @_abc_1.abstractmethod
+    def RedeliverMessages(
+        self,
+        request: _admin_pb2.RedeliverMessagesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.RedeliverMessagesReply, _abc.Awaitable[_admin_pb2.RedeliverMessagesReply]]:
+        """Delivers finished messages to one group again. Nodes other than the queue's leader return NOT_LEADER."""
 
     @_abc_1.abstractmethod
     def Browse(

@@ -27,7 +27,7 @@ from tallymq._runtime.signals import on_sigterm
 from tallymq.databases.adapter import has_savepoints
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.receiving import AsyncReceiver
-from tallymq.types import Body, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
+from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
 
 if TYPE_CHECKING:
     from tallymq.admin import AsyncAdmin
@@ -58,6 +58,7 @@ class AsyncTally(Registry):
         group: str = "",
         checker: object = None,
         inbox: object = None,
+        inbox_keep: Duration | None = None,
         timeout_s: float = 30.0,
         shutdown_timeout_s: float = 30.0,
         check_after_s: float = 0.0,
@@ -91,6 +92,7 @@ class AsyncTally(Registry):
             forwarding=forwarding,
             credential=credential,
             credential_file=credential_file,
+            inbox_keep=inbox_keep,
         )
         super().__init__(settings, checker, inbox, check_by)
         self._pid = os.getpid()

@@ -24,7 +24,7 @@ from tallymq._runtime.registry import Registry
 from tallymq._runtime.signals import on_sigterm
 from tallymq.databases.adapter import has_savepoints
 from tallymq.receiving import Receiver
-from tallymq.types import Body, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
+from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
 
 if TYPE_CHECKING:
     from tallymq.admin import Admin
@@ -42,6 +42,8 @@ class Tally(Registry):
         checker: The database that holds the marker rows: a URL, an SQLAlchemy engine, a pool, or a function that
             connects.
         inbox: The database for handlers of `(message, db)`. It takes the same forms, or a session maker.
+        inbox_keep: How long the inbox rows of this client's consumers are kept, such as "30d"; at least a minute. By
+            default they are never deleted. See docs/guides/inbox.md.
         timeout_s: The default timeout of each call, at most 600. If the shard that a call needs has no leader, the call
             fails earlier: after a sixth of its timeout, but at least 5 s.
         shutdown_timeout_s: How long close() waits for handlers and unsent messages.
@@ -83,6 +85,7 @@ class Tally(Registry):
         group: str = "",
         checker: object = None,
         inbox: object = None,
+        inbox_keep: Duration | None = None,
         timeout_s: float = 30.0,
         shutdown_timeout_s: float = 30.0,
         check_after_s: float = 0.0,
@@ -116,6 +119,7 @@ class Tally(Registry):
             forwarding=forwarding,
             credential=credential,
             credential_file=credential_file,
+            inbox_keep=inbox_keep,
         )
         super().__init__(settings, checker, inbox, check_by)
         self._host = Host(self)

@@ -13,7 +13,7 @@ from tallymq._base.compression import Compression, check_compression
 from tallymq._base.credential import CredentialSource, check_local, credential_source
 from tallymq._base.records import check_name
 from tallymq.exceptions import ConfigurationError, Refused
-from tallymq.types import Encoder, Tls
+from tallymq.types import Encoder, Tls, duration_ms
 
 Forwarding = Literal["auto", "always", "never"]
 FORWARDING_MODES: tuple[str, ...] = get_args(Forwarding)
@@ -31,6 +31,7 @@ SETTLE_S_MIN = 2.0
 FALLBACK_AFTER_S = 3.0
 """How long a transaction waits for the service before it uses the outbox. Short, because the caller is blocked."""
 CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX = 1_000, 86_400_000
+INBOX_KEEP_MS_MIN = 60_000
 _CLUSTER = re.compile(r"[A-Za-z0-9._-]{0,63}")
 _PADDING = re.compile(r"\A[\s\u200b\ufeff]+|[\s\u200b\ufeff]+\Z")
 
@@ -65,6 +66,8 @@ class Settings:
     forwarding: Forwarding = "auto"
     credential: CredentialSource | None = None
     mode: Mode = "half"
+    inbox_keep_ms: int = 0
+    """How long inbox rows are kept; 0 for ever."""
 
     @property
     def has_relay(self) -> bool:
@@ -110,6 +113,13 @@ def check_seconds(name: str, value: object) -> None:
     """Raise ConfigurationError unless the value is a number."""
     if not isinstance(value, Real):
         raise ConfigurationError(f"{name} is a number of seconds, not {value!r}.")
+
+
+def keep_ms_of(name: str, keep: object) -> int:
+    """Return the milliseconds of the argument that says how long rows are kept. Raises ConfigurationError."""
+    if (keep_ms := duration_ms(name, keep)) < INBOX_KEEP_MS_MIN:
+        raise ConfigurationError(f"{name} is at least a minute, not {keep}.", hint='A usual value is "30d".')
+    return keep_ms
 
 
 def check_cluster(name: object) -> None:
@@ -163,6 +173,7 @@ def settings_of(
     credential: object = None,
     credential_file: object = None,
     mode: Mode = "half",
+    inbox_keep: object = None,
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     for name, value in (
@@ -208,4 +219,5 @@ def settings_of(
         _forwarding_of(forwarding),
         _credential_of(url, tls, credential, credential_file),
         mode,
+        0 if inbox_keep is None else keep_ms_of("inbox_keep", inbox_keep),
     )

@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Protocol
 
 from tallymq._base.backoff import backoff_s
+from tallymq._consume.horizon import Horizon
 from tallymq._consume.key_locks import KeyLocks, SplitBatch
 from tallymq.databases import errors, flows, steps
 from tallymq.databases.adapter import Adapter, begin_unmarked, next_call, was_lost
@@ -99,6 +100,7 @@ class Inbox:
         """In a group, the time of the last successful claim and how many calls have begun under it."""
         self._published: Published | None = None
         """Set once the handler of the current transaction has returned."""
+        self._horizon = Horizon(group, topic)
         self.key_locks = KeyLocks(group, topic)
         self.conflicts = 0
         """How many deadlocks and serialization failures it has retried."""
@@ -132,7 +134,7 @@ class Inbox:
 
     def _handle(self, io: Calls, messages: Sequence[Message], calls: Sequence[Callable[[Any], object]]) -> Flow[bool]:
         def work(adapter: Adapter, connection: object) -> Flow[bool]:
-            if not (yield io.drive(adapter, connection, self.claims(adapter.dialect, messages))):
+            if not (yield io.drive(adapter, connection, self._admit(adapter.dialect, messages))):
                 return False
             is_watched = len(calls) > 1 and (yield adapter.in_transaction(connection))
             with self._collect(adapter, connection) as published:
@@ -206,6 +208,13 @@ class Inbox:
         if first:
             yield from self.key_locks.take(dialect, messages)
         return first
+
+    def _admit(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
+        """Like `claims`, and raise Pruned for a message that only seems new."""
+        is_new = yield from self.claims(dialect, messages)
+        if is_new:
+            yield from self._horizon.check(dialect, messages, self._claimed_ms)
+        return is_new
 
     def _still_claimed(self, dialect: str, messages: Sequence[Message]) -> Plain:
         """Raise RolledBack if the claims are gone. Runs after the handler, before COMMIT.

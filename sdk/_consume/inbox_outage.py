@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 
 from tallymq._base.backoff import backoff_s
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
+from tallymq._consume.horizon import Pruned
 from tallymq._consume.inbox import ConnectionLost, SendFailed
 from tallymq._consume.key_locks import SplitBatch
 from tallymq.exceptions import StaleAttempt
@@ -65,7 +66,7 @@ class InboxOutage:
         while True:
             try:
                 is_new = await worker.handle(messages)
-            except (SplitBatch, StaleAttempt):
+            except (SplitBatch, StaleAttempt, Pruned):
                 raise
             except SendFailed as error:
                 self._warn("What the handler of %s, group %s, published cannot be stored; it runs again: %s", error)

@@ -17,6 +17,7 @@ from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._consume.inbox import Sender
 from tallymq._consume.isolation import Isolation
 from tallymq._consume.puller import Puller, PullSpec
+from tallymq._inbox.upkeep import Upkeep
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
@@ -103,6 +104,7 @@ class Runtime:
             self._relay = Relay(self.engine, shipper, self._outbox, self, self._cleaner)
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
+        self._upkeep = Upkeep(self.engine)
         self._started: dict[int, Consumer] = {}
         self._pullers: set[Puller] = set()
         self._has_claims = False
@@ -147,6 +149,8 @@ class Runtime:
             if number not in self._started:
                 spec = await _with_inbox_kind(registered)
                 await self._probe_inbox(spec)
+                if spec.source is not None:
+                    await self._upkeep.add(spec.source, spec.group, spec.topic)
                 sender = self._registry._sender(self, spec.source)
                 consumer = Consumer(self.engine, replace(spec, sender=sender), self._isolation)
                 await consumer.start(deadline)
@@ -308,7 +312,7 @@ class Runtime:
         deadline = self.engine.loop.time() + timeout_s
         for puller in self._pullers:
             puller.stop_soon()
-        await asyncio.gather(*(consumer.close(timeout_s) for consumer in self._started.values()))
+        await asyncio.gather(self._upkeep.close(), *(consumer.close(timeout_s) for consumer in self._started.values()))
         await asyncio.gather(*(puller.close() for puller in self._pullers))
         deadline = max(deadline, self.engine.loop.time() + SETTLE_S_MIN)
         if self._relay is not None:

@@ -27,6 +27,7 @@ from tallymq.admin.cluster import (
     ReplicaProgress,
     ShardStatus,
 )
+from tallymq.admin.inboxes import Difference, InboxPruning, Reconciliation, UncheckedRange
 from tallymq.admin.membership import Admission, ClusterSize, NodeChange, NodeOperation, PlanStep, ShardTransfer
 from tallymq.admin.messages import (
     DeadLetter,
@@ -63,6 +64,10 @@ from tallymq.admin.transactions import (
 from tallymq.admin.webhooks import Webhook, new_webhook_secret
 
 __all__ = [
+    "Difference",
+    "InboxPruning",
+    "Reconciliation",
+    "UncheckedRange",
     "AccessKey",
     "Account",
     "Admin",

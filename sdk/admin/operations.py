@@ -24,6 +24,7 @@ from tallymq.admin.audit import AuditOperations
 from tallymq.admin.backups import BackupOperations
 from tallymq.admin.browsing import BrowsingOperations
 from tallymq.admin.cluster import ClusterOperations
+from tallymq.admin.inboxes import InboxOperations
 from tallymq.admin.membership import MembershipOperations
 from tallymq.admin.messages import MessageOperations
 from tallymq.admin.mirrors import MirrorOperations
@@ -53,6 +54,7 @@ class Operations(
     BackupOperations,
     BrowsingOperations,
     ClusterOperations,
+    InboxOperations,
     MembershipOperations,
     MirrorOperations,
     TenantOperations,

@@ -21,6 +21,8 @@ class Exit(IntEnum):
     NOT_ALLOWED = 6
     PARTLY_DONE = 7
     """Some of several targets succeeded and some failed."""
+    DIFFERENT = 8
+    """A comparison found differences."""
     INTERRUPTED = 130
 
 
@@ -33,6 +35,7 @@ MEANINGS: dict[Exit, str] = {
     Exit.UNAVAILABLE: "unavailable: no server answered in time",
     Exit.NOT_ALLOWED: "not allowed",
     Exit.PARTLY_DONE: "partly done",
+    Exit.DIFFERENT: "differences found",
     Exit.INTERRUPTED: "interrupted",
 }
 

@@ -29,6 +29,7 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.explain import explain
 from tallymq.cli.failure import Failure, PartlyDone
 from tallymq.cli.group import group
+from tallymq.cli.inbox import inbox
 from tallymq.cli.interruption import given_back, ignored_at_the_end
 from tallymq.cli.message import message
 from tallymq.cli.migrate import migrate
@@ -37,6 +38,7 @@ from tallymq.cli.node import node
 from tallymq.cli.node_changes import CHANGES
 from tallymq.cli.operation import operation
 from tallymq.cli.printer import Printer
+from tallymq.cli.reconcile import reconcile
 from tallymq.cli.relay import relay
 from tallymq.cli.scaling import NODE_VERBS, SHARD_VERBS
 from tallymq.cli.shard import shard
@@ -63,7 +65,7 @@ root = Group(
     params=list(global_options(hidden=False)),
     help="Operate TallyMQ: topics, messages, transactions, groups and the cluster.\n\n"
     "Data goes to stdout, everything else to stderr. Exit codes: 0 done, 1 failure, 2 usage, 3 not found, 4 refused, "
-    "5 unavailable, 6 not allowed, 7 partly done, 130 interrupted.",
+    "5 unavailable, 6 not allowed, 7 partly done, 8 differences found, 130 interrupted.",
     examples=(
         "tallymq topic create transfers --queues 8",
         "tallymq message publish transfers 'hello'",
@@ -81,6 +83,7 @@ root.params.append(
 NOUNS = (
     topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
     completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay,
+    inbox, reconcile,
 )  # fmt: skip
 for noun in NOUNS:
     root.add_command(noun)

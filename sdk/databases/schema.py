@@ -88,6 +88,17 @@ _BARRIER = (
     "consumer_group {name} NOT NULL DEFAULT '', state {turn} NOT NULL, detail {text}){end}"
 )
 """Only the participants of sagas need it."""
+_PRUNED = (
+    "CREATE TABLE IF NOT EXISTS tallymq_pruned (consumer_group {name} NOT NULL, topic {name} NOT NULL, "
+    "queue INTEGER NOT NULL, before_ms {big} NOT NULL, before_offset {big} NOT NULL, "
+    "PRIMARY KEY (consumer_group, topic, queue)){end}"
+)
+"""Only pruning the inbox needs this table and the next."""
+_PRUNER = (
+    "CREATE TABLE IF NOT EXISTS tallymq_pruner (consumer_group {name} NOT NULL, topic {name} NOT NULL, "
+    "owner {name} NOT NULL, until_ms {big} NOT NULL, finished_ms {big} NOT NULL, "
+    "PRIMARY KEY (consumer_group, topic)){end}"
+)
 _TYPES = {
     "sqlite": {
         "id": "TEXT",
@@ -187,7 +198,7 @@ def statements(dialect: str) -> list[str]:
     """
     types = _TYPES[known_dialect(dialect)]
     templates = (_TXN, _INBOX, _TURN, _OUTBOX, _RELAY, _MESSAGES, _INTAKE, _REJECTED, _SAGA, _BARRIER)
-    tables = [each.format(**types) for each in templates]
+    tables = [each.format(**types) for each in (*templates, _PRUNED, _PRUNER)]
     if types["keys"]:
         return tables
     indexes = (_WAITING_INDEX | _OUTBOX_INDEXES).items()
@@ -257,3 +268,9 @@ def insert_inbox(dialect: str, rows: Sequence[Sequence[object]]) -> tuple[str, l
     columns = "consumer_group, message_id, topic, queue, queue_offset, created_ms"
     values = [value for row in rows for value in row]
     return f"{verb} tallymq_inbox ({columns}) VALUES {_rows(len(rows), 6)}{ending}", values
+
+
+def select_inbox(group: str, ids: Sequence[str]) -> tuple[str, list[object]]:
+    """Return the query for those of these ids that a group has claimed."""
+    marks = ", ".join("?" * len(ids))
+    return f"SELECT message_id FROM tallymq_inbox WHERE consumer_group = ? AND message_id IN ({marks})", [group, *ids]  # noqa: S608 - only "?"

@@ -35,6 +35,7 @@ OPTIONS = (
     "ENCODER",
     "FORWARDING",
     "CREDENTIAL_FILE",
+    "INBOX_KEEP",
 )
 KNOWN = {"URL", "GROUP", "DATABASE", "TLS", "SECRET", *OPTIONS}
 _lock = threading.Lock()

@@ -20,7 +20,7 @@ from tallymq.memory.state import State
 from tallymq.memory.transactions import Transactions
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import frames_pb2
-from tallymq.proto.broker_logic import dead_letters, delayed, resets, search
+from tallymq.proto.broker_logic import dead_letters, delayed, reconciliation, resets, search
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.group_options import check_update, update_of
 from tallymq.proto.broker_logic.groups import (
@@ -54,7 +54,14 @@ from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.metadata.topic import updated
 from tallymq.txn.model import commands
 from tallymq.txn.model.answers import GroupInfo, GroupQueueInfo, QueueInfo, TopicInfo
-from tallymq.txn.model.outcomes import Cancelled, DeadLettersDropped, DeadLettersRemoved, GroupDropped, QueueDropped
+from tallymq.txn.model.outcomes import (
+    Cancelled,
+    DeadLettersDropped,
+    DeadLettersRemoved,
+    GroupDropped,
+    QueueDropped,
+    Redelivered,
+)
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, TopicPolicy
 from tallymq.txn.queries import lookup, retention
 from tallymq.txn.queries import resets as reset_queries
@@ -313,6 +320,23 @@ class Admin:
             if any(positions):
                 for info, position in zip(queues, positions, strict=True):
                     yield info, position or initial_position(group, info)
+
+    def scan_group(self, request: pb.ScanGroupRequest) -> pb.ScanGroupReply:
+        """List a page of a queue's messages with their fates for a group."""
+        scan = reconciliation.scan_of(request)
+        reconciliation.check_scan(scan)
+        topic = self._topic(scan.topic)
+        if scan.queue >= len(topic.queue_shards):
+            raise Refused(Error.UNKNOWN_QUEUE, topic.name)
+        scanner = reconciliation.Scanner(lambda: self._view, self._state.shard.read, scan)
+        list(scanner.run(topic.topic_id, self._state.now_ms))
+        return reconciliation.scanned_reply(scanner.scanned)
+
+    def redeliver_messages(self, request: pb.RedeliverMessagesRequest) -> pb.RedeliverMessagesReply:
+        """Deliver finished messages to one group again."""
+        result = self._state.require(reconciliation.redeliver_command(reconciliation.redelivery_of(request)))
+        assert isinstance(result, Redelivered), "the result type of Redeliver"
+        return pb.RedeliverMessagesReply(count=result.count)
 
     # Dead letters.
 

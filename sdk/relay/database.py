@@ -17,20 +17,21 @@ from tallymq.relay.layout import MIGRATE_HINT
 
 Result = TypeVar("Result")
 
+_NEITHER = "The argument is neither a database URL nor a command of `tallymq relay`."
 _URL = re.compile(r"([a-z][a-z0-9+_]*)://(?:(.*)@)?(.*)", re.DOTALL)
 _UNENCODED = re.compile(r"[/?#@\[\]\s]|%(?![0-9A-Fa-f]{2})")
 _PASSWORD_OPTION = re.compile(r"[?&]\w*(?:password|passwd)=([^&]+)")
 
 
 class Database:
-    """A database URL. Raises ConfigurationError if it is invalid."""
+    """A database URL. Raises ConfigurationError if it is invalid, with `problem` if it is no URL at all."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, problem: str = _NEITHER) -> None:
         url = url.strip()
         parts = _URL.fullmatch(url)
         if parts is None:
             raise ConfigurationError(
-                "The argument is neither a database URL nor a command of `tallymq relay`.",
+                problem,
                 hint="Write postgresql://USER@HOST/NAME, mysql://USER@HOST/NAME or sqlite:///FILE.",
             )
         is_file = parts[1].startswith("sqlite")

@@ -17,6 +17,7 @@ from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
+from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
@@ -56,6 +57,7 @@ class Administration:
         add(self.groups.filter_claims)
         add(TopicAdmin(cluster, authorizer, draining, spread_queues=settings.spread_queues))
         add(ReplayAdmin(cluster))
+        add(ReconciliationAdmin(cluster))
         add(DeadLetterAdmin(cluster))
         add(DelayedAdmin(cluster, authorizer))
         add(TransactionAdmin(cluster, authorizer, checks))

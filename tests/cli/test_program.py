@@ -30,6 +30,7 @@ COMMANDS = {
     "acl": {"grant", "revoke", "list"},
     "auth": {"enable", "disable", "status", "whoami", "can-i", "recover"},
     "audit": {"list"},
+    "inbox": {"prune"},
     "relay": {"run", "status", "retry"},
     "mirror": {"create", "list", "show", "delete"},
     "tenant": {"create", "update", "list", "show", "usage", "delete", "defaults"},
@@ -55,7 +56,7 @@ def command_lines(command: click.Command, words: tuple[str, ...] = ()) -> Iterat
 
 def test_the_commands_are_those_that_are_promised() -> None:
     found = {name: set(getattr(noun, "commands", {})) for name, noun in root.commands.items()}
-    alone = ("bench", "plan", "migrate", "certs", "explain", "completion", "worker")
+    alone = ("bench", "plan", "migrate", "certs", "explain", "completion", "worker", "reconcile")
     assert found == {**COMMANDS, **{name: set() for name in alone}}
 
 

@@ -184,7 +184,7 @@ def test_a_field_states_its_unit_and_its_limits(name: str) -> None:
     else:
         assert 0 <= each.low <= each.high <= FRAME_BYTES_MAX
     promised = unit_by_name(field.descriptor.name)
-    assert promised in (None, each.unit) or name.endswith((".request_id", ".key_id")), (
+    assert promised in (None, each.unit) or name.endswith((".request_id", ".key_id", ".topic_id")), (
         f"{name} is called as {promised} and says {each.unit}"
     )
 
@@ -213,6 +213,7 @@ def requested() -> set[str]:
 
 REQUESTED = requested()
 LIST_MAX = {
+    "RedeliverMessagesRequest.offsets": validation.LIMIT_MAX,
     "Record.keys": batches.SEARCH_KEYS_MAX, "Record.headers": batches.HEADERS_MAX,
     "RecordBatch.records": validation.RECORDS_MAX, "BatchHeader.record_lengths": validation.RECORDS_MAX,
     "BatchHeader.delivery_times_ms": validation.RECORDS_MAX, "PublishRequest.batches": batches.BATCHES_MAX,
@@ -344,6 +345,8 @@ RANGES = {
     "ResetGroupRequest.time_ms": (0, validation.TIME_MS_MAX),
     "ListAuditRecordsRequest.since_time_ms": (0, validation.TIME_MS_MAX),
     "ListAuditRecordsRequest.limit": (0, validation.LIMIT_MAX),
+    "ScanGroupRequest.since_time_ms": (0, validation.TIME_MS_MAX),
+    "RedeliverMessagesRequest.offsets": (0, (1 << 63) - 1),
     "FindMessagesRequest.since_time_ms": (0, validation.TIME_MS_MAX),
     "FindMessagesRequest.records_max": (0, validation.LIMIT_MAX),
     "SubscribeStart.start_at_time_ms": (0, validation.TIME_MS_MAX),

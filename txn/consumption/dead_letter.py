@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.consumption.in_flight import span, spanning
 from tallymq.txn.consumption.removal import DEAD_LETTERS
@@ -31,6 +32,7 @@ def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Rejecti
     if cursor is None or not cursor.dead_letters:
         return DeadLettersDropped(0, 0, complete=True)
     wanted, gone, dropped = max(command.limit, 1), 0, 0
+    ranges = cursor.unhandled
     start = keys.dead_key(cursor_id, 0)
     for key, dead in draft.range(start, keys.end_of(start[:-8]), wanted, DeadState):
         if dead.time_ms > command.until_ms:
@@ -38,9 +40,10 @@ def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Rejecti
         DEAD_LETTERS.remove(draft, key, dead)
         gone += 1
         dropped += bits.unpack(dead.outstanding).bit_count()
+        ranges = unhandled.added(ranges, unhandled.runs_of(dead.first_offset, bits.unpack(dead.outstanding)))
     left = cursor.dead_letters - dropped
     if dropped:
-        draft.put(keys.cursor_key(cursor_id), replace(cursor, dead_letters=left))
+        draft.put(keys.cursor_key(cursor_id), replace(cursor, dead_letters=left, unhandled=ranges))
     return DeadLettersDropped(dropped, left, complete=gone < wanted or left == 0)
 
 

@@ -105,6 +105,23 @@ def watermark_of(draft: Draft, cursor_id: bytes, cursor: CursorState) -> int:
     return first[0][1].first_offset if first else cursor.next_offset
 
 
+def unfinished_bits(draft: Draft, cursor_id: bytes, cursor: CursorState, start: int, end: int) -> int:
+    """Return the offsets in [start, end) that are in flight or were never leased, as bits counted from `start`."""
+    unleased = bits.full(end - start) & ~bits.full(min(max(cursor.next_offset, start), end) - start)
+    if not has_in_flight(cursor):
+        return unleased
+    return unleased | spanned_bits(overlapping(draft, cursor_id, start, end), start, end)
+
+
+def spanned_bits(found: Iterator[tuple[int, Spanning]], start: int, end: int) -> int:
+    """Return the outstanding offsets of values from `spanning` within [start, end), as bits counted from `start`."""
+    union = 0
+    for _, each in found:
+        outstanding, shift = bits.unpack(each.outstanding), each.first_offset - start
+        union |= outstanding << shift if shift >= 0 else outstanding >> -shift
+    return union & bits.full(end - start)
+
+
 def within(in_flight: InFlightRange, start: int, end: int) -> int:
     """Return the range's outstanding bits at offsets [start, end), counted from its first offset."""
     outstanding = bits.unpack(in_flight.outstanding)

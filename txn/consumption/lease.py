@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import failover, growth, key_lock
+from tallymq.txn.consumption import failover, growth, key_lock, unhandled
 from tallymq.txn.consumption.group import on_topic, present
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import (
@@ -144,6 +144,8 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:
     cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
     known = draft.get(keys.cursor_key(cursor_id), CursorState)
     cursor = _new_cursor(draft, command, group, queue, command.queue) if known is None else known
+    is_unfiltered = not group.options and cursor.filter_id == unhandled.NO_FILTER
+    cursor = cursor if is_unfiltered else unhandled.under_filter(cursor, group)
     is_blocked = queue.split is not None and growth.is_blocked(draft, command.topic, cursor_id, queue)
     if is_blocked or cursor.clearing_from or (group.options and is_paused(group, command.topic)):
         # A new group still gets its position, so that it misses nothing meanwhile.
@@ -214,6 +216,7 @@ def _new_cursor(
     if command.start_at_ms:
         start = offset_at(draft, keys.queue_id_of(queue.topic_id, number), queue, command.start_at_ms)
     cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
+    cursor = unhandled.under_filter(cursor, group)
     if queue.ordered_by_key or group.deletion or versioning.known(draft) >= MONOTONIC_TOKENS_VERSION:
         # A token from a deleted group or topic must not be valid for its successor.
         return replace(cursor, lease_last=key_lock.first_token(draft.stamped_ms))

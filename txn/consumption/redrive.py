@@ -1,4 +1,4 @@
-"""Redriving and deleting selected dead letters.
+"""Redriving and deleting selected dead letters, and redelivering finished messages in the same way.
 
 A redrive appends a dead letter's record to the queue again, in an entry that is marked for its group. The message keeps
 its id and body. Its new offset puts it behind its key's other messages, with fresh attempts and a later lease token,
@@ -15,17 +15,18 @@ from itertools import groupby
 
 from msgspec.structs import replace
 
+from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.dead_letter import record_at, reduce
 from tallymq.txn.consumption.group import find_cursor
-from tallymq.txn.consumption.in_flight import spanning
+from tallymq.txn.consumption.in_flight import entries_at, spanned_bits, spanning, unfinished_bits
 from tallymq.txn.consumption.replay_epoch import epoch_at
 from tallymq.txn.messages import hold_queue
 from tallymq.txn.messages.queue import append
 from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import bits, keys
-from tallymq.txn.model.commands import DiscardDeadLetters, RedriveDeadLetters
+from tallymq.txn.model.commands import DiscardDeadLetters, Redeliver, RedriveDeadLetters
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.outcomes import DeadLettersRemoved, Rejection
+from tallymq.txn.model.outcomes import DeadLettersRemoved, Redelivered, Rejection
 from tallymq.txn.model.state import CursorState, DeadState, QueueEntry, QueueState, Redrive
 
 _Removed = Callable[[int, CursorState, QueueEntry, list[int]], None]
@@ -46,17 +47,67 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
     hashes = dict(zip(command.offsets, command.key_hashes, strict=False))
 
     def requeue(group_number: int, cursor: CursorState, entry: QueueEntry, removed: list[int]) -> None:
-        earlier = 0 if entry.redrive is None else entry.redrive.replay_epoch
-        for epoch, members in groupby(removed, lambda offset: epoch_at(cursor.epochs, offset) or earlier):
-            offsets = list(members)
-            records = bits.of([record_at(entry, offset) for offset in offsets])
-            packed = hold_queue.pack([hashes[offset] for offset in offsets]) if is_ordered else b""
-            mark = Redrive(group_number, command.run, epoch)
-            append(draft, command.topic, command.queue, entry.source, records, packed, mark)
+        _append_again(draft, command, group_number, cursor, entry, removed, hashes if is_ordered else None)
 
     # Messages that were committed earlier in this entry come first.
     append_visible(draft)
     return _remove(draft, command, requeue)
+
+
+def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
+    """Append finished messages to their queue again, in offset order. Other offsets are passed over."""
+    append_visible(draft)
+    found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
+    if isinstance(found, Rejection):
+        return found
+    group, queue, cursor_id, cursor = found
+    if cursor is None:
+        return Redelivered(0)
+    offsets = sorted({each for each in command.offsets if queue.first_offset <= each < cursor.next_offset})
+    count = done = 0
+    while done < len(offsets):
+        start, entry = offsets[done], next(entries_at(draft, cursor_id[:12], offsets[done]))
+        named = offsets[done : (done := bisect_left(offsets, entry.first_offset + entry.count))]
+        if entry.redrive is not None and entry.redrive.group_number != group.number:
+            continue
+        end = named[-1] + 1
+        open_ = unfinished_bits(draft, cursor_id, cursor, start, end) | dead_bits(draft, cursor_id, cursor, start, end)
+        finished = [each for each in named if not open_ >> each - start & 1]
+        hashes = {each: _hash_at(entry, each) for each in finished} if queue.ordered_by_key else None
+        _append_again(draft, command, group.number, cursor, entry, finished, hashes)
+        count += len(finished)
+    return Redelivered(count)
+
+
+def dead_bits(draft: Draft, cursor_id: bytes, cursor: CursorState, start: int, end: int) -> int:
+    """Return the dead letters among the offsets [start, end), as bits counted from `start`."""
+    if not cursor.dead_letters:
+        return 0
+    return spanned_bits(spanning(draft, keys.dead_key(cursor_id, start), end, DeadState), start, end)
+
+
+def _append_again(
+    draft: Draft,
+    command: Redeliver | RedriveDeadLetters,
+    group_number: int,
+    cursor: CursorState,
+    entry: QueueEntry,
+    named: list[int],
+    hashes: dict[int, int] | None,
+) -> None:
+    """Append some offsets of an entry for one group. On a key-ordered queue, `hashes` has the key hash of each."""
+    earlier = 0 if entry.redrive is None else entry.redrive.replay_epoch
+    for epoch, members in groupby(named, lambda offset: epoch_at(cursor.epochs, offset) or earlier):
+        offsets = list(members)
+        records = bits.of([record_at(entry, offset) for offset in offsets])
+        packed = b"" if hashes is None else hold_queue.pack([hashes[offset] for offset in offsets])
+        mark = Redrive(group_number, command.run, epoch)
+        append(draft, command.topic, command.queue, entry.source, records, packed, mark)
+
+
+def _hash_at(entry: QueueEntry, offset: int) -> int:
+    place = 8 * (offset - entry.first_offset)
+    return int.from_bytes(entry.key_hashes[place : place + 8], "big")
 
 
 def _remove(
@@ -69,6 +120,7 @@ def _remove(
     if cursor is None or not cursor.dead_letters:
         return DeadLettersRemoved(0)
     offsets, count, done = sorted(set(command.offsets)), 0, 0
+    gone: list[tuple[int, int]] = []
     while done < len(offsets):
         # Seek each next offset: a range over all of them could pass any number of dead letters that stay.
         offset = offsets[done]
@@ -81,6 +133,10 @@ def _remove(
                 kept = letters ^ bits.of(each - dead.first_offset for each in taken)
                 reduce(draft, keys.dead_key(cursor_id, last_offset), dead, kept)
                 count += len(taken)
+                gone += [(each, each + 1) for each in taken]
     if count:
-        draft.put(keys.cursor_key(cursor_id), replace(cursor, dead_letters=cursor.dead_letters - count))
+        # A redriven message's fate is that of its new offset.
+        ranges = unhandled.added(cursor.unhandled, gone if isinstance(command, DiscardDeadLetters) else ())
+        cursor = replace(cursor, dead_letters=cursor.dead_letters - count, unhandled=ranges)
+        draft.put(keys.cursor_key(cursor_id), cursor)
     return DeadLettersRemoved(count)

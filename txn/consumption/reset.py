@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import dead_letter, growth, key_lock, removal
+from tallymq.txn.consumption import dead_letter, growth, key_lock, removal, unhandled
 from tallymq.txn.consumption.group import present
-from tallymq.txn.consumption.in_flight import has_in_flight
+from tallymq.txn.consumption.in_flight import has_in_flight, watermark_of
 from tallymq.txn.consumption.replay_epoch import with_epoch
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, keys
@@ -51,6 +51,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
         lease_at_reset=token,
         clearing_from=keys.in_flight_key(cursor_id, 0) if has_in_flight(old) or old.clearing_from else first_dead,
         epochs=with_epoch(old.epochs, queue, offset, command.reset_ms) if command.reapply else old.epochs,
+        unhandled=unhandled.after_reset(old.unhandled, watermark_of(draft, cursor_id, old), offset),
     )
     _clear(draft, cursor_id, cursor, max(command.limit, 1))
     growth.wake_descendants(draft, cursor_id, cursor, queue, 0)

@@ -757,6 +757,17 @@ class RedriveDeadLetters(BaseCommand, frozen=True, tag=64):
     run: int
 
 
+class Redeliver(BaseCommand, frozen=True, tag=66):
+    """Any shard: append messages that a group has finished to the queue again, for this group only."""
+
+    group: str
+    topic: str
+    topic_id: int
+    queue: int
+    offsets: tuple[int, ...]
+    run: int
+
+
 # Topics and queues
 
 
@@ -1107,6 +1118,7 @@ Command = (
     | CancelDelayed
     | DiscardDeadLetters
     | RedriveDeadLetters
+    | Redeliver
     | DropDeadLetters
     | CompactDeadLetters
     | CountUsage
@@ -1192,6 +1204,7 @@ _SINCE: dict[type[Struct], int] = {
     CountUsage: MACHINE_VERSION_12,
     DeleteMqttSession: MACHINE_VERSION_12,
     RedriveDeadLetters: MACHINE_VERSION_11,
+    Redeliver: MACHINE_VERSION_12,
     DiscardDeadLetters: MACHINE_VERSION_11,
     CancelDelayed: MACHINE_VERSION_11,
     UpdateTopic: MACHINE_VERSION_11,

@@ -248,6 +248,12 @@ class DeadLettersRemoved(Struct, frozen=True):
     count: int
 
 
+class Redelivered(Struct, frozen=True):
+    """How many of the command's offsets were finished, and are now in the queue again."""
+
+    count: int
+
+
 class QueueTrimmed(Struct, frozen=True):
     """The queue's new first offset, and the number of batches removed.
 
@@ -305,6 +311,7 @@ Result = (
     | GroupDropped
     | DeadLettersDropped
     | DeadLettersRemoved
+    | Redelivered
     | QueueTrimmed
     | OperationBegun
     | MqttSessionOpened

@@ -375,6 +375,9 @@ class CursorState(Struct, frozen=True):
     `reset_ms` identifies the last reset, which ended leases with tokens up to `lease_at_reset`. While `clearing_from`
     is set, the state from before that reset is being removed, resuming at that key. `epochs` holds (offset, epoch)
     pairs in ascending order: the replay epoch of the messages from that offset up to the next pair.
+
+    `unhandled` has the ranges of offsets that may have been finished without being handled, and `filter_id` identifies
+    the filter under which the others were passed; see `consumption.unhandled`.
     """
 
     group: str
@@ -391,6 +394,8 @@ class CursorState(Struct, frozen=True):
     lease_at_reset: int = 0
     clearing_from: bytes = b""
     epochs: tuple[tuple[int, int], ...] = ()
+    unhandled: tuple[tuple[int, int], ...] = ()
+    filter_id: int = 0
 
 
 class InFlightRange(Struct, frozen=True):

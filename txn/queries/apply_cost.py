@@ -40,6 +40,7 @@ from tallymq.txn.model.commands import (
     NegativeAcknowledge,
     OpenMqttSession,
     RecordChecks,
+    Redeliver,
     RedriveDeadLetters,
     Release,
     ResetQueue,
@@ -79,6 +80,7 @@ LeaseCommand = Acknowledge | NegativeAcknowledge | Extend | Release
 _STATED_COSTS: dict[type[Any], Callable[[Any], int]] = {
     DropDeadLetters: lambda command: command.limit,
     DiscardDeadLetters: lambda command: 2 * len(command.offsets),
+    Redeliver: lambda command: 8 * len(command.offsets),
     RedriveDeadLetters: lambda command: 4 * len(command.offsets),
     CompactDeadLetters: lambda command: 4 * len(command.batches),
     CountUsage: lambda command: 2 * command.limit,

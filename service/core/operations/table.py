@@ -13,6 +13,7 @@ from tallymq.service.core.admin.cluster.nodes import NodeAdmin
 from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
 from tallymq.service.core.admin.groups.handlers import GroupAdmin, may_put_group, may_update_group
+from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin, may_create_topic
@@ -136,6 +137,14 @@ OPERATIONS = Table({
         Operation("admin.dead_letters.remove", DeadLetterAdmin.remove, SHARD,
                   both(may(ADMINISTER, "consumer_group", "selection.group"), may(DESCRIBE, "topic", "selection.topic")),
                   audit=_REMOVE_DEAD_LETTERS),
+    ),
+    ReconciliationAdmin: (
+        Operation("admin.reconciliation.scan_group", ReconciliationAdmin.scan_group, SHARD,
+                  both(may(DESCRIBE, "consumer_group", "scan.group"), may(BROWSE, "topic", "scan.topic")), retry=True),
+        Operation("admin.reconciliation.redeliver_messages", ReconciliationAdmin.redeliver_messages, SHARD,
+                  both(may(ADMINISTER, "consumer_group", "redelivery.group"),
+                       may(DESCRIBE, "topic", "redelivery.topic")),
+                  audit=Audit("consumer_group", "group")),
     ),
     ReplayAdmin: (
         Operation("admin.replay.reset_group", ReplayAdmin.reset_group, METADATA,

@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import frames_pb2
-from tallymq.proto.broker_logic import dead_letters, delayed, quotas, resets
+from tallymq.proto.broker_logic import dead_letters, delayed, quotas, reconciliation, resets
 from tallymq.proto.broker_logic.encoding import delivery_message, transaction_message
 from tallymq.proto.broker_logic.group_options import update_of
 from tallymq.proto.broker_logic.groups import GroupSettings, group_message, settings_message, settings_of
@@ -26,6 +26,7 @@ from tallymq.service.core.admin.cluster.nodes import NodeAdmin
 from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
+from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
@@ -124,6 +125,17 @@ class Admin(AccessHandlers):
         self, request: pb.FindMessagesRequest, principal: Principal
     ) -> frames_pb2.FindMessagesReply:
         return found_reply(await self._call(ReplayAdmin.find_messages, principal, search_of(request)))
+
+    async def scan_group(self, request: pb.ScanGroupRequest, principal: Principal) -> pb.ScanGroupReply:
+        scanned = await self._call(ReconciliationAdmin.scan_group, principal, reconciliation.scan_of(request))
+        return reconciliation.scanned_reply(scanned)
+
+    async def redeliver_messages(
+        self, request: pb.RedeliverMessagesRequest, principal: Principal
+    ) -> pb.RedeliverMessagesReply:
+        redelivery = reconciliation.redelivery_of(request)
+        count = await self._call(ReconciliationAdmin.redeliver_messages, principal, redelivery)
+        return pb.RedeliverMessagesReply(count=count)
 
     async def list_groups(self, request: pb.ListGroupsRequest, principal: Principal) -> pb.ListGroupsReply:
         found = await self._call(GroupAdmin.list_groups, principal, request.after, request.limit)

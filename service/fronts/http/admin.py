@@ -132,6 +132,8 @@ ADMIN_ROUTES = (
     _route("GET /v1/topics/{topic}/groups/{group}/dead-letters/messages", "BrowseDeadLetters"),
     _route("POST /v1/topics/{topic}/groups/{group}/dead-letters/redrive", "RedriveDeadLetters"),
     _route("POST /v1/topics/{topic}/groups/{group}/dead-letters/discard", "DiscardDeadLetters"),
+    _route("GET /v1/topics/{topic}/groups/{group}/queues/{queue}/messages", "ScanGroup"),
+    _route("POST /v1/topics/{topic}/groups/{group}/queues/{queue}/redeliver", "RedeliverMessages"),
     _route("GET /v1/transactions", "ListTransactions"),
     _route("GET /v1/transactions/{transaction_id}", "GetTransaction"),
     _route("POST /v1/transactions/{transaction_id}/check", "CheckTransaction"),

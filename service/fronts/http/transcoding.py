@@ -147,9 +147,9 @@ def _value_to_json(field: Descriptor, value: Any) -> object:  # noqa: ANN401 - d
 
 def _request_field_type(field: Descriptor) -> Any:  # noqa: ANN401 - a type
     if field.is_repeated:
-        if field.type == field.TYPE_STRING:
-            return list[str]
-        assert field.message_type is not None, "the lists of requests hold strings or messages"
+        if field.type in (field.TYPE_STRING, field.TYPE_UINT64):
+            return list[_REQUEST_SCALARS[field.cpp_type]]  # type: ignore[valid-type]
+        assert field.message_type is not None, "the lists of requests hold strings, offsets or messages"
         return list[_nested_request_type(field.message_type)]  # type: ignore[misc]
     if field.message_type is not None:
         return _nested_request_type(field.message_type) | UnsetType

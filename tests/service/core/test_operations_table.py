@@ -21,6 +21,7 @@ from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame
+from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan
 from tallymq.proto.broker_logic.resets import ResetRequest
 from tallymq.proto.broker_logic.search import Search
 from tallymq.proto.broker_logic.topics import TopicChanges
@@ -64,6 +65,8 @@ ARGUMENTS = {
     "ReadOptions": ReadOptions(""),
     "ResetRequest": ResetRequest("", ""),
     "RetainMqttMessage": SimpleNamespace(topic=""),
+    "Redelivery": Redelivery("", "", 0, 0, ()),
+    "Scan": Scan("", ""),
     "Search": Search(""),
     "Selection": Selection("", ""),
     "TopicChanges": TopicChanges(),

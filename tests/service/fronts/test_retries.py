@@ -24,7 +24,7 @@ from tests.service.fronts.http.client import Http, http_node
 from tests.service.fronts.rocketmq import support as rocketmq
 from tests.service.running import SECONDS, batch, bodies, error_info
 
-READS = ("Get", "List", "Browse", "Find", "Read", "Route", "Checks")
+READS = ("Get", "List", "Browse", "Find", "Scan", "Read", "Route", "Checks")
 HARMLESS = """
     Ack Acknowledge AddGrants AddUserKey BeginBackup Cancel CancelMessage CancelOperation CheckTransaction ClaimFilter
     Commit ConfirmBackup CreateMirror CreateTenant CreateTopic CreateUser CreateWebhook DecideTransaction DeleteGroup

@@ -190,6 +190,8 @@ RESOURCES = (
     Row("Admin.ListDeadLetters", group("describe") + topic("describe"), position),
     Row("Admin.DeleteDeadLetters", DEAD_LETTERS, lambda n: position(n) | {"queue": 0}),
     Row("Admin.BrowseDeadLetters", group("describe") + topic("consume"), position),
+    Row("Admin.ScanGroup", group("describe") + topic("consume"), lambda n: position(n) | {"queue": 0}),
+    Row("Admin.RedeliverMessages", DEAD_LETTERS, lambda n: position(n) | {"queue": 0, "offsets": [0]}),
     Row("Admin.RedriveDeadLetters", DEAD_LETTERS, position),
     Row("Admin.DiscardDeadLetters", DEAD_LETTERS, position),
     Row("Admin.ListTransactions", ()),

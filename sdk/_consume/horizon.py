@@ -1,0 +1,59 @@
+"""Keeps a message from being applied again after its inbox row was pruned."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from tallymq._consume.key_locks import SplitBatch
+from tallymq.databases import pruning
+from tallymq.databases.steps import Plain, now_ms
+from tallymq.types import Message, Reject
+
+log = logging.getLogger("tallymq")
+
+YOUNG_MS = 10_000
+"""A message younger than this needs no check, because rows are kept for much longer."""
+WARN_MS = 60_000
+REASON = "inbox pruned: it may have been applied before. A redrive applies it anyway"
+
+
+class Pruned(Reject):
+    """The inbox cannot tell whether the message was handled. It becomes a dead letter."""
+
+
+class Horizon:
+    """One worker's view of how far the inbox of its group and topic was pruned."""
+
+    def __init__(self, group: str, topic: str) -> None:
+        self._group = group
+        self._topic = topic
+        self._before_ms: dict[int, int] = {}
+        self._read_ms = self._warned_ms = 0
+
+    def check(self, dialect: str, messages: Sequence[Message], claimed_ms: int) -> Plain:
+        """Run after a claim that began at `claimed_ms` and found no rows. Raises Pruned, or SplitBatch for a batch."""
+        for message in messages:
+            # A replay epoch is the time of its reset, and has rows of its own.
+            time_ms = max(round(message.visible_time.timestamp() * 1000), message.replay_epoch)
+            if time_ms > claimed_ms - YOUNG_MS:
+                continue
+            if not 0 <= now_ms() - self._read_ms < pruning.HORIZON_CACHED_MS and self._read_ms != claimed_ms:
+                self._before_ms = yield from pruning.horizons(dialect, self._group, self._topic)
+                self._read_ms = claimed_ms
+            if time_ms < self._before_ms.get(message.queue, 0):
+                if len(messages) > 1:
+                    raise SplitBatch
+                self._warn(message, claimed_ms)
+                raise Pruned(REASON)
+
+    def _warn(self, message: Message, time_ms: int) -> None:
+        if time_ms >= self._warned_ms + WARN_MS:
+            self._warned_ms = time_ms
+            log.warning(
+                "Group %s got messages of %s, such as %s, from before its inbox was pruned. They may have been "
+                'applied, so they become dead letters with the reason "inbox pruned"',
+                self._group,
+                self._topic,
+                message.id,
+            )

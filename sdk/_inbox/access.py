@@ -1,0 +1,96 @@
+"""The service and the inbox's database, as pruning and reconciliation use them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import Protocol, TypeVar
+
+from google.protobuf.message import Message as Protobuf
+
+from tallymq._base.backoff import backoff_s
+from tallymq._base.threads import DaemonThreads
+from tallymq._transport.channel import Reply
+from tallymq.databases.checker import Checker, Make
+from tallymq.databases.sources import Source, source_of
+from tallymq.databases.tables import is_missing_table, is_refusal
+from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
+
+Result = TypeVar("Result")
+
+RETRIES_MAX = 2
+PAUSE_S_MIN, PAUSE_S_MAX = 0.2, 1.0
+CLOSE_S = 2.0
+END = (1 << 64) - 1
+"""An offset beyond every queue."""
+
+
+class Call(Protocol):
+    """Makes the administrative call that a request is named after."""
+
+    def __call__(self, request: Protobuf, reply_type: type[Reply], /) -> Awaitable[Reply]:
+        """Return the reply. Raises TallyError."""
+
+
+class Database:
+    """One connection of its own, for steps that may be repeated."""
+
+    def __init__(self, source: Source) -> None:
+        self._checker = Checker(source, DaemonThreads(1, "tallymq-inbox"), keeps_connection=True)
+
+    async def run(self, make: Make[Result]) -> Result:
+        """Run steps, again after a lock timeout or a lost connection. Raises ConfigurationError, Unavailable."""
+        for retry in range(RETRIES_MAX):
+            try:
+                return await self._run(make)
+            except Unavailable:
+                await asyncio.sleep(backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX))
+        return await self._run(make)
+
+    async def _run(self, make: Make[Result]) -> Result:
+        with explained("The inbox's database"):
+            return await self._checker.run_in_time(make)
+
+    async def close(self) -> None:
+        """Close the connection, unless it hangs."""
+        await asyncio.wait([asyncio.ensure_future(self._checker.close())], timeout=CLOSE_S)
+
+
+@asynccontextmanager
+async def opened(where: object) -> AsyncIterator[Database]:
+    """Open the database of an `inbox` argument. Raises ConfigurationError."""
+    database = Database(own_source(where))
+    try:
+        yield database
+    finally:
+        await database.close()
+
+
+def own_source(where: object) -> Source:
+    """Return a source of connections outside the application's pool. Raises ConfigurationError."""
+    source = source_of(where)
+    if not source.gives_sessions:
+        return source.unpooled
+    # Making a session does not connect.
+    if (engine := getattr(source.open(), "bind", None)) is None:
+        raise ConfigurationError("The session maker is bound to no single engine.", hint="Give it bind=engine.")
+    return source_of(engine).unpooled
+
+
+@contextmanager
+def explained(what: str) -> Iterator[None]:
+    """Turn a driver's error into ConfigurationError or Unavailable."""
+    try:
+        yield
+    except TallyError:
+        raise
+    except Exception as error:
+        problem = str(error).partition("\n")[0] or type(error).__name__
+        if is_missing_table(error):
+            hint = "TallyMQ's own tables are made by the SQL that `tallymq migrate` prints."
+            raise ConfigurationError(f"{what} lacks a table: {problem}", hint=hint) from error
+        if is_refusal(error):
+            hint = "Use the primary, and grant SELECT, INSERT, UPDATE and DELETE on the tables tallymq_*."
+            raise ConfigurationError(f"{what} refuses: {problem}", hint=hint) from error
+        raise Unavailable(f"{what} cannot be used: {problem}", hint="Is it running, and is the URL right?") from error

@@ -1,0 +1,163 @@
+"""Deletes the old inbox rows of one group and topic.
+
+The horizon is committed first, and consumers check it (`tallymq._consume.horizon`). So nothing is applied twice even if
+two pruners overlap, or the group is reset meanwhile. The lease only saves work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import time
+from functools import partial
+from typing import NamedTuple
+
+from tallymq._inbox.access import END, Call, Database
+from tallymq.databases import pruning
+from tallymq.databases.schema import IDS_MAX
+from tallymq.exceptions import TallyError
+from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.headers import inbox_id
+
+SPARED_MAX = 100_000
+"""The most dead letters and redriven messages whose rows a pass can spare."""
+RENEW_S = pruning.LEASE_MS / 1000 / 4
+BUSY = "another process is pruning it"
+TOO_MANY = f"the group has more than {SPARED_MAX:,} dead letters or redriven messages on it"
+
+
+class Bound(NamedTuple):
+    """A queue's horizon, its first offset from then on, and its end."""
+
+    before_ms: int
+    before_offset: int
+    end_offset: int
+
+    def covers(self, row: pruning.Row) -> bool:
+        """Return whether a row may go. One beyond the end is from an earlier topic, another site or a lost epoch."""
+        return row.created_ms < self.before_ms and not self.before_offset <= row.offset < self.end_offset
+
+
+class Skipped(Exception):
+    """The topic is not pruned now. The argument says why."""
+
+
+class Pruner:
+    """One pass over the rows of a group and topic. Its methods raise TallyError and Skipped."""
+
+    def __init__(self, call: Call, database: Database, group: str, topic: str, keep_ms: int) -> None:
+        self._call, self._database, self._keep_ms = call, database, keep_ms
+        self._group, self._topic = group, topic
+        self._owner = secrets.token_hex(16)
+        self._renewed_s = 0.0
+        self._spared_ids: set[str] = set()
+        self._spared_places: set[tuple[int, int]] = set()
+        self.bounds: dict[int, Bound] = {}
+        self.deleted = 0
+
+    async def count(self) -> None:
+        """Count what `prune` would delete. It writes nothing."""
+        await self._plan()
+        await self._walk(dry_run=True)
+
+    async def prune(self, every_ms: int = 0) -> None:
+        """Delete the rows, unless a pass has finished within `every_ms`."""
+        await self._take_lease(every_ms)
+        is_finished = False
+        try:
+            await self._plan()
+            for queue, bound in self.bounds.items():
+                await self._advance(queue, bound)
+            await self._walk(dry_run=False)
+            is_finished = True
+        finally:
+            end = partial(pruning.end_lease, group=self._group, topic=self._topic, owner=self._owner)
+            with contextlib.suppress(TallyError, TimeoutError):
+                async with asyncio.timeout(pruning.GRACE_S + 1):
+                    await self._database.run(partial(end, is_finished=is_finished))
+
+    async def _take_lease(self, every_ms: int) -> None:
+        self._renewed_s = time.monotonic()
+        arguments = (self._group, self._topic, self._owner, every_ms)
+        if not await self._database.run(lambda dialect: pruning.take_lease(dialect, *arguments)):
+            raise Skipped(BUSY)
+
+    async def _advance(self, queue: int, bound: Bound) -> None:
+        arguments = (self._group, self._topic, queue, bound.before_ms, bound.before_offset)
+        await self._database.run(lambda dialect: pruning.advance(dialect, *arguments))
+
+    async def _plan(self) -> None:
+        """Find each queue's horizon: `keep_ms` ago by both clocks, but not past the first unfinished message."""
+        topic = (await self._call(pb.GetTopicRequest(name=self._topic), pb.GetTopicReply)).topic
+        database_ms = await self._database.run(pruning.clock_ms)
+        await self._spare_dead_letters()
+        for queue in range(len(topic.queue_shards)):
+            now = await self._scan(queue, END)
+            before_ms = max(1, min(now.floor_time_ms, min(now.time_ms, database_ms) - self._keep_ms))
+            before_offset = min((await self._scan(queue, 0, before_ms)).start_offset, now.floor_offset)
+            self.bounds[queue] = Bound(before_ms, before_offset, now.end_offset)
+            await self._spare_redriven(queue, now.floor_offset, now.redriven_until_offset)
+
+    async def _scan(self, queue: int, offset: int, since_ms: int = 0) -> pb.ScanGroupReply:
+        request = pb.ScanGroupRequest(
+            group=self._group, topic=self._topic, queue=queue, offset=offset, since_time_ms=since_ms
+        )
+        return await self._call(request, pb.ScanGroupReply)
+
+    async def _spare_dead_letters(self) -> None:
+        """A dead letter has a row if only its acknowledgements were lost. A redrive gives it a new time."""
+        request = pb.BrowseDeadLettersRequest(group=self._group, topic=self._topic, limit=1_000)
+        while True:
+            page = await self._call(request, pb.BrowseDeadLettersReply)
+            self._spare([each.message_id.hex() for each in page.dead_letters])
+            # In a replay epoch, the row has another key.
+            self._spared_places.update((each.queue, each.offset) for each in page.dead_letters)
+            if not page.next:
+                return
+            request.after = page.next
+
+    async def _spare_redriven(self, queue: int, offset: int, until: int) -> None:
+        while offset < until:
+            page = await self._scan(queue, offset)
+            self._spare([inbox_id(each.message_id.hex(), each.replay_epoch) for each in page.messages if each.redriven])
+            offset, until = page.next_offset, min(until, page.stop_offset)
+
+    def _spare(self, ids: list[str]) -> None:
+        self._spared_ids.update(ids)
+        if len(self._spared_ids) > SPARED_MAX:
+            raise Skipped(TOO_MANY)
+
+    async def _walk(self, *, dry_run: bool) -> None:
+        latest_ms, after = max(bound.before_ms for bound in self.bounds.values()), ""
+        # A queue that the topic does not have is from an earlier topic of this name.
+        other = Bound(min(bound.before_ms for bound in self.bounds.values()), 0, 0)
+        allowed_s = time.monotonic() + pruning.GRACE_S
+        while True:
+            rows, after = await self._old_rows(after, latest_ms)
+            rows = [
+                row
+                for row in rows
+                if self.bounds.get(row.queue, other).covers(row)
+                and row.message_id not in self._spared_ids
+                and (row.queue, row.offset) not in self._spared_places
+            ]
+            if dry_run:
+                self.deleted += len(rows)
+            else:
+                for start in range(0, len(rows), IDS_MAX):
+                    await asyncio.sleep(allowed_s - time.monotonic())
+                    allowed_s = await self._delete(rows[start : start + IDS_MAX])
+                if time.monotonic() >= self._renewed_s + RENEW_S:
+                    await self._take_lease(0)
+            if not after:
+                return
+
+    async def _old_rows(self, after: str, before_ms: int) -> tuple[list[pruning.Row], str]:
+        return await self._database.run(lambda _dialect: pruning.old_rows(self._group, self._topic, after, before_ms))
+
+    async def _delete(self, rows: list[pruning.Row]) -> float:
+        """Delete a batch, and return when the next may begin: handlers get the database for at least as long."""
+        began_s = time.monotonic()
+        self.deleted += await self._database.run(lambda dialect: pruning.delete(dialect, self._group, rows))
+        return 2 * time.monotonic() - began_s

@@ -1,0 +1,1 @@
+"""Reconciliation: `comparing` walks the topic, `sent` reads the sender's keys, and `ledger` holds what they find."""

@@ -1,0 +1,184 @@
+"""Walks a topic and compares each message with the group's inbox, and with the sender's keys if there are any.
+
+The order of the reads makes it exact under load. A handler commits before it acknowledges, so the inbox is asked after
+the service. A pruner commits its horizon before it deletes, so the horizons are read last. A sender commits before its
+message is visible, so its keys are read before the topic to find unsent ones, and after it to find unrecorded ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+
+from tallymq._base.tasks import stop_tasks
+from tallymq._inbox.access import END, Call, Database
+from tallymq.admin._reconcile import ledger
+from tallymq.admin._reconcile.sent import sent_keys
+from tallymq.databases import pruning, schema
+from tallymq.databases.sources import Source
+from tallymq.databases.steps import Rows, Statement, text
+from tallymq.exceptions import Unavailable
+from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.headers import inbox_id
+
+SETTLE_ROUNDS, SETTLE_S = 5, 1.0
+"""How often and how long to wait for the messages of transactions that had only just committed."""
+_FINISHED = (pb.MESSAGE_FATE_ACKNOWLEDGED, pb.MESSAGE_FATE_UNKNOWN)
+
+
+@dataclass(frozen=True)
+class Request:
+    """What to compare. `sent` is the sender's database and its query."""
+
+    group: str
+    topic: str
+    since_ms: int
+    sent: tuple[Source, str] | None
+    progress: Callable[[int, int], object] | None
+
+
+class Comparison:
+    """One reconciliation. Its methods raise TallyError."""
+
+    def __init__(self, call: Call, inbox: Database, found: ledger.Ledger, request: Request) -> None:
+        self._call, self._inbox, self._found, self._request = call, inbox, found, request
+        self._topic = pb.Topic()
+        self._offsets: dict[int, int] = {}
+        """Where each queue goes on."""
+        self._done = self._total = 0
+        self.checked = self.redelivering = 0
+        self.unread: list[tuple[int, int, int, str]] = []
+        """The ranges that were not read: queue, first offset, end and reason."""
+        self.read_from_ms = request.since_ms
+        """Every message that became visible since then was read."""
+
+    @property
+    def pending(self) -> int:
+        """The topic's messages that are stored but not visible yet."""
+        return sum(each.in_doubt + each.delayed + each.held for each in self._topic.queues)
+
+    async def run(self) -> None:
+        """Fill the ledger."""
+        group, topic = self._request.group, self._request.topic
+        await self._read_topic()
+        await self._call(pb.GetGroupRequest(name=group), pb.GetGroupReply)
+        await self._inbox.run(lambda _dialect: _present(group, ["0" * 32]))
+        for queue in range(len(self._topic.queue_shards)):
+            state = await self._scan(queue, END)
+            self._total += max(state.stop_offset - state.first_offset, 0)
+        await self._read_sent(is_late=False)
+        await self._walk()
+        for _ in range(SETTLE_ROUNDS):
+            if await self._found.has_any(ledger.UNSENT, self.read_from_ms):
+                await asyncio.sleep(SETTLE_S)
+                await self._walk()
+        if await self._found.has_any(ledger.UNRECORDED):
+            await self._read_sent(is_late=True)
+        await self._found.note_pruned(await self._inbox.run(lambda dialect: pruning.horizons(dialect, group, topic)))
+
+    async def repair(self) -> int:
+        """Deliver the lost messages again, in the order of each queue, and return how many."""
+        count, place = 0, {"group": self._request.group, "topic": self._request.topic}
+        async for rows in self._found.pages(ledger.LOST):
+            for queue, lost in groupby(rows, lambda row: row[1]):
+                offsets = [row[2] for row in lost]
+                request = pb.RedeliverMessagesRequest(**place, topic_id=self._topic.id, queue=queue, offsets=offsets)
+                count += (await self._call(request, pb.RedeliverMessagesReply)).count
+        return count
+
+    async def _read_topic(self) -> None:
+        topic = (await self._call(pb.GetTopicRequest(name=self._request.topic), pb.GetTopicReply)).topic
+        if self._topic.id not in (0, topic.id):
+            raise Unavailable(f"Topic {topic.name} was recreated during the comparison.", hint="Run it again.")
+        self._topic = topic
+
+    async def _read_sent(self, *, is_late: bool) -> None:
+        if self._request.sent is not None:
+            async for keys in sent_keys(*self._request.sent):
+                await self._found.note_sent(keys, is_late=is_late)
+
+    async def _walk(self) -> None:
+        """Compare what is new in each queue. A redriven message may move to an added queue, so those come later."""
+        queue = 0
+        while queue < len(self._topic.queue_shards):
+            async with contextlib.aclosing(self._pages(queue)) as pages:
+                async for page in pages:
+                    self._note_position(queue, page)
+                    await self._compare(queue, page.messages)
+            queue += 1
+            if queue == len(self._topic.queue_shards):
+                await self._read_topic()
+
+    async def _pages(self, queue: int) -> AsyncGenerator[pb.ScanGroupReply, None]:
+        """Yield the pages up to where the group was at first, and on past all redriven messages. It reads one ahead."""
+        page = await self._scan(queue, self._offsets.get(queue, 0))
+        stop = page.stop_offset
+        while page.next_offset < min(page.stop_offset, max(stop, page.redriven_until_offset)):
+            following = asyncio.ensure_future(self._scan(queue, page.next_offset))
+            try:
+                yield page
+                page = await following
+            finally:
+                await stop_tasks([following])
+        yield page
+        # A dead letter that was redriven while the last page was read looks acknowledged there.
+        while page.next_offset < (await self._scan(queue, END)).redriven_until_offset:
+            yield (page := await self._scan(queue, page.next_offset))
+
+    async def _scan(self, queue: int, offset: int) -> pb.ScanGroupReply:
+        request = pb.ScanGroupRequest(
+            group=self._request.group,
+            topic=self._request.topic,
+            queue=queue,
+            offset=offset,
+            since_time_ms=self._request.since_ms,
+            with_keys=self._request.sent is not None,
+        )
+        return await self._call(request, pb.ScanGroupReply)
+
+    def _note_position(self, queue: int, page: pb.ScanGroupReply) -> None:
+        asked, self._offsets[queue] = self._offsets.get(queue, 0), page.next_offset
+        if asked < page.first_offset:
+            self.unread.append((queue, asked, page.first_offset, "retention"))
+            settings = self._topic.settings
+            oldest_ms = page.messages[0].visible_time_ms if page.messages else page.time_ms
+            kept_from_ms = page.time_ms if settings.retention_bytes else page.time_ms - settings.retention_ms
+            self.read_from_ms = max(self.read_from_ms, min(oldest_ms, kept_from_ms))
+        first = max(asked, page.first_offset)
+        if first < page.start_offset:
+            self.unread.append((queue, first, page.start_offset, "since"))
+        self._done += page.next_offset - first
+        if self._request.progress is not None:
+            self._request.progress(self._done, max(self._total, self._done))
+
+    async def _compare(self, queue: int, messages: Sequence[pb.ScannedMessage]) -> None:
+        # A redriven message's last offset counts.
+        latest = {each.message_id: each for each in messages}.values()
+        missing = [each for each in latest if each.fate in _FINISHED]
+        self.checked += sum(each.fate in _FINISHED and not each.redriven for each in messages)
+        self.redelivering += sum(each.redriven and each.fate == pb.MESSAGE_FATE_UNFINISHED for each in latest)
+        missing = await self._without_row(missing, "message_id")
+        # The second copy of an outbox row was skipped, and only the first has a row under its message id.
+        missing = await self._without_row(missing, "outbox_id")
+        await self._found.note(queue, [each.message_id for each in latest if each.redriven], missing)
+        if self._request.sent is not None:
+            await self._found.match(queue, [each for each in messages if not each.redriven])
+
+    async def _without_row(self, messages: list[pb.ScannedMessage], field: str) -> list[pb.ScannedMessage]:
+        names = [inbox_id(getattr(each, field).hex(), each.replay_epoch) for each in messages]
+        if not (wanted := [name for name in names if name]):
+            return messages
+        present = await self._inbox.run(lambda _dialect: _present(self._request.group, wanted))
+        return [each for each, name in zip(messages, names, strict=True) if name not in present]
+
+
+def _present(group: str, names: Sequence[str]) -> Generator[Statement, Rows, set[str]]:
+    """Return those of these ids that have an inbox row."""
+    found: set[str] = set()
+    for start in range(0, len(names), schema.IDS_MAX):
+        rows = yield Statement(*schema.select_inbox(group, names[start : start + schema.IDS_MAX]))
+        found.update([text(row[0]) for row in rows.rows])
+    return found

@@ -1,0 +1,100 @@
+"""What a reconciliation has found so far, in a temporary SQLite file, so that memory stays constant."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from typing import Any, TypeVar
+
+from tallymq._base.threads import DaemonThreads
+from tallymq.exceptions import Unavailable
+from tallymq.proto import admin_pb2 as pb
+
+Result = TypeVar("Result")
+
+PAGE = 1_000
+_TABLES = """
+    PRAGMA journal_mode = OFF;
+    CREATE TABLE missing (id BLOB PRIMARY KEY, queue, offset, visible_ms, epoch, reason) WITHOUT ROWID;
+    CREATE TABLE sent (key BLOB PRIMARY KEY, time_ms, is_matched) WITHOUT ROWID;
+    CREATE TABLE unmatched (id BLOB, key BLOB, number, queue, offset, visible_ms, PRIMARY KEY (id, key)) WITHOUT ROWID;
+"""
+"""`missing` has the finished messages without an inbox row. `reason` is why that proves nothing, or else NULL."""
+
+LOST = "SELECT id, queue, offset, visible_ms FROM missing WHERE reason IS NULL ORDER BY queue, offset"
+UNPROVEN = (
+    "SELECT queue, MIN(offset), MAX(offset) + 1, COUNT(*), reason FROM missing WHERE reason IS NOT NULL "
+    "GROUP BY queue, reason"
+)
+UNSENT = "SELECT key, time_ms FROM sent WHERE NOT is_matched AND (time_ms IS NULL OR time_ms >= ?) ORDER BY key"
+UNRECORDED = (
+    "SELECT id, queue, offset, visible_ms, key FROM unmatched AS message WHERE number = 0 AND NOT EXISTS "
+    "(SELECT 1 FROM unmatched AS same JOIN sent USING (key) WHERE same.id = message.id) ORDER BY queue, offset"
+)
+
+
+class Ledger:
+    """Its work runs on one thread of its own. SQLite deletes the file, even if the program is killed."""
+
+    def __init__(self) -> None:
+        self._thread = DaemonThreads(1, "tallymq-reconcile")
+        self._connection = sqlite3.connect("", check_same_thread=False)
+        self._connection.executescript(_TABLES)
+
+    def close(self) -> None:
+        """Delete the file once the thread's work has ended."""
+        self._thread.submit(self._connection.close)
+        self._thread.shutdown(wait=False)
+
+    async def note(self, queue: int, redriven: Iterable[bytes], missing: Iterable[pb.ScannedMessage]) -> None:
+        """Forget the earlier offsets of redriven messages, then add those that have no row."""
+        rows = [
+            (m.message_id, queue, m.offset, m.visible_time_ms, m.replay_epoch, m.fate == pb.MESSAGE_FATE_UNKNOWN)
+            for m in missing
+        ]
+        await self._write("DELETE FROM missing WHERE id = ?", [(each,) for each in redriven])
+        await self._write("REPLACE INTO missing VALUES (?, ?, ?, ?, ?, CASE WHEN ? THEN 'skipped' END)", rows)
+
+    async def note_pruned(self, horizons: Mapping[int, int]) -> None:
+        """Excuse the messages from before each queue's horizon."""
+        sql = "UPDATE missing SET reason = 'pruned' WHERE queue = ? AND MAX(visible_ms, epoch) < ?"
+        await self._write(sql, list(horizons.items()))
+
+    async def note_sent(self, keys: Sequence[tuple[bytes, int | None]], *, is_late: bool) -> None:
+        """Add the sender's keys and times. Those that are read after the topic need no message."""
+        await self._write("INSERT OR IGNORE INTO sent VALUES (?, ?, ?)", [(*each, is_late) for each in keys])
+
+    async def match(self, queue: int, messages: Iterable[pb.ScannedMessage]) -> None:
+        """Tick off the sender's keys that these messages have, and add the messages that have none of them."""
+        listed = [(m.message_id, m.offset, m.visible_time_ms, list(m.keys)) for m in messages]
+
+        def match() -> None:
+            execute = self._connection.execute
+            for message_id, offset, visible_ms, keys in listed:
+                if not sum(execute("UPDATE sent SET is_matched = 1 WHERE key = ?", [key]).rowcount for key in keys):
+                    rows = [(message_id, key, n, queue, offset, visible_ms) for n, key in enumerate(keys or [b""])]
+                    self._connection.executemany("INSERT OR IGNORE INTO unmatched VALUES (?, ?, ?, ?, ?, ?)", rows)
+
+        await self._run(match)
+
+    async def pages(self, sql: str, *parameters: object) -> AsyncIterator[list[Any]]:
+        """Yield the rows of one of this module's queries."""
+        cursor = await self._run(lambda: self._connection.execute(sql, parameters))
+        while rows := await self._run(lambda: cursor.fetchmany(PAGE)):
+            yield rows
+
+    async def has_any(self, sql: str, *parameters: object) -> bool:
+        """Return whether such a query has a row."""
+        return bool(await self._run(lambda: self._connection.execute(f"{sql} LIMIT 1", parameters).fetchall()))
+
+    async def _write(self, sql: str, rows: Sequence[Sequence[object]]) -> None:
+        if rows:
+            await self._run(lambda: self._connection.executemany(sql, rows))
+
+    async def _run(self, work: Callable[[], Result]) -> Result:
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._thread, work)
+        except sqlite3.OperationalError as error:
+            hint = "Point TMPDIR at a disk with free space."
+            raise Unavailable(f"The temporary file cannot be written: {error}.", hint=hint) from error

@@ -1,0 +1,307 @@
+"""The methods of `tally.admin` that work on a consumer's inbox, and what they return."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Literal
+
+from google.protobuf.message import Message as Protobuf
+
+from tallymq._base import times
+from tallymq._base.records import check_name
+from tallymq._base.settings import keep_ms_of
+from tallymq._transport.channel import Reply
+from tallymq.admin._calls import Caller, check_count, operation
+from tallymq.admin._reading import result
+from tallymq.exceptions import REFUSAL_CLASSES, ClosedError, ConfigurationError
+from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.refusals import Error
+from tallymq.types import Duration, Time, utc_time
+
+if TYPE_CHECKING:
+    from tallymq._inbox.access import Call, Database
+    from tallymq.admin._reconcile.comparing import Comparison
+    from tallymq.admin._reconcile.ledger import Ledger
+
+DIFFERENCES_MAX = 1_000_000
+UnknownGroup = REFUSAL_CLASSES[Error.UNKNOWN_GROUP]
+
+
+@result
+class Difference:
+    """A place where the databases and the topic disagree.
+
+    Attributes:
+        kind: "lost": the group acknowledged the message, and the inbox has no row for it. "unsent": the sender has a
+            key that no message has. "unrecorded": the sender has none of a message's keys.
+        message_id: The message. This and its position are None for "unsent".
+        queue: Its queue.
+        offset: Its position there.
+        time: When it became visible; for "unsent", the query's second column.
+        key: The sender's key, or the message's first one. None for "lost".
+    """
+
+    kind: Literal["lost", "unsent", "unrecorded"]
+    message_id: str | None = None
+    queue: int | None = None
+    offset: int | None = None
+    time: datetime | None = None
+    key: str | None = None
+
+
+@result
+class UncheckedRange:
+    """Offsets of a queue with messages that could not be checked.
+
+    Attributes:
+        queue: The queue.
+        first_offset: The first such message.
+        end_offset: The offset after the last one.
+        messages: How many there are in the range.
+        reason: "retention" has removed them, or they are before `since`. Or they have no row, but the inbox was
+            "pruned" there, or the group may have "skipped" them: by its start, a reset, an earlier filter, or the
+            deletion of a dead letter.
+    """
+
+    queue: int
+    first_offset: int
+    end_offset: int
+    messages: int
+    reason: Literal["retention", "since", "pruned", "skipped"]
+
+
+@result
+class Reconciliation:
+    """The result of `reconcile`.
+
+    Attributes:
+        checked: The finished messages that were looked up in the inbox.
+        lost: How many of them have lost their effect.
+        repaired: How many of those were delivered again.
+        redelivering: Messages of an earlier repair or redrive that the group has not finished yet.
+        unsent: The sender's keys that no message has.
+        unrecorded: The messages that have none of the sender's keys.
+        pending: The topic's messages that are in doubt, delayed or held. Their keys count as unsent.
+        differences: The first `limit` differences.
+        unchecked: What could not be checked.
+    """
+
+    checked: int
+    lost: int
+    repaired: int
+    redelivering: int
+    unsent: int
+    unrecorded: int
+    pending: int
+    differences: tuple[Difference, ...]
+    unchecked: tuple[UncheckedRange, ...]
+
+    @property
+    def is_consistent(self) -> bool:
+        """Whether no difference was found, or all were repaired."""
+        return self.lost == self.repaired and not self.unsent and not self.unrecorded
+
+
+@result
+class InboxPruning:
+    """What `prune_inbox` did for one group and topic.
+
+    Attributes:
+        group: The consumer group.
+        topic: The topic; None if the service does not know the group.
+        deleted: The rows that were deleted, or would be.
+        before: The earliest horizon of the topic's queues. An unfinished message keeps it from advancing.
+        skipped: Why it was not pruned, or not to the end; None if it was.
+    """
+
+    group: str
+    topic: str | None
+    deleted: int = 0
+    before: datetime | None = None
+    skipped: str | None = None
+
+
+class InboxOperations(Caller):
+    """The part of `Operations` that reads and cleans inboxes. It imports the database code on use."""
+
+    @operation
+    async def reconcile(
+        self,
+        group: str,
+        topic: str,
+        *,
+        inbox: object,
+        repair: bool = False,
+        since: Time | None = None,
+        sent_query: str | None = None,
+        sent_from: object = None,
+        limit: int = 1_000,
+        on_difference: Callable[[Difference], object] | None = None,
+        progress: Callable[[int, int], object] | None = None,
+        timeout_s: float | None = None,
+    ) -> Reconciliation:
+        """Find the messages that a group has acknowledged and whose effect its database has lost.
+
+        Producers and consumers may keep running. The callbacks run on the client's event loop, and must not block.
+
+        Args:
+            group: The consumer group. All its handlers of this topic must use this inbox.
+            topic: The topic.
+            inbox: The group's database, in any form that a client's `inbox` takes.
+            repair: Deliver the lost messages again, to this group only. It is safe to repeat.
+            since: Leave out the messages that became visible earlier.
+            sent_query: A SELECT of the keys that were sent, to compare with the messages' `key` and `keys`. A second
+                column may hold the time; a key from before the messages that were read is then not reported.
+            sent_from: The database of that query: a URL, a blocking engine, or a function that connects.
+            limit: How many differences the result holds, 0 to 1,000,000. The counts cover all.
+            on_difference: Called with each difference, whatever the limit.
+            progress: Called with the offsets that were read, and their total.
+            timeout_s: Overrides the client's timeout, for each call to the service.
+
+        Returns:
+            The differences, and the ranges that could not be checked.
+
+        Raises:
+            UnknownGroup: There is no such group.
+            UnknownTopic: There is no such topic.
+            UpgradeUnfinished: A repair needs all nodes to run this version.
+
+        Example:
+            found = tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db", repair=True)
+            print(found.lost, found.repaired, found.unchecked)
+        """
+        from tallymq._inbox.access import opened, own_source
+        from tallymq.admin._reconcile.comparing import Comparison, Request
+        from tallymq.admin._reconcile.ledger import Ledger
+
+        check_count("limit", limit, 0, DIFFERENCES_MAX)
+        if bool(sent_query) != (sent_from is not None) or not isinstance(sent_query, str | None):
+            raise ConfigurationError("sent_query, which is SQL, and sent_from go together.")
+        names = check_name(group, "Consumer group"), check_name(topic, "Topic")
+        sent = (own_source(sent_from), sent_query) if sent_query else None
+        request = Request(*names, 0 if since is None else times.time_ms("since", since), sent, progress)
+        with contextlib.closing(Ledger()) as found:
+            async with opened(inbox) as database:
+                comparison = Comparison(self._calling(timeout_s), database, found, request)
+                await comparison.run()
+            return await _report(comparison, found, limit, on_difference, repair=repair)
+
+    @operation
+    async def prune_inbox(
+        self,
+        inbox: object,
+        *,
+        keep: Duration,
+        group: str | None = None,
+        topic: str | None = None,
+        dry_run: bool = False,
+        timeout_s: float | None = None,
+    ) -> list[InboxPruning]:
+        """Delete old rows of an inbox once, as `inbox_keep=` does from time to time. Consumers may keep running.
+
+        Args:
+            inbox: The database, in any form that a client's `inbox` takes.
+            keep: How long rows are kept, such as "30d"; at least a minute.
+            group: Only this consumer group. By default, all that have rows.
+            topic: Only this topic. By default, all that each group reads.
+            dry_run: Only count the rows.
+            timeout_s: Overrides the client's timeout, for each call to the service.
+
+        Returns:
+            One item for each group and topic.
+
+        Raises:
+            UnknownGroup: The service has no such group.
+            UnknownTopic: There is no such topic.
+
+        Example:
+            deleted = sum(each.deleted for each in tally.admin.prune_inbox("sqlite:///b.db", keep="30d"))
+        """
+        from tallymq._inbox.access import opened
+        from tallymq.databases import pruning
+
+        keep_ms, call, done = keep_ms_of("keep", keep), self._calling(timeout_s), list[InboxPruning]()
+        named = [] if group is None else [check_name(group, "Consumer group")]
+        if topic is not None:
+            await call(pb.GetTopicRequest(name=check_name(topic, "Topic")), pb.GetTopicReply)
+        async with opened(inbox) as database:
+            stored = [] if named else await database.run(lambda _dialect: pruning.groups())
+            for name in named + stored:
+                try:
+                    queues = (await call(pb.GetGroupRequest(name=name), pb.GetGroupReply)).group.queues
+                except UnknownGroup:
+                    if named:
+                        raise
+                    done.append(InboxPruning(group=name, topic=None, skipped="the service has no such group"))
+                    continue
+                for each in sorted({queue.topic for queue in queues if topic in (None, queue.topic)}):
+                    done.append(await _prune(call, database, name, each, keep_ms, dry_run=dry_run))
+        return done
+
+    def _calling(self, timeout_s: float | None) -> Call:
+        async def call(request: Protobuf, reply_type: type[Reply], /) -> Reply:
+            if self._engine.closed:
+                raise ClosedError("The client was closed.")
+            return await self._call(request, reply_type, timeout_s)
+
+        return call
+
+
+async def _prune(call: Call, inbox: Database, group: str, topic: str, keep_ms: int, *, dry_run: bool) -> InboxPruning:
+    from tallymq._inbox.pruning import Pruner, Skipped
+
+    pruner = Pruner(call, inbox, group, topic, keep_ms)
+    try:
+        await (pruner.count() if dry_run else pruner.prune())
+    except Skipped as error:
+        return InboxPruning(group=group, topic=topic, deleted=pruner.deleted, skipped=str(error))
+    before = utc_time(min(bound.before_ms for bound in pruner.bounds.values()))
+    return InboxPruning(group=group, topic=topic, deleted=pruner.deleted, before=before)
+
+
+async def _report(
+    comparison: Comparison, found: Ledger, limit: int, tell: Callable[[Difference], object] | None, *, repair: bool
+) -> Reconciliation:
+    from tallymq.admin._reconcile.ledger import UNPROVEN
+
+    counts, kept = Counter[str](), list[Difference]()
+    async for difference in _differences(found, comparison.read_from_ms):
+        counts[difference.kind] += 1
+        if len(kept) < limit:
+            kept.append(difference)
+        if tell is not None:
+            tell(difference)
+    ranges: list[Any] = [(queue, first, end, end - first, reason) for queue, first, end, reason in comparison.unread]
+    ranges += [row async for rows in found.pages(UNPROVEN) for row in rows]
+    return Reconciliation(
+        checked=comparison.checked,
+        lost=counts["lost"],
+        repaired=await comparison.repair() if repair else 0,
+        redelivering=comparison.redelivering,
+        unsent=counts["unsent"],
+        unrecorded=counts["unrecorded"],
+        pending=comparison.pending,
+        differences=tuple(kept),
+        unchecked=tuple(
+            UncheckedRange(queue=queue, first_offset=first, end_offset=end, messages=count, reason=reason)
+            for queue, first, end, count, reason in sorted(ranges)
+        ),
+    )
+
+
+async def _differences(found: Ledger, read_from_ms: int) -> AsyncIterator[Difference]:
+    from tallymq.admin._reconcile.ledger import LOST, UNRECORDED, UNSENT
+
+    async for rows in found.pages(LOST):
+        for id_, queue, offset, time_ms in rows:
+            yield Difference(kind="lost", message_id=id_.hex(), queue=queue, offset=offset, time=utc_time(time_ms))
+    async for rows in found.pages(UNSENT, read_from_ms):
+        for key, time_ms in rows:
+            yield Difference(kind="unsent", key=key.decode(errors="replace"), time=time_ms and utc_time(time_ms))
+    async for rows in found.pages(UNRECORDED):
+        for id_, queue, offset, time_ms, key in rows:
+            place = {"message_id": id_.hex(), "queue": queue, "offset": offset}
+            yield Difference(kind="unrecorded", time=utc_time(time_ms), key=key.decode(errors="replace"), **place)

@@ -1,0 +1,71 @@
+"""`tallymq inbox prune`: deletes old rows of a consumer's inbox."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+import click
+
+from tallymq.cli.command import Group, Run, dry_run_option, pass_run
+from tallymq.cli.failure import Failure, usage_errors
+from tallymq.cli.printer import Column, item_of
+from tallymq.cli.relay import URL_VARIABLE, url_argument
+from tallymq.cli.values import duration, valid_text
+
+if TYPE_CHECKING:
+    from tallymq.databases.sources import Source
+
+inbox = Group(name="inbox", help="Look after the inbox table in a consumer's database.")
+
+
+@contextmanager
+def database(url: str) -> Iterator[Source]:
+    """Check a database URL, and keep its password out of the block's failures."""
+    from tallymq.relay.database import Database
+
+    with usage_errors():
+        given = Database(url, problem="That is not a database URL.")
+    try:
+        yield given.source
+    except Failure as failure:
+        failure.message = given.redacted(failure.message)
+        raise
+
+
+@inbox.command(
+    examples=(
+        "tallymq inbox prune postgresql://bank@localhost/bank --keep 30d --dry-run",
+        "tallymq inbox prune sqlite:///bank.db --keep 30d --group bank-b --topic transfers",
+    )
+)
+@url_argument
+@click.option("--keep", type=duration, required=True, metavar="DURATION", help="How long rows are kept, such as 30d.")
+@click.option("--group", type=valid_text, help="Only this consumer group.  [default: all that have rows]")
+@click.option("--topic", type=valid_text, help="Only this topic.  [default: all that each group reads]")
+@dry_run_option
+@pass_run
+def prune(run: Run, urls: Sequence[str], keep: int, group: str | None, topic: str | None, dry_run: bool) -> None:
+    """Delete the old rows of finished messages, in small batches, while the consumers run.
+
+    A message that is replayed from before the pruned point becomes a dead letter, and is not applied twice. The URL may
+    be in TALLYMQ_DATABASE_URL instead, which keeps its password out of the process list.
+    """
+    urls = urls or [os.environ.get(URL_VARIABLE, "")]
+    if len(urls) > 1 or not urls[0]:
+        raise click.UsageError(f"Give one database URL, or set {URL_VARIABLE}.")
+    with database(urls[0]) as source:
+        done = run.reader.prune_inbox(
+            source, keep=timedelta(milliseconds=keep), group=group, topic=topic, dry_run=dry_run
+        )
+    columns = (
+        Column("GROUP", "group"),
+        Column("TOPIC", "topic"),
+        Column("WOULD DELETE" if dry_run else "DELETED", "deleted", right=True),
+        Column("BEFORE", "before"),
+        Column("SKIPPED", "skipped"),
+    )
+    run.printer.list([item_of(each, dry_run=dry_run) for each in done], columns, "The inbox has nothing to prune.")

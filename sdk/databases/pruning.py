@@ -1,0 +1,152 @@
+"""The SQL of pruning the inbox: the horizon of each queue, the pruner's lease, and the deletion.
+
+A queue's *horizon* is a time. The group had finished every message that became visible before it, and their rows may be
+gone. It is a time and not an offset, because offsets start over in a recreated topic and are reused after a restore.
+
+The rows are found by walking the primary key. An index on offsets would slow every handler's transaction, and building
+it on a large table would block them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from typing import NamedTuple
+
+from tallymq.databases import schema
+from tallymq.databases.steps import Plain, Rows, Statement, begin, number, text
+
+HORIZON_CACHED_MS = 1_000
+"""How long a consumer relies on the horizons that it has read."""
+GRACE_S = 3.0
+"""The wait between moving a horizon and deleting rows, so that every consumer has read it again."""
+LEASE_MS = 60_000
+WALKED_MAX = 5_000
+"""The rows that one query examines."""
+
+_IS_READABLE = {
+    "sqlite": "SELECT 1 FROM sqlite_master WHERE name = 'tallymq_pruned'",
+    "postgresql": "SELECT 1 WHERE has_table_privilege(to_regclass('tallymq_pruned'), 'SELECT')",
+    "mysql": "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() "
+    "AND table_name = 'tallymq_pruned'",
+}
+"""Asked first, because the table is optional, and an error would abort a handler's transaction."""
+_HAS_ROWS = {
+    "sqlite": "SELECT 1 FROM tallymq_inbox LIMIT 1 OFFSET ?",
+    "postgresql": "SELECT 1 FROM pg_class WHERE oid = to_regclass('tallymq_inbox') AND reltuples > CAST(? AS BIGINT)",
+    "mysql": "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() "
+    "AND table_name = 'tallymq_inbox' AND table_rows > ?",
+}
+_DELETE = {
+    "sqlite": "DELETE FROM tallymq_inbox",
+    "postgresql": "DELETE FROM tallymq_inbox",
+    "mysql": "DELETE handled FROM tallymq_inbox AS handled FORCE INDEX (PRIMARY)",
+}
+_OF_TOPIC = "consumer_group = ? AND topic = ?"
+
+
+class Row(NamedTuple):
+    """A row of the inbox."""
+
+    message_id: str
+    queue: int
+    offset: int
+    created_ms: int
+
+
+def clock_ms(dialect: str) -> Generator[Statement, Rows, int]:
+    """Return the database's time."""
+    return number((yield Statement(f"SELECT {schema.CLOCK_MS[dialect]}")).rows[0][0])
+
+
+def probe() -> Plain:
+    """Query the tables of pruning, so that the driver raises if one is missing."""
+    yield Statement("SELECT 1 FROM tallymq_pruned, tallymq_pruner WHERE 1 = 0")
+
+
+def horizons(dialect: str, group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
+    """Return the horizon of each queue that was pruned, in Unix milliseconds."""
+    if not (yield Statement(_IS_READABLE[dialect])).rows:
+        return {}
+    found = yield Statement(f"SELECT queue, before_ms FROM tallymq_pruned WHERE {_OF_TOPIC}", [group, topic])  # noqa: S608 - a constant
+    return {number(queue): number(before_ms) for queue, before_ms in found.rows}
+
+
+def advance(dialect: str, group: str, topic: str, queue: int, before_ms: int, before_offset: int) -> Plain:
+    """Move a queue's horizon, unless it is later already. The offset is only for people."""
+    verb, ending = schema.INSERT_OR_IGNORE[dialect]
+    columns = "consumer_group, topic, queue, before_ms, before_offset"
+    yield from begin(dialect)
+    yield Statement(f"{verb} tallymq_pruned ({columns}) VALUES (?, ?, ?, 0, 0){ending}", [group, topic, queue])
+    yield Statement(
+        f"UPDATE tallymq_pruned SET before_ms = ?, before_offset = ? WHERE {_OF_TOPIC} AND queue = ? AND before_ms < ?",  # noqa: S608 - a constant
+        [before_ms, before_offset, group, topic, queue, before_ms],
+    )
+    yield Statement("COMMIT")
+
+
+def take_lease(dialect: str, group: str, topic: str, owner: str, every_ms: int) -> Generator[Statement, Rows, bool]:
+    """Take or renew the lease. Return False if another pruner has it, or has finished within `every_ms`."""
+    verb, ending = schema.INSERT_OR_IGNORE[dialect]
+    columns = "consumer_group, topic, owner, until_ms, finished_ms"
+    yield from begin(dialect)
+    now_ms = yield from clock_ms(dialect)
+    yield Statement(f"{verb} tallymq_pruner ({columns}) VALUES (?, ?, '', 0, 0){ending}", [group, topic])
+    yield Statement(
+        f"UPDATE tallymq_pruner SET owner = ?, until_ms = ? WHERE {_OF_TOPIC} "  # noqa: S608 - a constant
+        "AND (owner = ? OR (until_ms <= ? AND finished_ms <= ?))",
+        [owner, now_ms + LEASE_MS, group, topic, owner, now_ms, now_ms - every_ms],
+    )
+    # MySQL does not count a row whose values stay the same.
+    found = yield Statement(f"SELECT owner FROM tallymq_pruner WHERE {_OF_TOPIC}", [group, topic])  # noqa: S608 - a constant
+    yield Statement("COMMIT")
+    return text(found.rows[0][0]) == owner
+
+
+def end_lease(dialect: str, group: str, topic: str, owner: str, *, is_finished: bool) -> Plain:
+    """Give the lease up, and record whether the whole topic was pruned."""
+    finished = schema.CLOCK_MS[dialect] if is_finished else "finished_ms"
+    yield from begin(dialect)
+    yield Statement(
+        f"UPDATE tallymq_pruner SET owner = '', until_ms = 0, finished_ms = {finished} WHERE {_OF_TOPIC} AND owner = ?",  # noqa: S608 - constants
+        [group, topic, owner],
+    )
+    yield Statement("COMMIT")
+
+
+def groups() -> Generator[Statement, Rows, list[str]]:
+    """Return the groups that have rows, with one index lookup for each."""
+    found = [""]
+    sql = "SELECT consumer_group FROM tallymq_inbox WHERE consumer_group > ? ORDER BY consumer_group LIMIT 1"
+    while rows := (yield Statement(sql, [found[-1]])).rows:
+        found.append(text(rows[0][0]))
+    return found[1:]
+
+
+def old_rows(group: str, topic: str, after: str, before_ms: int) -> Generator[Statement, Rows, tuple[list[Row], str]]:
+    """Examine the group's next rows after an id. Return the topic's old ones, and the last id or "" at the end."""
+    following = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id > ?"
+    sql = f"SELECT message_id {following} ORDER BY message_id LIMIT 1 OFFSET {WALKED_MAX - 1}"
+    last = "".join(text(row[0]) for row in (yield Statement(sql, [group, after])).rows)
+    found = yield Statement(
+        f"SELECT message_id, queue, queue_offset, created_ms {following} AND message_id <= ? AND topic = ? "
+        "AND created_ms < ?",
+        [group, after, last or "z", topic, before_ms],
+    )
+    return [Row(text(row[0]), number(row[1]), number(row[2]), number(row[3])) for row in found.rows], last
+
+
+def delete(dialect: str, group: str, rows: Sequence[Row]) -> Generator[Statement, Rows, int]:
+    """Delete up to IDS_MAX rows by their keys, which locks no others, and return how many were there."""
+    marks = ", ".join("?" * len(rows))
+    yield from begin(dialect)
+    deleted = yield Statement(
+        f"{_DELETE[dialect]} WHERE consumer_group = ? AND message_id IN ({marks}) AND created_ms <= ?",
+        [group, *[row.message_id for row in rows], max(row.created_ms for row in rows)],
+    )
+    yield Statement("COMMIT")
+    return deleted.count
+
+
+def is_large(dialect: str, rows: int) -> Generator[Statement, Rows, bool]:
+    """Return whether the inbox has more rows than this, by the database's estimate if it has one."""
+    return bool((yield Statement(_HAS_ROWS[dialect], [rows])).rows)

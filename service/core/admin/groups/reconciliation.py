@@ -1,0 +1,44 @@
+"""What a client needs to reconcile or prune a group's inbox. Each call needs the leader of its queue."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan, Scanned, Scanner, check_scan, redeliver_command
+from tallymq.service.core.access import Principal
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.upgrade import require_version
+from tallymq.txn.model.outcomes import Redelivered
+from tallymq.txn.model.types import MACHINE_VERSION_12
+
+SCANS_MAX = 2
+"""Scans that a node runs at a time."""
+
+
+class ReconciliationAdmin:
+    """Reconciliation use cases."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._scans = asyncio.Semaphore(SCANS_MAX)
+
+    async def scan_group(self, principal: Principal, scan: Scan) -> Scanned:
+        """List a page of a queue's messages with their fates for a group, in time slices."""
+        check_scan(scan)
+        topic = self._cluster.topic(scan.topic)
+        shard = self._cluster.shard_of_queue(topic, scan.queue)
+        await self._cluster.catch_up(shard)
+        scanner = Scanner(lambda: shard.view, shard.read, scan)
+        async with self._scans:
+            for _ in scanner.run(topic.topic_id, shard.clock_ms):
+                await self._cluster.query_slice.pause()
+        return scanner.scanned
+
+    async def redeliver_messages(self, principal: Principal, redelivery: Redelivery) -> int:
+        """Deliver finished messages to one group again, and return how many."""
+        command = redeliver_command(redelivery)
+        shard = self._cluster.shard_of_queue(self._cluster.topic(command.topic), command.queue)
+        await require_version(self._cluster, shard, MACHINE_VERSION_12)
+        result = await self._cluster.require(shard, command)
+        assert isinstance(result, Redelivered)
+        return result.count

@@ -1,0 +1,258 @@
+"""Reconciliation finds exactly the acknowledged messages whose effect is lost, and delivers those again."""
+
+import json
+import sqlite3
+import time
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from tallymq import ConfigurationError, Retry, Tally, exceptions
+from tallymq.admin._reconcile import comparing, ledger
+from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.broker_logic import reconciliation
+from tallymq.proto.headers import RELAYED_HEADER, content_hash
+from tallymq.proto.messaging_pb2 import Record
+from tallymq.txn.consumption import unhandled
+from tests.cli.conftest import bare  # noqa: F401 - a fixture
+from tests.sdk import adapters
+from tests.sdk.inbox.conftest import on_a_node, on_both
+from tests.support.waiting import wait_for
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
+    monkeypatch.setattr(reconciliation, "OFFSETS_MAX", 3)
+    monkeypatch.setattr(reconciliation, "STEP", 2)
+    monkeypatch.setattr(ledger, "PAGE", 2)
+    monkeypatch.setattr(comparing, "SETTLE_S", 0)
+
+
+def lost(found):
+    return {each.message_id for each in found.differences if each.kind == "lost"}
+
+
+def unchecked(found):
+    return [(each.first_offset, each.end_offset, each.messages, each.reason) for each in found.unchecked]
+
+
+@on_both
+@pytest.mark.parametrize("order", [None, "key"])
+def test_repair_delivers_exactly_the_lost_messages_to_their_group_only(receiver, order):
+    ids = receiver.create(2, order=order).send(*range(10))
+    receiver.consume()
+    assert receiver.reconcile().is_consistent
+    receiver.lose(*ids[2:9:2])
+    receiver.send(10)
+    steps = []
+    found = receiver.reconcile(progress=lambda *step: steps.append(step))
+    assert (lost(found), found.checked, found.is_consistent, found.unchecked) == (set(ids[2:9:2]), 10, False, ())
+    assert steps[-1] == (10, 10)
+    assert receiver.reconcile(repair=True, limit=1).repaired == 4
+    again = receiver.reconcile(repair=True)
+    assert (again.lost, again.repaired, again.redelivering) == (0, 0, 4)
+    receiver.consume()
+    assert receiver.effects() == list(range(11))
+    others = []
+    for message in receiver.tally.receive(receiver.name, group="other", idle_timeout_s=0.2):
+        others.append(message.json())
+        message.ack()
+    assert sorted(others) == list(range(11))
+    receiver.lose(ids[2])
+    assert receiver.reconcile(repair=True).repaired == 1
+
+
+def test_a_repair_keeps_key_order_after_queues_were_added(receiver):
+    receiver.create(order="key")
+    ids = [receiver.send(n, key=f"k{n % 4}")[0] for n in range(8)]
+    receiver.consume()
+    receiver.admin.update_topic(receiver.name, queues=4)
+    receiver.lose(*ids)
+    assert receiver.reconcile(repair=True).repaired == 8
+    assert receiver.reconcile().lost == 0
+    receiver.consume()
+    with closing(sqlite3.connect(receiver.path)) as connection:
+        order = [n for (n,) in connection.execute("SELECT n FROM effect ORDER BY rowid")]
+    assert sorted(order, key=lambda n: n % 4) == [0, 4, 1, 5, 2, 6, 3, 7]
+
+
+def test_dead_letters_and_leased_messages_are_not_lost_but_a_redriven_one_can_be(receiver):
+    ids = receiver.create().send(0, 1, 2, 3)
+    receiver.rejected = {0, 1, 2}
+    receiver.consume()
+    receiver.admin.delete_dead_letters(receiver.name, receiver.name, message_id=ids[0])
+    receiver.admin.redrive_dead_letters(receiver.name, receiver.name, message_id=ids[1])
+    receiver.send(4)
+    receiver.admin.update_group(receiver.name, topic=receiver.name, retry=Retry(5))
+    for held in receiver.tally.receive(receiver.name, group=receiver.name, limit=1):
+        found = receiver.reconcile()
+        assert (found.lost, found.redelivering, unchecked(found)) == (0, 1, [(0, 1, 1, "skipped")])
+        held.nack(delay=0.001)
+    receiver.rejected = set()
+    receiver.consume()
+    receiver.lose(ids[1])
+    assert [(each.message_id, each.offset) for each in receiver.reconcile().differences] == [(ids[1], 4)]
+    receiver.admin.trim_dead_letters(receiver.name, receiver.name, 0, until=datetime.now(UTC) + timedelta(seconds=1))
+    assert unchecked(receiver.reconcile()) == [(0, 3, 2, "skipped")]
+
+
+def test_the_service_redelivers_only_finished_offsets(receiver):
+    receiver.create().send(0, 1)
+    receiver.rejected = {1}
+    receiver.consume()
+    receiver.send(2)
+    place = {"group": receiver.name, "topic": receiver.name}
+    topic_id = receiver.admin.call(pb.ScanGroupRequest(**place), pb.ScanGroupReply).topic_id
+
+    def redeliver(offsets, topic_id=topic_id):
+        request = pb.RedeliverMessagesRequest(**place, topic_id=topic_id, offsets=offsets)
+        return receiver.admin.call(request, pb.RedeliverMessagesReply).count
+
+    assert redeliver([0, 0, 1, 2, 99]) == 1
+    for arguments in (([],), ([1 << 63],), (range(1_001),), ([0], topic_id + 1)):
+        with pytest.raises(exceptions.Refused):
+            redeliver(*arguments)
+
+
+def test_what_the_group_never_got_is_not_lost(receiver):
+    receiver.create().send(0, 1)
+    receiver.consume(start_at="latest")
+    (handled,) = receiver.send(2)
+    receiver.consume()
+    receiver.send(3, 4)
+    receiver.reset("latest")
+    receiver.lose(handled)
+    found = receiver.reconcile()
+    assert (lost(found), unchecked(found)) == ({handled}, [(0, 5, 4, "skipped")])
+    receiver.reset()
+    receiver.consume()
+    receiver.execute("DELETE FROM tallymq_inbox")
+    assert receiver.reconcile().lost == 5
+
+
+def test_a_filter_counts_from_when_it_was_set(receiver):
+    receiver.create().send(0, tag="other")
+    (paid,) = receiver.send(1, tag="paid")
+    receiver.consume(tags="paid")
+    receiver.lose(paid)
+    found = receiver.reconcile()
+    assert (lost(found), found.unchecked) == ({paid}, ())
+    (other,) = receiver.send(2, tag="other")
+    receiver.consume(tags="*")
+    receiver.lose(other)
+    found = receiver.reconcile()
+    assert (lost(found), unchecked(found)) == ({other}, [(0, 2, 2, "skipped")])
+
+
+def test_a_lost_reapplication_is_found_and_repaired_in_its_epoch(receiver):
+    ids = receiver.create().send(1)
+    receiver.consume()
+    receiver.reset(reapply=True)
+    receiver.consume()
+    assert receiver.reconcile().lost == 0
+    receiver.execute("DELETE FROM tallymq_inbox WHERE message_id != ?", *ids)
+    assert receiver.reconcile(repair=True).repaired == 1
+    receiver.consume()
+    assert (receiver.effects(), receiver.reconcile().lost) == ([1, 1, 1], 0)
+
+
+def test_the_second_copy_of_an_outbox_row_is_not_lost(receiver):
+    number = "0" * 16 + content_hash(receiver.name, Record(key=b"k1", body=b"1"))
+    receiver.create().send(1, 1, headers={RELAYED_HEADER: number})
+    receiver.consume()
+    assert (receiver.effects(), receiver.reconcile().lost) == ([1], 0)
+
+
+@pytest.mark.usefixtures("no_waiting")
+def test_pruned_rows_and_messages_before_since_are_named_as_unchecked(receiver):
+    receiver.create().send(0, 1)
+    receiver.consume()
+    receiver.prune_until([])
+    ids = receiver.send(2)
+    receiver.consume()
+    receiver.lose(*ids)
+    found = receiver.reconcile()
+    assert (lost(found), unchecked(found)) == (set(ids), [(0, 2, 2, "pruned")])
+    assert unchecked(receiver.reconcile(since=found.differences[0].time)) == [(0, 2, 2, "since")]
+
+
+@on_a_node
+def test_what_retention_removed_is_named_as_unchecked(receiver):
+    receiver.create(retention="1s").send(0)
+    receiver.consume()
+    wait_for("retention", lambda: receiver.admin.describe_topic(receiver.name).messages == 0)
+    assert unchecked(receiver.reconcile()) == [(0, 1, 1, "retention")]
+
+
+def test_ranges_of_unhandled_offsets_stay_bounded_and_keep_the_newest_exact():
+    ranges = unhandled.added((), [(2 * n, 2 * n + 1) for n in range(100)])
+    assert (len(ranges), ranges[:2], ranges[-1]) == (unhandled.RANGES_MAX, ((0, 137), (138, 139)), (198, 199))
+    assert unhandled.after_reset(((0, 2), (4, 9), (12, 13)), 20, 6) == ((0, 2), (4, 6))
+
+
+def on(server):
+    return pytest.param(server, marks=[pytest.mark.long, getattr(pytest.mark, f"needs_{server}")])
+
+
+@pytest.mark.parametrize("server", ["", on("postgres"), on("mariadb")])
+def test_the_senders_keys_are_compared_both_ways(request, receiver, tmp_path, server):
+    make = {"postgres": adapters.postgres_bank, "mariadb": adapters.mariadb_bank}.get(server, adapters.sqlite_bank)
+    sender = make(request.getfixturevalue(server) if server else tmp_path / "a.db")
+    sender.prepare()
+
+    def record(key, time_s):
+        with closing(sender.connect()) as connection:
+            connection.cursor().execute(f"INSERT INTO account VALUES ('{key}', {round(time_s)})")
+            connection.commit()
+
+    def go_on(*_progress):
+        """While the topic is read, one transfer commits, and another's message becomes visible."""
+        if not late:
+            record("k5", time.time())
+            with Tally(receiver.url) as tally:
+                late.extend(tally.publish(receiver.name, n, key=f"k{n}") for n in (4, 5))
+
+    late = []
+    for key in ("k1", "k3", "k4", "order-2"):
+        record(key, time.time())
+    record("k0", time.time() - 7_200)
+    _, unrecorded = receiver.create().send(1, 9)
+    receiver.send(2, keys=["order-2"])
+    receiver.consume()
+    options = {"sent_from": sender.connect, "since": "1h ago", "progress": go_on}
+    found = receiver.reconcile(
+        sent_query="SELECT id, balance FROM account WHERE id NOT LIKE 'i%?' AND id != 'it';", **options
+    )
+    assert [(each.kind, each.key, each.message_id) for each in found.differences] == [
+        ("unsent", "k3", None),
+        ("unrecorded", "k9", unrecorded),
+    ]
+    for wrong in ("DELETE FROM account", "SELECT nothing FROM nowhere"):
+        with pytest.raises(ConfigurationError, match="query for the sent keys failed"):
+            receiver.reconcile(sent_query=wrong, **options)
+    assert len(sender.ask("SELECT id FROM account")) == 7
+
+
+@on_a_node
+def test_the_command_reports_for_people_and_for_cron(receiver, cluster, bare):  # noqa: F811 - the fixture
+    ids = receiver.create().send(1, 2, 3)
+    receiver.consume()
+
+    def reconcile(*words, group=receiver.name):
+        server = cluster.url.removeprefix("tally://")
+        return bare("--server", server, "reconcile", group, receiver.name, "--inbox", receiver.inbox, *words)
+
+    clean = reconcile("-o", "json")
+    assert (clean.code, json.loads(clean.out)["differences"]) == (0, [])
+    receiver.lose(*ids[1:])
+    for_people, for_cron = reconcile(), reconcile("-o", "json")
+    assert (for_people.code, for_cron.code, "2 lost" in for_people.err) == (8, 8, True)
+    assert [line.split()[:2] for line in for_people.out.splitlines()[1:]] == [["lost", each] for each in ids[1:]]
+    report = json.loads(for_cron.out)
+    assert ([each["message_id"] for each in report["differences"]], report["lost"]) == (ids[1:], 2)
+    assert reconcile("--repair").code == 0
+    receiver.consume()
+    both = reconcile("--sent-query", "SELECT 'k' || (n + 1) FROM effect", "--from", receiver.inbox)
+    assert (both.code, "1 keys unsent, 1 messages unrecorded" in both.err) == (8, True)
+    assert (reconcile(group="nobody").code, reconcile("--sent-query", "SELECT 1").code) == (3, 2)

@@ -1,0 +1,61 @@
+"""The offsets that a group may have finished without handling them, so that reconciliation expects no inbox row.
+
+A cursor does not tell an acknowledged offset from one that was passed over: before the group's start, by a reset, as a
+deleted dead letter, or under an earlier filter. So it keeps those as ranges. No rule may read them, because a replica
+that ran a version before 12 has not recorded them, and takes all that the group had passed by then as unhandled.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from tallymq.txn.consumption.group_options import filter_on
+from tallymq.txn.model import bits
+from tallymq.txn.model.state import CursorState, GroupState
+
+Ranges = tuple[tuple[int, int], ...]
+"""Ascending ranges [first, end) that do not touch."""
+
+RANGES_MAX = 32
+"""Beyond this, the oldest ranges become one, together with the offsets between them."""
+NO_FILTER = 1
+
+
+def filter_id(group: GroupState, topic: str) -> int:
+    """Return a checksum of the group's filter on a topic. It is never 0, which stands for an unknown filter."""
+    tags, where = filter_on(group, topic)
+    return zlib.crc32(f"{tags}\0{where}".encode()) + 2 if tags or where else NO_FILTER
+
+
+def under_filter(cursor: CursorState, group: GroupState) -> CursorState:
+    """Return the cursor under the group's current filter, which says nothing about what another has passed."""
+    current = filter_id(group, cursor.topic)
+    if cursor.filter_id == current:
+        return cursor
+    return replace(cursor, filter_id=current, unhandled=added((), [(0, cursor.next_offset)]))
+
+
+def added(ranges: Ranges, more: Iterable[tuple[int, int]]) -> Ranges:
+    """Return the union of ranges."""
+    joined: list[tuple[int, int]] = []
+    for first, end in sorted((*ranges, *more)):
+        if joined and first <= joined[-1][1]:
+            joined[-1] = (joined[-1][0], max(joined[-1][1], end))
+        elif first < end:
+            joined.append((first, end))
+    if len(joined) > RANGES_MAX:
+        joined[: 1 - RANGES_MAX] = [(joined[0][0], joined[-RANGES_MAX][1])]
+    return tuple(joined)
+
+
+def runs_of(first_offset: int, members: int) -> list[tuple[int, int]]:
+    """Return the ranges of a bit set whose bit 0 is `first_offset`."""
+    return [(first_offset + first, first_offset + first + count) for first, count in bits.runs(members)]
+
+
+def after_reset(ranges: Ranges, watermark: int, offset: int) -> Ranges:
+    """Return the ranges once a group has been moved from its ack watermark to an offset."""
+    return tuple([(first, min(end, offset)) for first, end in added(ranges, [(watermark, offset)]) if first < offset])
