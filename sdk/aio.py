@@ -267,7 +267,7 @@ class AsyncTally(Registry):
         group: str = "",
         limit: int | None = None,
         idle_timeout_s: float | None = None,
-        hold_s: float = 600.0,
+        hold_s: float | None = 600.0,
         **options: Unpack[SubscribeOptions],
     ) -> AsyncReceiver:
         """Iterate over a topic's messages, and settle each with `ack()`, `nack()` or `reject()`. See `Tally.receive`.

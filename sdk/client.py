@@ -302,7 +302,7 @@ class Tally(Registry):
         group: str = "",
         limit: int | None = None,
         idle_timeout_s: float | None = None,
-        hold_s: float = 600.0,
+        hold_s: float | None = 600.0,
         **options: Unpack[SubscribeOptions],
     ) -> Receiver:
         """Subscribe to a topic, and iterate over its messages. Settle each with `ack()`, `nack()` or `reject()`.
@@ -315,7 +315,8 @@ class Tally(Registry):
             group: The consumer group. Its consumers and receivers share the messages. Not with `broadcast`.
             limit: End the loop after this many messages.
             idle_timeout_s: End the loop once it has waited this long for a message. An outage does not count.
-            hold_s: How long the program may hold a message, at most 86,400. Its lease is extended until then.
+            hold_s: How long the program may hold a message, at most 86,400, or None for no limit. Its lease is extended
+                until then.
             **options: `retry`, `ordered`, `start_at`, `tags`, `where`, `broadcast` and more: see `SubscribeOptions`.
 
         Returns:

@@ -15,7 +15,7 @@ from tallymq._base import tracing
 from tallymq._base.tasks import Done
 from tallymq._consume.consumer import DELAY_MS_MAX
 from tallymq._consume.leases import Nack, cut_reason
-from tallymq._consume.puller import Hold, Puller, PullSpec
+from tallymq._consume.puller import RELEASED, Hold, Puller, PullSpec
 from tallymq._runtime import flows
 from tallymq._runtime.flows import Flow
 from tallymq.exceptions import ClosedError, ConfigurationError
@@ -34,6 +34,19 @@ class _HeldMessage(Message):
         if not hasattr(self, "_hold"):
             raise ConfigurationError("A copy of a message cannot be settled.", hint="Use the one from receive().")
         self._hold.settle(failure)
+
+    def _release(self) -> None:
+        if self.attempt_token:
+            raise ConfigurationError(
+                "A message of a key-ordered topic cannot be released: later ones of its key may be on their way.",
+                hint="Call nack(), which takes them back too.",
+            )
+        self._settle(RELEASED)
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether an earlier lease of the message expired, so that it may have killed its consumer."""
+        return hasattr(self, "_hold") and self._hold.is_suspect
 
 
 Held = TypeVar("Held", bound=_HeldMessage)
@@ -115,6 +128,19 @@ class ReceivedMessage(_HeldMessage):
         """
         self._settle(Nack(reason=cut_reason(str(reason)), dead_letter=True))
 
+    def release(self) -> None:
+        """Give the message back unhandled. It is delivered again at once, and keeps its attempt.
+
+        Raises:
+            ConfigurationError: The topic is ordered by key. The message is still held.
+            ClosedError: See `ack`.
+
+        Example:
+            if shutting_down:
+                message.release()
+        """
+        self._release()
+
 
 class AsyncReceivedMessage(_HeldMessage):
     """A `Message` from `AsyncTally.receive`. Its methods are those of `ReceivedMessage`; awaiting them is optional."""
@@ -134,6 +160,11 @@ class AsyncReceivedMessage(_HeldMessage):
     def reject(self, reason: str = "rejected") -> Awaitable[None]:
         """Make the message a dead letter at once. See `ReceivedMessage.reject`."""
         self._settle(Nack(reason=cut_reason(str(reason)), dead_letter=True))
+        return Done()
+
+    def release(self) -> Awaitable[None]:
+        """Give the message back unhandled. See `ReceivedMessage.release`."""
+        self._release()
         return Done()
 
 

@@ -101,12 +101,12 @@ def _check_group(group: str, retry: object, *, broadcast: object) -> None:
         )
 
 
-def pull_spec(consumer: ConsumerSpec, limit: object, idle_timeout_s: float | None, hold_s: float) -> PullSpec:
+def pull_spec(consumer: ConsumerSpec, limit: object, idle_timeout_s: float | None, hold_s: float | None) -> PullSpec:
     """Add the options that only `receive()` has. Raises ConfigurationError."""
     if limit is not None and not (isinstance(limit, int) and limit >= 1):
         raise ConfigurationError(f"limit is a whole number from 1, or None for no limit, not {limit!r}.")
     for name, value in (
-        ("hold_s", hold_s),
+        ("hold_s", WAIT_S_MAX if hold_s is None else hold_s),
         ("idle_timeout_s", WAIT_S_MAX if idle_timeout_s is None else idle_timeout_s),
     ):
         check_seconds(name, value)

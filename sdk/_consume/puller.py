@@ -28,6 +28,8 @@ RECHECK_S = 0.1
 """How often an idle loop looks whether it has reached the leaders of all queues."""
 ABANDONED = Nack(reason="left without ack() or nack()")
 OVERDUE = Nack(reason="held for longer than hold_s")
+RELEASED = Nack(reason="released")
+"""Stands for `release()`, by its identity. It is never sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,17 +39,18 @@ class PullSpec:
     consumer: ConsumerSpec
     limit: int | None
     idle_timeout_s: float | None
-    hold_s: float
+    hold_s: float | None
 
 
 class Hold:
     """The program's claim on a message. Dropping it unsettled fails the attempt. Thread-safe."""
 
-    __slots__ = ("_puller", "_work")
+    __slots__ = ("_puller", "_work", "is_suspect")
 
     def __init__(self, puller: Puller, work: Work | None) -> None:
         self._puller = puller
         self._work: Work | None = work
+        self.is_suspect = work is not None and work.suspect
 
     def settle(self, failure: Nack | None) -> None:
         """Report the outcome, unless one was reported before. Raises ClosedError, ForkedHandleError."""
@@ -78,7 +81,7 @@ class Puller:
         self._buffer = BroadcastBuffer(engine, consumer) if consumer.broadcast else Buffer(engine, consumer, self)
         self._buffer.prefetch.limit(spec.limit)
         self._left = spec.limit
-        self._holding: dict[Work, asyncio.TimerHandle] = {}
+        self._holding: dict[Work, asyncio.TimerHandle | None] = {}
         """The messages that the program holds, each with the timer of `hold_s`."""
         self._posted: deque[tuple[Work, Nack | None]] = deque()
         self._drain_is_due = False
@@ -198,7 +201,8 @@ class Puller:
         return is_ready
 
     def _hand_over(self, work: Work) -> tuple[Message, Hold]:
-        self._holding[work] = self._loop.call_later(self._spec.hold_s, self._settle, work, OVERDUE)
+        hold_s = self._spec.hold_s
+        self._holding[work] = None if hold_s is None else self._loop.call_later(hold_s, self._settle, work, OVERDUE)
         self._handed_time = self._loop.time()
         work.return_credit()
         if self._left is not None:
@@ -241,13 +245,17 @@ class Puller:
             self._posted.popleft()
 
     def _settle(self, work: Work, failure: Nack | None) -> None:
-        self._holding.pop(work).cancel()
+        if (timer := self._holding.pop(work)) is not None:
+            timer.cancel()
         if failure in (ABANDONED, OVERDUE) and failure not in self._warned:
             self._warned.add(failure)
             log.warning(
                 "Message %s of %s was %s, so its attempt has failed", work.message.id, self._names, failure.reason
             )
-        self._buffer.settle(work, failure)
+        if failure is RELEASED:
+            self._buffer.release([work])
+        else:
+            self._buffer.settle(work, failure)
         self._buffer.work_queue.done([work])
         self._buffer.subscription.update()
         self._settled.set()

@@ -238,3 +238,22 @@ def test_a_loop_keeps_key_order_while_a_leader_dies(tmp_path):
                     break
             assert sorted(seen, key=lambda number: number % 6) == sorted(range(120), key=lambda number: number % 6)
             wait_for("no lag", lambda: not tally.admin.describe_group("g").lag)
+
+
+def test_a_released_message_comes_again_with_its_attempt(tally):
+    fill(tally, 1)
+    with tally.receive("t", group="g", retry=Retry(1, "1h"), hold_s=None) as messages:
+        next(messages).release()
+        again = next(messages)
+        assert (again.json(), again.attempt, again.is_suspect) == (0, 1, False)
+        again.ack()
+
+
+def test_a_message_of_a_key_ordered_topic_cannot_be_released(tally):
+    tally.admin.create_topic("ordered", order="key")
+    fill(tally, 1, "ordered", key="a")
+    with tally.receive("ordered", group="g") as messages:
+        message = next(messages)
+        with pytest.raises(ConfigurationError, match="key-ordered"):
+            message.release()
+        message.ack()
