@@ -1,0 +1,17 @@
+import os
+
+SECRET_KEY = "only for this example"
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.sqlite3",
+        "NAME": os.environ.get("SHOP_DATABASE", "shop.db"),
+        "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": 20},
+    }
+}
+
+INSTALLED_APPS = ["shop", "tallymq.django"]
+
+CELERY_BROKER_URL = os.environ.get("TALLYMQ_URL", "tally://localhost:7070")
+CELERY_BROKER_TRANSPORT_OPTIONS = {"transactional": "django"}
+TALLYMQ = {"URL": CELERY_BROKER_URL, "GROUP": "shop"}

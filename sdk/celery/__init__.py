@@ -1,0 +1,21 @@
+"""Celery on TallyMQ: a kombu transport for `broker_url = "tally://host:port"`. See docs/guides/celery.md.
+
+Modules:
+    transport, channel: What kombu calls.
+    options, routing, payloads: The settings; exchanges and bindings; the format of a message.
+    broker, topics, background: What a process's connections share, and publishing.
+    subscriptions, window: Consuming a queue of tasks, within Celery's prefetch count.
+    mailboxes: Receiving broadcasts: commands, replies, events and results.
+    django, sqlalchemy, inbox: Sending with a database's commit, and applying a task once.
+
+Example:
+    app = Celery("shop", broker="tally://localhost:7070", broker_transport_options={"transactional": "django"})
+
+    @app.task(base=InboxTask)
+    def credit(to, amount): ...
+"""
+
+import tallymq._kombu  # noqa: F401 - for a frozen program, which has no entry points
+from tallymq.celery.inbox import InboxTask
+
+__all__ = ["InboxTask"]

@@ -1,0 +1,272 @@
+"""A kombu channel: translates AMQP's methods to the broker's calls."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import uuid
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple, Protocol
+
+from kombu.exceptions import ChannelError, OperationalError
+from kombu.message import Message
+from kombu.transport.base import StdChannel
+
+from tallymq.celery.broker import Broker
+from tallymq.celery.mailboxes import Mailbox
+from tallymq.celery.payloads import Delivery, Outcome, Payload
+from tallymq.celery.routing import Declared
+from tallymq.celery.subscriptions import Subscription
+from tallymq.celery.window import Window
+from tallymq.exceptions import ConfigurationError, TallyError, Unavailable, UnknownTopic
+
+
+class Owner(Protocol):
+    """The connection, as its channels see it."""
+
+    def wake(self) -> None:
+        """Announce a message. Any thread may call it."""
+
+    def forget(self, channel: Channel) -> None:
+        """Drop a closed channel."""
+
+
+class QueueDeclared(NamedTuple):
+    """AMQP's reply to a declaration."""
+
+    queue: str
+    message_count: int
+    consumer_count: int
+
+
+class _Consumer(NamedTuple):
+    queue: str
+    source: Mailbox | Subscription
+    no_ack: bool
+    callback: Callable[[Message], None]
+
+
+@contextmanager
+def _translated() -> Iterator[None]:
+    """Raise the error that Celery's users catch. kombu retries after Unavailable, which stored nothing."""
+    try:
+        yield
+    except (Unavailable, ConfigurationError):
+        raise
+    except TallyError as error:
+        raise OperationalError(str(error)) from error
+
+
+class Channel(StdChannel):  # type: ignore[misc]
+    """Used by one thread at a time, except that any thread may settle a message."""
+
+    def __init__(self, connection: Owner, broker: Broker, channel_id: int) -> None:
+        self.connection: Owner | None = connection
+        self.channel_id = channel_id
+        self.events: dict[str, set[object]] = defaultdict(set)
+        self._wake: Callable[[], None] = lambda: connection.wake()
+        """A function of its own, because a mailbox tells its consumers apart by it."""
+        self._broker = broker
+        self._window = Window(broker.options.lease_s)
+        self._consumers: dict[str, _Consumer] = {}
+        self._subscriptions: list[Subscription] = []
+        self._unsettled: dict[int, Delivery] = {}
+        self._tags = itertools.count(1)
+        self._pid = os.getpid()
+
+    # Declarations.
+
+    def exchange_declare(self, exchange: str = "", **options: object) -> None:
+        """Note an exchange's type."""
+        kind = str(options.get("type") or "direct")
+        if kind not in {"direct", "topic", "fanout"}:
+            raise ConfigurationError(
+                f"Exchange {exchange!r} has the type {kind!r}.", hint="Use direct, topic or fanout."
+            )
+        if not options.get("passive"):
+            self._broker.routing.exchange_types[exchange] = kind
+
+    def exchange_delete(self, exchange: str, **_options: object) -> None:
+        """Forget an exchange."""
+        self._broker.routing.exchange_types.pop(exchange, None)
+
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: float | None) -> dict[str, Any]:
+        """Pass a queue's `expires` on to `queue_declare`."""
+        return {**arguments, "expires_s": options.get("expires")}
+
+    def queue_declare(
+        self, queue: str = "", passive: bool = False, arguments: dict[str, Any] | None = None, **options: object
+    ) -> QueueDeclared:
+        """Note a queue, whose topic is created on first use. With `passive`, count its messages instead."""
+        broker, queue = self._broker, queue or f"amq.gen-{uuid.uuid4()}"
+        with _translated():
+            if passive:
+                try:
+                    return QueueDeclared(queue, broker.topics.backlog(broker.options.topic_of_queue(queue)), 0)
+                except UnknownTopic:
+                    raise ChannelError(f"NOT_FOUND - no queue {queue!r}", (50, 10), "Queue.declare", 404) from None
+            expires_s = (arguments or {}).get("expires_s")
+            is_temporary = bool(options.get("auto_delete") or options.get("exclusive") or expires_s)
+            broker.routing.queues.setdefault(queue, Declared(is_temporary, expires_s))
+            if options.get("auto_delete") and options.get("durable"):
+                # A queue of `rpc://` has no binding, and its results may arrive before its consumer starts.
+                broker.mailboxes.open(queue)
+        return QueueDeclared(queue, 0, 0)
+
+    def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_options: object) -> None:
+        """Bind a queue. A temporary one receives from now on: replies may arrive before its consumer starts."""
+        self._broker.routing.bind(queue, exchange, routing_key)
+        if self._broker.routing.is_temporary(queue):
+            with _translated():
+                self._broker.mailboxes.open(queue)
+
+    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_options: object) -> None:
+        """Remove a binding."""
+        self._broker.routing.unbind(queue, exchange, routing_key)
+
+    def queue_purge(self, queue: str, **_options: object) -> int:
+        """Discard a queue's messages, and return how many they were."""
+        with _translated():
+            return self._broker.topics.purge(self._broker.options.topic_of_queue(queue))
+
+    def queue_delete(self, queue: str, if_empty: bool = False, **_options: object) -> None:
+        """Delete a queue and its topic."""
+        broker = self._broker
+        if not broker.routing.is_temporary(queue):
+            topic = broker.options.topic_of_queue(queue)
+            with _translated():
+                if if_empty and broker.topics.backlog(topic):
+                    return
+                broker.topics.delete(topic)
+        broker.mailboxes.close(queue)
+        broker.routing.queues.pop(queue, None)
+
+    def after_reply_message_received(self, _queue: str) -> None:
+        """Make kombu declare the reply queue again before the next command, which opens its mailbox in time."""
+        self.connection.client.declared_entities.clear()  # type: ignore[union-attr]
+
+    # Publishing.
+
+    def prepare_message(
+        self,
+        body: str | bytes,
+        priority: int | None = None,
+        content_type: str | None = None,
+        content_encoding: str | None = None,
+        headers: dict[str, Any] | None = None,
+        properties: dict[str, Any] | None = None,
+    ) -> Payload:
+        """Return the message that `basic_publish` takes."""
+        return {
+            "body": body,
+            "content-type": content_type,
+            "content-encoding": content_encoding,
+            "headers": headers or {},
+            "properties": {"priority": priority or 0, **(properties or {})},
+        }
+
+    def basic_publish(self, message: Payload, exchange: str = "", routing_key: str = "", **_options: object) -> None:
+        """Publish a message."""
+        with _translated():
+            self._broker.publish(message, exchange or "", routing_key or "")
+
+    # Consuming.
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
+        """Limit the unacknowledged messages of all stored queues together."""
+        self._window.resize(prefetch_count)
+
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Callable[[Message], None], consumer_tag: str, **_options: object
+    ) -> str:
+        """Start a consumer."""
+        source: Mailbox | Subscription
+        with _translated():
+            if self._broker.routing.is_mailbox(queue, no_ack=no_ack):
+                source = self._broker.mailboxes.open(queue)
+                source.wakes.add(self._wake)
+            else:
+                self._broker.mailboxes.close(queue)
+                source = Subscription(self._broker.receive(queue), self._window, self._wake)
+                self._subscriptions.append(source)
+        self._consumers[consumer_tag] = _Consumer(queue, source, no_ack, callback)
+        self._wake()
+        return consumer_tag
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        """Stop a consumer."""
+        consumer = self._consumers.pop(consumer_tag, None)
+        if consumer is None or os.getpid() != self._pid:
+            return
+        if isinstance(consumer.source, Subscription):
+            consumer.source.cancel()
+        else:
+            self._broker.mailboxes.leave(consumer.queue, self._wake)
+
+    def basic_get(self, queue: str, no_ack: bool = False) -> Message | None:
+        """Return a message of a temporary queue, if one has arrived."""
+        if not self._broker.routing.is_temporary(queue):
+            raise ConfigurationError(f"Queue {queue!r} cannot be polled.", hint="Use a Consumer.")
+        with _translated():
+            delivery = self._broker.mailboxes.open(queue).take()
+        return None if delivery is None else self._message(delivery, no_ack=no_ack)
+
+    def deliver(self) -> bool:
+        """Pass one message to its consumer, taking the consumers in turn. Return False if none has arrived."""
+        for tag, consumer in self._consumers.items():
+            if (delivery := consumer.source.take()) is not None:
+                self._consumers[tag] = self._consumers.pop(tag)
+                consumer.callback(self._message(delivery, no_ack=consumer.no_ack))
+                return True
+        return False
+
+    def _message(self, delivery: Delivery, *, no_ack: bool) -> Message:
+        payload, tag = delivery.payload, next(self._tags)
+        if no_ack:
+            delivery.settle("ack")
+        else:
+            self._unsettled[tag] = delivery
+        return Message(
+            body=payload["body"],
+            delivery_tag=tag,
+            content_type=payload.get("content-type"),
+            content_encoding=payload.get("content-encoding"),
+            delivery_info=payload["properties"]["delivery_info"],
+            properties=payload["properties"],
+            headers=payload["headers"],
+            channel=self,
+        )
+
+    def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
+        """Acknowledge a message, or with `multiple` all up to it."""
+        for tag in [tag for tag in list(self._unsettled) if tag <= delivery_tag] if multiple else [delivery_tag]:
+            self._settle(tag, "ack")
+
+    def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
+        """Fail a message's attempt, or without `requeue` make it a dead letter."""
+        self._settle(delivery_tag, "requeue" if requeue else "reject")
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        """Give back all unacknowledged messages, without using their attempts."""
+        for tag in list(self._unsettled):
+            self._settle(tag, "release")
+
+    def _settle(self, tag: int, outcome: Outcome) -> None:
+        if (delivery := self._unsettled.pop(tag, None)) is not None:
+            delivery.settle(outcome)
+
+    def close(self) -> None:
+        """Give back the unacknowledged messages, and wait until all outcomes are sent. Idempotent."""
+        connection, self.connection = self.connection, None
+        if connection is None:
+            return
+        connection.forget(self)
+        # kombu closes inherited connections in a forked child. Their consumers are the parent's.
+        if os.getpid() == self._pid:
+            for tag in list(self._consumers):
+                self.basic_cancel(tag)
+            self.basic_recover()
+            for subscription in self._subscriptions:
+                subscription.close()

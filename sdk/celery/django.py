@@ -1,0 +1,50 @@
+"""`{"transactional": "django"}`: tasks go out with the transactions of the database in settings.TALLYMQ."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Unpack
+
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from tallymq.client import Tally
+from tallymq.django import atomic, publish, tally
+from tallymq.django.client import alias
+from tallymq.exceptions import ConfigurationError
+from tallymq.types import MessageOptions
+
+
+class Django:
+    """See `options.Database`."""
+
+    def client(self) -> Tally:
+        """Return the client of settings.TALLYMQ. Raises ConfigurationError."""
+        client = tally()
+        if not client.settings.group:
+            raise ConfigurationError(
+                'Transactional tasks need settings.TALLYMQ["GROUP"].',
+                hint='Write TALLYMQ = {"URL": CELERY_BROKER_URL, "GROUP": "shop"}.',
+            )
+        return client
+
+    def in_transaction(self) -> bool:
+        """Return whether any alias has a transaction. It does not connect, which an async view may not do."""
+        return any(
+            each.in_atomic_block or (each.connection is not None and not each.autocommit)
+            for each in connections.all(initialized_only=True)
+        )
+
+    def publish(self, topic: str, body: bytes, **options: Unpack[MessageOptions]) -> None:
+        """Publish with the open transaction. Raises ConfigurationError if that is on another alias."""
+        publish(topic, body, **options)
+
+    @contextmanager
+    def transaction(self) -> Iterator[BaseDatabaseWrapper]:
+        """Open a transaction."""
+        with atomic():
+            yield connections[alias()]
+
+
+DJANGO = Django()

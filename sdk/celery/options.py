@@ -1,0 +1,97 @@
+"""The transport's settings, from `broker_transport_options`, and the names of its topics."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, fields
+from typing import Any, Protocol, Unpack, runtime_checkable
+
+from tallymq.client import Tally
+from tallymq.exceptions import ConfigurationError
+from tallymq.types import MessageOptions, Retry
+
+NAME_LENGTH_MAX = 128
+_NAMESPACE = re.compile(r"([A-Za-z0-9._-]{1,63}/)?[A-Za-z0-9_-]{1,48}")
+_ILLEGAL = re.compile(r"[^A-Za-z0-9._-]")
+
+
+@runtime_checkable
+class Database(Protocol):
+    """The application's database, whose transactions carry tasks."""
+
+    def client(self) -> Tally:
+        """Return the client that sends messages with its commits."""
+
+    def in_transaction(self) -> bool:
+        """Return whether the caller has a transaction open that a task should wait for."""
+
+    def publish(self, topic: str, body: bytes, **options: Unpack[MessageOptions]) -> None:
+        """Publish with that transaction."""
+
+    def transaction(self) -> AbstractContextManager[Any]:
+        """Open a transaction, and give its connection or session."""
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """Validated options. docs/guides/celery.md describes them."""
+
+    namespace: str = "celery"
+    attempts_max: int = 5
+    backoff: str = "1s..1m"
+    lease_s: float = 30.0
+    reverse_priorities: bool = False
+    client: Tally | None = None
+    transactional: Database | None = None
+
+    @property
+    def retry(self) -> Retry:
+        """The retry policy of the workers' group."""
+        return Retry(self.attempts_max, self.backoff)
+
+    def topic_of_queue(self, queue: str) -> str:
+        """Return the topic that stores a queue."""
+        return f"{self.namespace}.{legal_name(queue)}"
+
+    def topic_of_exchange(self, exchange: str) -> str:
+        """Return the topic that carries an exchange's broadcasts. The default exchange has the name ""."""
+        return f"{self.namespace}-broadcast.{legal_name(exchange)}" if exchange else f"{self.namespace}-broadcast"
+
+
+_NAMES = tuple(each.name for each in fields(Options))
+
+
+def options_of(given: Mapping[str, Any]) -> Options:
+    """Validate the options. Other keys are ignored, since kombu adds its own. Raises ConfigurationError."""
+    known = {name: given[name] for name in _NAMES if name in given}
+    if known.get("transactional") == "django":
+        from tallymq.celery.django import DJANGO
+
+        known["transactional"] = DJANGO
+    namespace, lease_s = known.get("namespace", "celery"), known.get("lease_s", 30)
+    for name, is_valid, expected in (
+        ("namespace", isinstance(namespace, str) and _NAMESPACE.fullmatch(namespace), "a name without dots"),
+        ("lease_s", isinstance(lease_s, int | float) and 1 <= lease_s <= 43_200, "1 to 43,200"),
+        ("reverse_priorities", isinstance(known.get("reverse_priorities", False), bool), "True or False"),
+        ("client", isinstance(known.get("client"), Tally | None), "a Tally"),
+        ("client", not (known.get("client") and known.get("transactional")), 'left out with "transactional"'),
+        ("transactional", _is_database(known.get("transactional")), '"django" or a tallymq.celery.sqlalchemy.Sessions'),
+    ):
+        if not is_valid:
+            raise ConfigurationError(f"broker_transport_options[{name!r}] is {expected}, not {known[name]!r}.")
+    options = Options(**known)
+    Retry(options.attempts_max, options.backoff)
+    return options
+
+
+def _is_database(value: object) -> bool:
+    return value is None or isinstance(value, Database)
+
+
+def legal_name(name: str) -> str:
+    """Return a name that a topic or a tag may have. One that had to be changed gets a hash, to keep it distinct."""
+    legal = _ILLEGAL.sub("_", name)[:NAME_LENGTH_MAX]
+    return name if legal == name else f"{legal}-{hashlib.sha256(name.encode()).hexdigest()[:12]}"

@@ -1,0 +1,76 @@
+"""A kombu message as the body of a TallyMQ message: one line of JSON, in the format of kombu's virtual transports."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from typing import Any, Literal, NamedTuple
+
+from celery.utils.time import maybe_iso8601, maybe_make_aware
+from kombu.utils import json
+
+from tallymq.exceptions import DecodeError
+from tallymq.types import MessageOptions
+
+Payload = dict[str, Any]
+"""`body`, `content-type`, `content-encoding`, `headers` and `properties`."""
+
+Outcome = Literal["ack", "requeue", "reject", "release"]
+
+PRIORITY_MAX = 9
+DELAY_MAX = timedelta(days=365)
+"""Within the service's limit. The worker waits for the rest of a longer delay."""
+
+
+class Delivery(NamedTuple):
+    """A received message, and the function that reports its outcome."""
+
+    payload: Payload
+    settle: Callable[[Outcome], None]
+
+
+def encode(payload: Payload) -> bytes:
+    """Return a line without its end. A text body stays readable, for whoever looks at a dead letter."""
+    if not isinstance(payload["body"], str):
+        properties = {**payload["properties"], "body_encoding": "base64"}
+        payload = {**payload, "body": base64.b64encode(payload["body"]).decode(), "properties": properties}
+    text: str = json.dumps(payload)
+    return text.encode()
+
+
+def decode(line: bytes) -> Payload:
+    """Reverse `encode`. Raises DecodeError."""
+    try:
+        payload: Payload = json.loads(line)
+        properties = payload["properties"]
+        is_binary = properties.pop("body_encoding", None) == "base64"
+        payload["body"] = base64.b64decode(payload["body"]) if is_binary else payload["body"].encode()
+        payload["headers"] = {**payload["headers"]}
+        properties["delivery_info"] = {name: str(properties["delivery_info"][name]) for name in _ADDRESS}
+    except (ValueError, TypeError, KeyError, AttributeError, ArithmeticError, RecursionError) as error:
+        raise DecodeError(f"This is not a message of Celery ({type(error).__name__}).") from None
+    return payload
+
+
+_ADDRESS = ("exchange", "routing_key")
+
+
+def is_task(payload: Payload) -> bool:
+    """Return whether it is a task, rather than a command, an event or a result."""
+    return "task" in payload["headers"]
+
+
+def message_options(payload: Payload, *, reverse_priorities: bool) -> MessageOptions:
+    """Return the priority, the delivery time and the key by which `tallymq message find` finds a task."""
+    priority = max(0, min(int(payload["properties"].get("priority") or 0), PRIORITY_MAX))
+    options = MessageOptions(priority=PRIORITY_MAX - priority if reverse_priorities else priority)
+    if is_task(payload):
+        headers = payload["headers"]
+        if 0 < len(task_id := str(headers.get("id", "")).encode()) <= 255:
+            options["keys"] = [task_id.decode()]
+        if headers.get("eta"):
+            eta, now = maybe_make_aware(maybe_iso8601(headers["eta"])), datetime.now(UTC)
+            if eta > now:
+                options["deliver_at"] = min(eta, now + DELAY_MAX)
+    return options

@@ -1,0 +1,112 @@
+"""Consumes a stored queue. The SDK extends the leases and reconnects, so Celery never sees a connection fail."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from tallymq.celery import payloads
+from tallymq.celery.payloads import Delivery, Outcome
+from tallymq.celery.window import ENTER_S_MAX, Window
+from tallymq.exceptions import ClosedError, DecodeError
+from tallymq.receiving import ReceivedMessage, Receiver
+
+PLACE = "tallymq"
+"""The property of a received message that says where it is stored."""
+
+
+class Subscription:
+    """A thread that takes messages from a receiver while the window has room, and calls `wake` for each."""
+
+    def __init__(self, receiver: Receiver, window: Window, wake: Callable[[], None]) -> None:
+        self._receiver = receiver
+        self._window = window
+        self._wake = wake
+        self._ready: deque[Delivery] = deque()
+        self._asked = threading.Event()
+        self._is_cancelled = False
+        self._error: Exception | None = None
+        self._thread = threading.Thread(target=self._run, name="tallymq-celery-queue", daemon=True)
+        self._thread.start()
+
+    def take(self) -> Delivery | None:
+        """Return the next message, if one has arrived. Raises the error that ended the thread."""
+        if self._error is not None:
+            raise self._error
+        try:
+            return self._ready.popleft()
+        except IndexError:
+            return None
+        finally:
+            self._asked.set()
+
+    def cancel(self) -> None:
+        """Stop, and give back what Celery has not seen. The messages that it has can still be settled."""
+        self._is_cancelled = True
+        self._asked.set()
+        self._receiver.stop()
+        self._release_ready()
+
+    def close(self) -> None:
+        """After `cancel`, and once all messages are settled: wait until their outcomes are sent."""
+        self._thread.join()
+        self._receiver.close()
+
+    def _run(self) -> None:
+        try:
+            while not self._is_cancelled:
+                if self._window.wait_for_room():
+                    if (message := next(self._receiver, None)) is None:
+                        break
+                    self._admit(message)
+        except Exception as error:  # noqa: BLE001 - `take` raises it, or the worker would idle for good
+            self._error = error
+            self._wake()
+        if self._is_cancelled:
+            self._release_ready()
+
+    def _admit(self, message: ReceivedMessage) -> None:
+        try:
+            payload = payloads.decode(message.body)
+        except DecodeError as error:
+            message.reject(error.message)
+            return
+        key = object()
+        if not self._window.enter(key, alone=message.is_suspect and message.attempt > 1):
+            message.release()
+            return
+        properties = payload["properties"]
+        properties["delivery_info"]["redelivered"] = message.is_suspect or message.attempt > 1
+        properties[PLACE] = [message.topic, message.queue, message.offset, message.replay_epoch]
+        self._offer(Delivery(payload, partial(self._settle, message, key)))
+
+    def _offer(self, delivery: Delivery) -> None:
+        """Wait until Celery takes a message. If its loop is busy, as in the solo pool, other workers get it."""
+        self._ready.append(delivery)
+        self._asked.clear()
+        self._wake()
+        if self._ready and not self._is_cancelled and not self._asked.wait(ENTER_S_MAX):
+            self._release_ready()
+            self._asked.wait()
+
+    def _settle(self, message: ReceivedMessage, key: object, outcome: Outcome) -> None:
+        # At exit the client may be closed first. It has then given the message back.
+        with suppress(ClosedError):
+            match outcome:
+                case "ack":
+                    message.ack()
+                case "requeue":
+                    message.nack(reason="requeued by Celery: its process was lost or timed out, or it raised Reject")
+                case "reject":
+                    message.reject("rejected by Celery: it is unknown or invalid, failed, or raised Reject")
+                case "release":
+                    message.release()
+        self._window.leave(key)
+
+    def _release_ready(self) -> None:
+        with suppress(IndexError):
+            while True:
+                self._ready.popleft().settle("release")

@@ -1,0 +1,133 @@
+"""The projects in examples/celery, and the shop while its web process, its worker and the nodes are killed."""
+
+import json
+import random
+import secrets
+from contextlib import closing
+
+import psycopg
+import pytest
+
+from tallymq import Tally
+from tests.sdk.celery.workers import EXAMPLE, WAIT_S
+from tests.sdk.conftest import ask
+from tests.support.nodes import Cluster
+from tests.support.waiting import wait_for
+
+pytestmark = pytest.mark.needs_fork
+MANAGE = str(EXAMPLE / "manage.py")
+
+# The process dies between a COMMIT and anything that on_commit would do.
+DIES_AFTER_COMMIT = """
+import contextlib, os, signal
+from django.core.management import call_command
+from django.db import transaction
+from shop.orders import place_order
+call_command("migrate", run_syncdb=True)
+place_order(1)
+with contextlib.suppress(ValueError):
+    place_order(0)
+with transaction.atomic():
+    transaction.on_commit(lambda: os.kill(os.getpid(), signal.SIGKILL))
+    place_order(2)
+"""
+ORDERS = """
+import contextlib, itertools, tallymq.django
+from django.db import transaction
+from kombu.exceptions import OperationalError
+from shop.orders import place_order
+for number in itertools.count():
+    block = tallymq.django.atomic if number % 2 else transaction.atomic
+    with contextlib.suppress(ValueError, OperationalError, tallymq.TallyError), block():
+        place_order(number % 5)
+"""
+
+
+def configure(processes, url, mode, **more):
+    name = f"shop{secrets.token_hex(4)}"
+    given = {"tallymq": {"MODE": mode, "GROUP": name}, "options": {"namespace": name, "lease_s": 5}, **more}
+    processes.environment |= {
+        "TALLYMQ_URL": url,
+        "DJANGO_SETTINGS_MODULE": "tests.sdk.celery.shop_settings",
+        "SHOP_SETTINGS": json.dumps(given),
+    }
+    return name
+
+
+@pytest.mark.parametrize(
+    "mode", [pytest.param("half", marks=pytest.mark.long), pytest.param("outbox", marks=pytest.mark.soak)]
+)
+def test_django_sends_a_task_if_and_only_if_it_commits_though_the_process_dies(cluster, processes, mode):
+    name, database = configure(processes, cluster.url, mode), processes.folder / "shop.db"
+    web = processes.python(MANAGE, "shell", "-c", DIES_AFTER_COMMIT)
+    assert web.process.wait(WAIT_S) == -9, web.output
+    worker = processes.worker("shop", "--without-mingle")
+    with Tally(cluster.url) as tally:
+
+        def is_settled():
+            queues = tally.admin.describe_topic(f"{name}.celery").queues
+            return not any(each.in_doubt for each in queues) and sum(each.next_offset for each in queues)
+
+        wait_for("two charges", lambda: len(ask(database, "SELECT 1 FROM shop_charge")) >= 2, WAIT_S)
+        assert wait_for("the checks", is_settled, WAIT_S) == 2
+    worker.stop()
+    assert ask(database, "SELECT order_id FROM shop_charge ORDER BY 1") == ask(database, "SELECT id FROM shop_order")
+
+
+@pytest.mark.soak
+def test_the_ledger_credits_its_transfer(cluster, processes):
+    processes.environment["TALLYMQ_URL"] = cluster.url
+    processes.python(str(EXAMPLE / "ledger.py")).finish()
+    processes.worker("ledger").wait_for_output("succeeded")
+    assert ask(processes.folder / "ledger.db", "SELECT amount FROM entries") == [(-100,), (100,)]
+
+
+@pytest.mark.soak
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("mode", ["half", "outbox"])
+def test_each_order_is_charged_once_whatever_is_killed(postgres, processes, tmp_path, mode):
+    with postgres.connect() as connection:
+        connection.execute(f"CREATE DATABASE {mode}")
+    database = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": postgres.port}
+    with (
+        Cluster.create(tmp_path / "nodes") as cluster,
+        closing(psycopg.connect(postgres.url, dbname=mode, autocommit=True)) as db,
+        Tally(cluster.url) as tally,
+    ):
+
+        def column(sql):
+            return [row[0] for row in db.execute(sql)]
+
+        def wait_for_charges():
+            (wanted,) = column(f"SELECT count(*) + {random.randint(20, 40)} FROM shop_charge")
+            wait_for("more charges", lambda: column("SELECT count(*) FROM shop_charge")[0] >= wanted, WAIT_S)
+
+        cluster.start()
+        name = configure(
+            processes, cluster.url, mode, databases={"default": {**database, "USER": "bank", "NAME": mode}}
+        )
+        processes.python(MANAGE, "migrate", "--run-syncdb").finish()
+        starts = [lambda: processes.python(MANAGE, "shell", "-c", ORDERS), lambda: processes.worker("shop")]
+        running = [start() for start in starts]
+        for _ in range(2):
+            for number, start in enumerate(starts):
+                wait_for_charges()
+                assert running[number].is_running, running[number].output
+                running[number].kill()
+                running[number] = start()
+            wait_for_charges()
+            leader = cluster.node(tally.admin.describe_topic(f"{name}.celery").queues[0].leader)
+            leader.kill()
+            wait_for_charges()
+            leader.start()
+            leader.wait_ready()
+        running[0].kill()
+
+        def is_done():
+            in_doubt = any(each.in_doubt for each in tally.admin.describe_topic(f"{name}.celery").queues)
+            waiting = column("SELECT 1 FROM tallymq_outbox") or in_doubt or tally.admin.describe_group(name).lag
+            return not waiting and not column("SELECT id FROM shop_order EXCEPT SELECT order_id FROM shop_charge")
+
+        wait_for("every charge", is_done, 2 * WAIT_S, 0.5)
+        assert column("SELECT order_id FROM shop_charge ORDER BY 1") == column("SELECT id FROM shop_order ORDER BY 1")
+        assert tally.admin.describe_group(name).dead_letters == 0
