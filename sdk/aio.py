@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
@@ -31,6 +31,7 @@ from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, Subs
 
 if TYPE_CHECKING:
     from tallymq.admin import AsyncAdmin
+    from tallymq.sagas import AsyncSaga, SagaOptions, Step
 
 Result = TypeVar("Result")
 
@@ -259,6 +260,33 @@ class AsyncTally(Registry):
         from tallymq._runtime.binding import bind_async
 
         self._bound.append(bind_async(self, target, lambda: self._opened(begun=True)))
+
+    def saga(
+        self, name: str, steps: Sequence[Step], *, stuck_after: Duration = "1h", **options: Unpack[SagaOptions]
+    ) -> AsyncSaga:
+        """Declare a saga: steps that other services run one after another, and undo in reverse if one fails.
+
+        This registers a consumer of the topic `GROUP.NAME.replies`. Sagas advance while any client of the group that
+        has declared them is started. See docs/guides/sagas.md.
+
+        Args:
+            name: Up to 64 letters, digits, `-` and `_`.
+            steps: 1 to 16 steps. A running saga keeps those that it began with.
+            stuck_after: How long a command without a timeout may stay unanswered before the saga shows as stuck.
+            **options: For the consumer of the replies: see `SagaOptions`.
+
+        Returns:
+            The object that starts such sagas, and registers `on_done` and `on_failed`.
+
+        Raises:
+            ConfigurationError: The client has no `checker`, has this saga already, or an argument is invalid.
+
+        Example:
+            transfer = tally.saga("transfer", [Step("credits", group="bank-b")])
+        """
+        from tallymq.sagas import AsyncSaga
+
+        return self._saga(AsyncSaga, name, steps, stuck_after, options)
 
     def receive(
         self,

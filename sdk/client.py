@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
@@ -28,6 +28,7 @@ from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, Subs
 
 if TYPE_CHECKING:
     from tallymq.admin import Admin
+    from tallymq.sagas import Saga, SagaOptions, Step
 
 Result = TypeVar("Result")
 
@@ -294,6 +295,33 @@ class Tally(Registry):
         from tallymq._runtime.binding import bind_blocking
 
         self._bound.append(bind_blocking(self, target, self._drive))
+
+    def saga(
+        self, name: str, steps: Sequence[Step], *, stuck_after: Duration = "1h", **options: Unpack[SagaOptions]
+    ) -> Saga:
+        """Declare a saga: steps that other services run one after another, and undo in reverse if one fails.
+
+        This registers a consumer of the topic `GROUP.NAME.replies`. Sagas advance while any client of the group that
+        has declared them is started. See docs/guides/sagas.md.
+
+        Args:
+            name: Up to 64 letters, digits, `-` and `_`.
+            steps: 1 to 16 steps. A running saga keeps those that it began with.
+            stuck_after: How long a command without a timeout may stay unanswered before the saga shows as stuck.
+            **options: For the consumer of the replies: see `SagaOptions`.
+
+        Returns:
+            The object that starts such sagas, and registers `on_done` and `on_failed`.
+
+        Raises:
+            ConfigurationError: The client has no `checker`, has this saga already, or an argument is invalid.
+
+        Example:
+            transfer = tally.saga("transfer", [Step("credits", group="bank-b")])
+        """
+        from tallymq.sagas import Saga
+
+        return self._saga(Saga, name, steps, stuck_after, options)
 
     def receive(
         self,

@@ -218,6 +218,17 @@ class Reject(Exception):
     """
 
 
+class Decline(Reject):
+    """Raised by the handler of a saga's action to refuse it. The argument is the reason that the starter gets.
+
+    The handler's changes are rolled back, the message is acknowledged, and the saga's earlier steps are compensated.
+    For any other message it is a `Reject`.
+
+    Example:
+        raise Decline("account closed")
+    """
+
+
 class RetryLater(Exception):
     """Raised by a handler to have the message delivered again after a delay.
 

@@ -42,6 +42,9 @@ class LocalBroker(Protocol):
     def channels(self) -> Any:  # noqa: ANN401 - `_transport` depends on this module
         """Return the `Channels` that connect one client to it."""
 
+    def now_ms(self) -> int:
+        """Return the time of its clock, which a test can move."""
+
 
 @dataclass(frozen=True, slots=True)
 class Settings:

@@ -6,12 +6,14 @@ import asyncio
 import logging
 from collections.abc import Iterable, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import chain
 
 from tallymq._base.settings import SETTLE_S_MIN
 from tallymq._base.tasks import end_tasks
 from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
+from tallymq._consume.final_failures import FinalFailures
 from tallymq._consume.group_commit import GroupCommit
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
 from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage, RunAlone
@@ -48,6 +50,7 @@ class Consumer:
         self._slow_warning_time = 0.0
         self._outage = InboxOutage(spec)
         self._groups = GroupCommit(spec)
+        self._failures = FinalFailures(engine, spec)
         self._busy = 0
         self._none_busy = asyncio.Event()
         self._none_busy.set()
@@ -145,7 +148,7 @@ class Consumer:
             self._reserved[worker] = [work]
         with closing(self._isolation.enter(self, suspect=suspect)) as slot:
             try:
-                if not await self._call(worker, [work], slot):
+                if not await self._failures.attempt(work.message, partial(self._call, worker, [work], slot)):
                     log.info(
                         "Message %s of %s was done before; acknowledged, not run", work.message.id, self._spec.topic
                     )
@@ -163,8 +166,11 @@ class Consumer:
                 # If the next suspect killed the process first, this one would be charged too.
                 await self._buffer.flush_shard(work.shard)
 
-    async def _call(self, worker: Worker, works: Sequence[Work], slot: Slot) -> bool:
-        """Call the handler as soon as it may run; see Worker.handle. Raises HandlingCancelled if it must not run."""
+    async def _call(self, worker: Worker, works: Sequence[Work], slot: Slot, instead: Message | None = None) -> bool:
+        """Call the handler as soon as it may run; see Worker.handle. Raises HandlingCancelled if it must not run.
+
+        `instead` takes the place of a single work's message.
+        """
 
         def any_lost() -> bool:
             return any(self._buffer.is_lost(work) for work in works)
@@ -185,7 +191,8 @@ class Consumer:
                 check_wanted()
             began = loop.time()
             try:
-                return await self._outage.handle(worker, await _readable(worker, works), any_lost)
+                messages = await _readable(worker, works) if instead is None else [instead]
+                return await self._outage.handle(worker, messages, any_lost)
             finally:
                 self._buffer.prefetch.observe((loop.time() - began) / len(works))
         finally:

@@ -20,23 +20,25 @@ from tallymq._base.callables import finish, is_async, reject_generator
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.inbox import HandlerTimeout, Inbox, Sender
+from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.key_locks import SplitBatch
 from tallymq._consume.signature import Signature
-from tallymq.databases import steps
+from tallymq.databases import flows, steps
 from tallymq.databases.key_locks import probe_key_locks
 from tallymq.databases.sources import Source
 from tallymq.databases.steps import Plain
 from tallymq.exceptions import StaleAttempt
-from tallymq.types import Message, Retry
+from tallymq.types import Decline, Message, Retry
 
 log = logging.getLogger("tallymq")
 
-Handler = Callable[..., "Awaitable[None] | None"]
+Handler = Callable[..., object]
 Ordered = Literal["key"] | None
 Result = TypeVar("Result")
 
 ABANDONED_THREADS_MAX = 4
 """Per worker: threads that are left behind in calls that timed out."""
+_NOT_ERRORS = (SplitBatch, Decline)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +73,7 @@ class ConsumerSpec:
     """If set, `group` is empty."""
     sender: Sender | None = None
     """Set when the consumer starts."""
+    interceptor: Interceptor | None = None
 
     @property
     def takes_lists(self) -> bool:
@@ -165,7 +168,7 @@ class Worker:
             spec = self._spec
             if (spans := tracing.active()) is None or (spec.group_commit and len(messages) > 1):
                 return await self._handle(call)
-            with spans.processing(messages, spec.group, is_batch=spec.takes_lists, not_errors=(SplitBatch,)) as span:
+            with spans.processing(messages, spec.group, is_batch=spec.takes_lists, not_errors=_NOT_ERRORS) as span:
                 if not (is_new := await self._handle(call)):
                     span.set_attribute("messaging.tallymq.outcome", "Duplicate")
                 return is_new
@@ -232,18 +235,24 @@ class Worker:
         self._thread, self._inbox = self._new_resources()
 
     def _in_thread(self, call: _Call, inbox: Inbox | None, loop: asyncio.AbstractEventLoop) -> bool:
+        def invoke(database: tuple[object, ...], messages: Sequence[Message]) -> object:
+            result = self._invoke(call, messages, database)
+            if not inspect.isawaitable(result):
+                reject_generator(result)
+                return result
+            if not self._spec.async_client:
+                return asyncio.run(finish(result))
+            call.on_loop = asyncio.run_coroutine_threadsafe(_guarded(finish(result)), loop)
+            return call.on_loop.result()
+
         def run(messages: Sequence[Message], *database: object) -> None:
             call.begin()
             try:
                 with self._span_in_group(call, messages):
-                    result = self._invoke(call, messages, database)
-                    if not inspect.isawaitable(result):
-                        reject_generator(result)
-                    elif self._spec.async_client:
-                        call.on_loop = asyncio.run_coroutine_threadsafe(_guarded(finish(result)), loop)
-                        call.on_loop.result()
+                    if interceptor := self._interceptor_of(messages):
+                        flows.run(interceptor.around(messages, database, functools.partial(invoke, database)))
                     else:
-                        asyncio.run(finish(result))
+                        invoke(database, messages)
             finally:
                 call.end()
 
@@ -258,23 +267,33 @@ class Worker:
         return True
 
     async def _on_loop(self, call: _Call) -> bool:
+        async def invoke(database: tuple[object, ...], messages: Sequence[Message]) -> object:
+            result = self._invoke(call, messages, database)
+            if not inspect.isawaitable(result):
+                raise TypeError("The handler has an async inbox but returned nothing to await.")
+            try:
+                async with asyncio.timeout(self._spec.timeout_s) as timeout:
+                    return await finish(result)
+            except TimeoutError as error:
+                if timeout.expired():
+                    raise self._timed_out() from error
+                raise
+
         async def run(messages: Sequence[Message], *database: object) -> None:
             with self._span_in_group(call, messages):
-                result = self._invoke(call, messages, database)
-                if not inspect.isawaitable(result):
-                    raise TypeError("The handler has an async inbox but returned nothing to await.")
-                try:
-                    async with asyncio.timeout(self._spec.timeout_s) as timeout:
-                        await finish(result)
-                except TimeoutError as error:
-                    if timeout.expired():
-                        raise self._timed_out() from error
-                    raise
+                if interceptor := self._interceptor_of(messages):
+                    await flows.run_async(interceptor.around(messages, database, functools.partial(invoke, database)))
+                else:
+                    await invoke(database, messages)
 
         if self._inbox is not None:
             return await _guarded(self._inbox.handle_async(call.messages, *self._calls(call, run)))
         await _guarded(run(call.messages))
         return True
+
+    def _interceptor_of(self, messages: Sequence[Message]) -> Interceptor | None:
+        interceptor = self._spec.interceptor
+        return interceptor if interceptor is not None and any(map(interceptor.concerns, messages)) else None
 
     def _calls(self, call: _Call, run: Callable[..., Result]) -> list[Callable[[object], Result]]:
         """Return the calls of the handler in one transaction: one, or with group commit one for each message."""
@@ -284,7 +303,7 @@ class Worker:
     def _span_in_group(self, call: _Call, messages: Sequence[Message]) -> AbstractContextManager[object]:
         """Let each message of a group continue its own trace."""
         spans = tracing.active() if len(messages) < len(call.messages) else None
-        return nullcontext() if spans is None else spans.processing(messages, self._spec.group)
+        return nullcontext() if spans is None else spans.processing(messages, self._spec.group, not_errors=_NOT_ERRORS)
 
     def _invoke(self, call: _Call, messages: Sequence[Message], database: tuple[object, ...]) -> object:
         """Call the handler: with a list if it takes batches, else with the one message."""

@@ -93,6 +93,8 @@ class Work:
         """True for a handler's transaction. The inbox begins it, and checks that it has not been rolled back."""
         self.has_failed_savepoint = False
         """True if a savepoint could not be ended. What a commit would keep is then unknown."""
+        self.unawaited_starts = 0
+        """Calls of `AsyncSaga.start` that were not awaited. A commit would keep the work, but lose its saga."""
         self._stop_following: Stop | None = None
 
     def add(self, message: Outgoing) -> None:
@@ -104,7 +106,7 @@ class Work:
     @property
     def is_plain(self) -> bool:
         """Whether the driver's own commit is all that it takes to finish."""
-        return not self.outgoing and not self.has_failed_savepoint
+        return not self.outgoing and not self.has_failed_savepoint and not self.unawaited_starts
 
     def close(self) -> None:
         """Stop following savepoints: the application's part of the transaction is over."""
@@ -331,6 +333,9 @@ def finish(work: Work) -> Flow[None]:
     if work.has_failed_savepoint:
         yield from _roll_back(work)
         raise undone.undone()
+    if work.unawaited_starts:
+        yield from _roll_back(work)
+        raise ConfigurationError("A saga's start() was not awaited, so the transaction was rolled back.")
     if work.outgoing:
         try:
             if flush is not None:

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from tallymq._base.callables import check_function, name_of
 from tallymq._base.records import Outgoing, check_name
 from tallymq._base.settings import MEMORY, Settings, check_seconds
 from tallymq._consume.handlers import ConsumerSpec, Handler
+from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import Signature, signature_of, warn_if_not_decoded
 from tallymq._optional import load
 from tallymq._runtime.flows import Work
+from tallymq._runtime.handles import BaseTransaction
 from tallymq._runtime.open_transactions import HandlerSender, OpenTransactions
 from tallymq._runtime.runtime import Runtime
 from tallymq._transactions.checks import CheckFunction
@@ -22,12 +24,17 @@ from tallymq.databases.adapter import adapter_of, packages_of
 from tallymq.databases.sources import Source, source_of
 from tallymq.databases.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq.exceptions import ConfigurationError
-from tallymq.types import DeliveryPath, SubscribeOptions
+from tallymq.types import DeliveryPath, Duration, SubscribeOptions
+
+if TYPE_CHECKING:
+    from tallymq.sagas.definition import BaseSaga, SagaOptions
+    from tallymq.sagas.progress import Step
 
 log = logging.getLogger("tallymq")
 
 AnyHandler = TypeVar("AnyHandler", bound=Handler)
 AnyCheck = TypeVar("AnyCheck", bound=CheckFunction)
+AnySaga = TypeVar("AnySaga", bound="BaseSaga")
 
 CONCURRENCY_MAX = 1_024
 BATCH_MAX = 1_000
@@ -89,6 +96,12 @@ class Registry:
     def _sender(self, runtime: Runtime, inbox: Source | None) -> HandlerSender:
         return HandlerSender(self._transactions, runtime, inbox_is_checker=inbox is self.checker)
 
+    def _interceptor(self, spec: ConsumerSpec) -> Interceptor:
+        """Any consumer may be the participant of a saga, unless it takes the replies of one."""
+        from tallymq.sagas.participant import Participant
+
+        return spec.interceptor or Participant(self, spec)
+
     def _transaction_on(self, connection: object, timeout_s: float | None) -> Work:
         """Return a new transaction for a block, or the handler's if `connection` is a handler's `db`."""
         self._require_checker("transaction()")
@@ -125,6 +138,47 @@ class Registry:
         self._require_checker("publish() in a handler's transaction")
         self._shorten_timeout(work, timeout_s)
         work.add(message)
+
+    def _connection_of(self, transaction: object) -> object:
+        """Return the connection of a `tx`. Anything else is taken for a connection or a session."""
+        if not isinstance(transaction, BaseTransaction):
+            return transaction
+        transaction._require_open()
+        return transaction._work.connection
+
+    def _expect_await(self, connection: object) -> Callable[[], None]:
+        """Keep the connection's transaction from committing until the returned function is called."""
+        work = self._transactions.of(connection)
+
+        def count(change: int = -1) -> None:
+            if work is not None:
+                work.unawaited_starts += change
+
+        count(1)
+        return count
+
+    def _saga(
+        self,
+        kind: type[AnySaga],
+        name: str,
+        steps: Sequence[Step],
+        stuck_after: Duration,
+        options: SagaOptions,
+        current: Callable[[], Registry] | None = None,
+    ) -> AnySaga:
+        """Declare a saga, and register the consumer of its replies. `current` gives this client or its successor."""
+        from tallymq.sagas.coordinator import Coordinator
+
+        coordinator = Coordinator(current or (lambda: self), name, steps, stuck_after)
+        if unknown := options.keys() - {"inbox", "retry", "concurrency", "group_commit", "lease_s"}:
+            raise TypeError(f"saga() has no argument {min(unknown)!r}.")
+        if any(spec.topic == coordinator.reply_topic and spec.interceptor for spec in self.consumers):
+            raise ConfigurationError(f"The client has a saga {name!r} already.")
+        saga = kind(coordinator)
+        arguments: dict[str, Any] = {"inbox": self.checker, **options}
+        self.consumer(coordinator.reply_topic, group=coordinator.group, **arguments)(saga._handle_reply)
+        self.consumers[-1] = replace(self.consumers[-1], interceptor=coordinator)
+        return saga
 
     def _require_check_source(self) -> None:
         if self.settings.group and self.checker is None and not self.functions:

@@ -15,6 +15,7 @@ from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._consume.inbox import Sender
+from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.isolation import Isolation
 from tallymq._consume.puller import Puller, PullSpec
 from tallymq._inbox.upkeep import Upkeep
@@ -51,6 +52,8 @@ class Registrations(Protocol):
     consumers: list[ConsumerSpec]
 
     def _sender(self, runtime: Runtime, inbox: Source | None) -> Sender: ...
+
+    def _interceptor(self, spec: ConsumerSpec) -> Interceptor: ...
 
 
 def _unchanged(outgoing: Outgoing) -> Outgoing:
@@ -152,7 +155,8 @@ class Runtime:
                 if spec.source is not None:
                     await self._upkeep.add(spec.source, spec.group, spec.topic)
                 sender = self._registry._sender(self, spec.source)
-                consumer = Consumer(self.engine, replace(spec, sender=sender), self._isolation)
+                spec = replace(spec, sender=sender, interceptor=self._registry._interceptor(spec))
+                consumer = Consumer(self.engine, spec, self._isolation)
                 await consumer.start(deadline)
                 self._started[number] = consumer
 

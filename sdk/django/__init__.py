@@ -12,6 +12,7 @@ Example:
 from __future__ import annotations
 
 from tallymq.django.client import consumer, tally
+from tallymq.django.sagas import saga
 from tallymq.django.transactions import Sent, atomic, publish
 
-__all__ = ["Sent", "atomic", "consumer", "publish", "tally"]
+__all__ = ["Sent", "atomic", "consumer", "publish", "saga", "tally"]

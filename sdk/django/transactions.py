@@ -297,10 +297,16 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         require_no_other_block(connection)
         client.publish(topic, body, timeout_s=timeout_s, **options)
         return
+    sent = outgoing(topic, body, compression=client.settings.compression, encoder=client.settings.encoder, **options)
+    send_with(connection, sent, timeout_s)
+
+
+def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float | None = None) -> None:
+    """Send a message with the connection's open block."""
+    client = tally()
     client._require_checker("publish() in a transaction")
     if is_undone(connection):
         raise undone()
-    sent = outgoing(topic, body, compression=client.settings.compression, encoder=client.settings.encoder, **options)
     sent = tracing.created(sent)
     follow_for_callbacks(connection)
     blocks = _blocks(connection)

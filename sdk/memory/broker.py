@@ -139,6 +139,10 @@ class Broker:
         """Return the channels that connect one client to this broker. Internal."""
         return MemoryChannels(self._core)
 
+    def now_ms(self) -> int:
+        """Return the time of its clock in Unix milliseconds. Internal."""
+        return self._core.state.now_ms
+
     def create_topic(self, name: str, queues: int = QUEUES, *, order: Literal["key"] | None = None) -> None:
         """Create a topic. Creating an identical one again has no effect.
 

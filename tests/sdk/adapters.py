@@ -198,9 +198,11 @@ class Kit:
     def as_handler(self, body: Callable[[Any, Any], Awaitable[None]]) -> Any:
         """Return a handler that runs `body(message, db)`. With a blocking adapter, it must never suspend."""
 
-        def blocking(message: Any, db: Any) -> None:
-            with contextlib.suppress(StopIteration):
+        def blocking(message: Any, db: Any) -> Any:
+            try:
                 body(message, db).send(None)
+            except StopIteration as stop:
+                return stop.value
 
         return body if self.is_async else blocking
 

@@ -18,6 +18,10 @@ class Traces:
         provider.add_span_processor(SimpleSpanProcessor(self._exporter))
         self.span = provider.get_tracer("tests").start_as_current_span
 
+    def finished(self) -> list[ReadableSpan]:
+        """Return all spans that have ended."""
+        return list(self._exporter.get_finished_spans())
+
     def named(self, name: str) -> list[ReadableSpan]:
         return [span for span in self._exporter.get_finished_spans() if span.name == name]
 

@@ -17,7 +17,7 @@ from django.db import connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.test.utils import override_settings
 
-from tallymq import ConfigurationError, DeliveryPath, Message, Retry, StaleAttempt, Tally
+from tallymq import ConfigurationError, Decline, DeliveryPath, Message, Retry, StaleAttempt, Step, Tally
 from tallymq._consume.handlers import Worker
 from tallymq.databases.schema import table_names
 from tallymq.memory import Broker, SimulatedCrash
@@ -485,3 +485,26 @@ def test_invalid_settings_are_reported_by_the_system_check(project: None) -> Non
             call_command("tallymq_worker")
         with pytest.raises(ConfigurationError, match="group"), atomic():
             publish("transfers", "x")
+
+
+@pytest.mark.parametrize("block", ["tallymq", "django"])
+def test_a_declined_saga_is_refunded(world: World, block: str) -> None:
+    from tallymq.django import atomic, consumer, saga
+
+    world.ask("DELETE FROM tallymq_saga")
+    transfer = saga("transfer", [Step("credits", group="bank-b")], concurrency=1)
+    transfer.on_failed(lambda failed, _db: world.ask(f"UPDATE account SET balance = balance + {failed.as_(int)}"))
+
+    @consumer("credits", group="bank-b", concurrency=1)
+    def credit(_message: Message, _db: object) -> None:
+        world.take()
+        raise Decline("account closed")
+
+    with pytest.raises(ConfigurationError, match="atomic"):
+        transfer.start(101)
+    with atomic() if block == "tallymq" else transaction.atomic(world.alias):
+        world.take()
+        transfer.start(101)
+    world.tally.start()
+    world.place.wait_until_idle(WAIT_S)
+    assert (world.balance(), world.ask("SELECT state FROM tallymq_saga")) == (1_001, [("failed",)])

@@ -1,0 +1,45 @@
+"""Lets sagas wrap a consumer's handler, and learn that one of their messages has failed for good.
+
+A handler that raises has its transaction rolled back. The failure is then recorded in a second transaction, in which
+the message is handled again as a `Failed`. So a handler needs no savepoint, and the inbox protects both transactions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, fields
+from typing import Protocol
+
+from tallymq._base.records import Outgoing
+from tallymq.databases.flows import Flow
+from tallymq.types import Message
+
+
+@dataclass(frozen=True, slots=True)
+class Failed(Message):
+    """A message whose handler has declined it, or has failed its last attempt."""
+
+    reason: str = ""
+
+    @classmethod
+    def of(cls, message: Message, reason: str) -> Failed:
+        """Return a copy of a message."""
+        return cls(**{each.name: getattr(message, each.name) for each in fields(Message)}, reason=reason)
+
+
+class Interceptor(Protocol):
+    """One per consumer. Only `concerns` is called for the messages that it does not concern."""
+
+    def concerns(self, message: Message, /) -> bool:
+        """Return whether the message is one of its own."""
+
+    def around(
+        self, messages: Sequence[Message], database: Sequence[object], handle: Callable[[Sequence[Message]], object], /
+    ) -> Flow[None]:
+        """Run in place of a handler call with such a message. `handle` makes the call, and gives its result."""
+
+    def records_failure(self, message: Message, /) -> bool:
+        """Return whether the message is to be handled again as a `Failed`."""
+
+    def report(self, message: Message, reason: str, /) -> Outgoing | None:
+        """Return what to publish about a failure that is not recorded."""

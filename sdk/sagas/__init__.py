@@ -1,0 +1,21 @@
+"""Sagas: steps in several services that all take effect, or are all undone. See docs/guides/sagas.md.
+
+They are built on transactional messages, the inbox and delays, and the broker knows nothing of them.
+
+    definition    `Step`, `Saga` and `AsyncSaga`: what the starter declares
+    protocol      the commands and replies between the starter and the participants
+    progress      the state machine of one saga, without I/O
+    coordinator   the starter's side: starts a saga, and advances it on each reply
+    store         its rows in `tallymq_saga`
+    participant   the participant's side: wraps the handler of a command, and replies
+    barrier       its rows in `tallymq_barrier`
+"""
+
+from __future__ import annotations
+
+from tallymq.sagas.coordinator import SagaResult
+from tallymq.sagas.definition import AsyncSaga, Saga, SagaOptions
+from tallymq.sagas.progress import Step
+from tallymq.sagas.protocol import Command, command_of
+
+__all__ = ["AsyncSaga", "Command", "Saga", "SagaOptions", "SagaResult", "Step", "command_of"]

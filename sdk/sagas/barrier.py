@@ -1,0 +1,78 @@
+"""The SQL of `tallymq_barrier`, in a participant's database: one row for each step, written with the step's effect.
+
+    no row --action--> done --compensation--> compensated
+       |                 '----confirmation--> confirmed
+       |--declined action--> declined
+       '--compensation--> compensated
+
+A handler runs only on the way into or out of `done`. So a compensation that overtakes its action has nothing to undo,
+an action after its compensation finds the row taken, and a repeat finds the row moved on.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Generator
+
+from tallymq.databases.schema import INSERT_OR_IGNORE
+from tallymq.databases.steps import Plain, Rows, Statement, text
+from tallymq.sagas.protocol import Command, Outcome, Phase, Reply, to_json
+from tallymq.types import Reject
+
+TARGETS = {Phase.ACTION: Outcome.DONE, Phase.COMPENSATION: Outcome.COMPENSATED, Phase.CONFIRMATION: Outcome.CONFIRMED}
+"""The state that a handler leaves."""
+
+
+def enter(dialect: str, command: Command) -> Generator[Statement, Rows, bool]:
+    """Move the barrier. Return whether the command's handler must run. Raises Reject."""
+    target = TARGETS[command.phase]
+    if command.phase is not Phase.CONFIRMATION and (yield from _insert(dialect, command, target, None)):
+        return command.phase is Phase.ACTION
+    if command.phase is Phase.ACTION:
+        return False
+    sql = "UPDATE tallymq_barrier SET state = ? WHERE step_id = ? AND state = ?"
+    moved = yield Statement(sql, [target.value, command.step, Outcome.DONE.value])
+    return moved.count == 1
+
+
+def decline(dialect: str, command: Command, reason: str) -> Generator[Statement, Rows, bool]:
+    """Record that an action will never run, unless its step has a state already. Raises Reject."""
+    return _insert(dialect, command, Outcome.DECLINED, to_json(reason))
+
+
+def _insert(dialect: str, command: Command, state: Outcome, detail: str | None) -> Generator[Statement, Rows, bool]:
+    verb, ending = INSERT_OR_IGNORE[dialect]
+    sql = f"{verb} tallymq_barrier (step_id, consumer_group, state, detail) VALUES (?, ?, ?, ?){ending}"
+    inserted = yield Statement(sql, [command.step, command.group, state.value, detail])
+    if inserted.count and command.step < (yield from _watermark(command.group)):
+        raise Reject("The step is older than the barriers that were pruned, so it is unknown whether it has run.")
+    return inserted.count == 1
+
+
+def store_result(command: Command, result: object) -> Plain:
+    """Keep an action's result, for the reply to a repeat."""
+    yield Statement("UPDATE tallymq_barrier SET detail = ? WHERE step_id = ?", [to_json(result), command.step])
+
+
+def recorded_reply(dialect: str, command: Command) -> Generator[Statement, Rows, Reply]:
+    """Return the reply to a command whose handler did not run. Raises Reject."""
+    # Without a lock, MySQL may read an older snapshot.
+    ending = " FOR UPDATE" if dialect == "mysql" else ""
+    found = yield Statement(f"SELECT state, detail FROM tallymq_barrier WHERE step_id = ?{ending}", [command.step])  # noqa: S608 - constants
+    if not found.rows:
+        raise Reject("This database has no record of the step's action.")
+    state, detail = found.rows[0]
+    return Reply(
+        command.step, command.phase, Outcome(text(state)), None if detail is None else json.loads(text(detail))
+    )
+
+
+def _watermark_id(group: str) -> str:
+    """Return the key of the row that says how far a group's barriers were pruned. It sorts after every step."""
+    return "pruned-" + hashlib.sha256(group.encode()).hexdigest()[:32]
+
+
+def _watermark(group: str) -> Generator[Statement, Rows, str]:
+    found = yield Statement("SELECT state FROM tallymq_barrier WHERE step_id = ?", [_watermark_id(group)])
+    return text(found.rows[0][0]) if found.rows else ""

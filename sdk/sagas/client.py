@@ -1,0 +1,45 @@
+"""What sagas need of a client, and how they run statements on the application's connection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Protocol, TypeVar
+
+from tallymq._base.records import Outgoing
+from tallymq._base.settings import Settings
+from tallymq.databases.adapter import adapter_of, drive, drive_async
+from tallymq.databases.flows import Flow
+from tallymq.databases.steps import Rows, Statement
+from tallymq.databases.tables import is_missing_table
+from tallymq.exceptions import ConfigurationError
+
+Result = TypeVar("Result")
+
+
+class Client(Protocol):
+    """A `Tally` or an `AsyncTally`."""
+
+    settings: Settings
+
+    def _require_checker(self, what: str) -> None: ...
+
+    def _publish_with(self, connection: object, message: Outgoing, timeout_s: float | None) -> None: ...
+
+    def _connection_of(self, transaction: object) -> object: ...
+
+    def _expect_await(self, connection: object) -> Callable[[], None]: ...
+
+
+def run_sql(connection: object, make: Callable[[str], Generator[Statement, Rows, Result]]) -> Flow[Result]:
+    """Run the statements of `make(dialect)` in the open transaction. Raises ConfigurationError for a missing table."""
+    adapter = adapter_of(connection)
+    try:
+        result: Result = yield (drive_async if adapter.is_async else drive)(adapter, connection, make(adapter.dialect))
+    except Exception as error:
+        if is_missing_table(error):
+            raise ConfigurationError(
+                "The database lacks the tables of sagas.",
+                hint="Create them with the SQL that `tallymq migrate` prints.",
+            ) from error
+        raise
+    return result

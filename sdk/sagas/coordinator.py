@@ -1,0 +1,210 @@
+"""The starter's side of a saga. Each change of its row commits together with the next command, or with the callback.
+
+Every command has a timer: a delayed message to the reply topic. It times the step out, or marks the saga as stuck.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import uuid
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, TypeVar
+
+from tallymq._base import tracing
+from tallymq._base.compression import plain_body
+from tallymq._base.records import Outgoing, outgoing, readable
+from tallymq._consume.interceptor import Failed
+from tallymq.databases import steps as sql
+from tallymq.databases.flows import Flow
+from tallymq.databases.status import GROUP_ENDING
+from tallymq.exceptions import ConfigurationError, SagaExists
+from tallymq.proto import messaging_pb2
+from tallymq.sagas import store
+from tallymq.sagas.client import Client, run_sql
+from tallymq.sagas.progress import STEPS_MAX, Progress, Step, wait_ms
+from tallymq.sagas.protocol import PREFIX, Command, Outcome, Reply, reply_of, reply_topic, saga_key, trace_of
+from tallymq.sagas.store import StoredSaga
+from tallymq.types import Body, Duration, Message, MessageOptions, Reject
+
+log = logging.getLogger("tallymq")
+
+Model = TypeVar("Model")
+Send = Callable[[Outgoing], None]
+
+MESSAGE_BYTES_MAX = 1024 * 1024
+HEADERS_MAX, HEADER_BYTES_MAX = 100, 8 * 1024
+"""The rest of a message's limits is left to the saga's own headers, which include the results."""
+_NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
+_ID = re.compile(r"[!-~]{1,255}")
+
+
+@dataclass(frozen=True, slots=True)
+class SagaResult:
+    """A finished saga, as `on_done` and `on_failed` get it. Read the body that it started with by `json()` or `as_()`.
+
+    Attributes:
+        name: The saga's name.
+        id: The id that it was started with.
+        results: What the actions that were done have returned, in the order of their steps.
+        failed_step: The topic of the step that failed; empty if none did.
+        reason: Why it failed: the text of `Decline`, the last attempt's error, or "timed out".
+        message: The body, key and headers that it was started with.
+    """
+
+    name: str
+    id: str
+    results: list[Any]
+    failed_step: str
+    reason: str
+    message: Message = field(repr=False)
+
+    def json(self) -> Any:  # noqa: ANN401 - any JSON value
+        """Return the body parsed as JSON.
+
+        Raises:
+            DecodeError: The body is not JSON.
+        """
+        return self.message.json()
+
+    def as_(self, target: type[Model], /) -> Model:
+        """Decode and validate the body, as `Message.as_` does.
+
+        Args:
+            target: A dataclass, a pydantic model or another type annotation.
+
+        Returns:
+            An instance of `target`.
+
+        Raises:
+            DecodeError: The body does not fit.
+        """
+        return self.message.as_(target)
+
+
+class Coordinator:
+    """One kind of saga. It is the handler and the `Interceptor` of the consumer of its replies."""
+
+    def __init__(self, client: Callable[[], Client], name: str, steps: Sequence[Step], stuck_after: Duration) -> None:
+        client()._require_checker("saga()")
+        if _NAME.fullmatch(name) is None:
+            raise ConfigurationError(f"A saga's name is 1 to 64 letters, digits, - and _, not {name!r}.")
+        given: object = steps
+        is_list = isinstance(given, Sequence) and all(isinstance(each, Step) for each in given)
+        if not is_list or not 1 <= len(steps) <= STEPS_MAX:
+            raise ConfigurationError(f"A saga has a list of 1 to {STEPS_MAX} Step objects.")
+        self.client = client
+        """A function, because Django replaces its client when the settings change."""
+        self.name = name
+        self.group = client().settings.group.removesuffix(GROUP_ENDING)
+        self.reply_topic = reply_topic(self.group, name)
+        self.callbacks: dict[str, Callable[..., object]] = {}
+        """By the final state."""
+        self._steps = list(steps)
+        self._stuck_after_ms = wait_ms("stuck_after", stuck_after)
+
+    def _now_ms(self) -> int:
+        broker = self.client().settings.broker
+        return sql.now_ms() if broker is None else broker.now_ms()
+
+    def new(self, body: Body, saga_id: object, options: MessageOptions) -> StoredSaga:
+        """Return a saga that has not started. Raises ConfigurationError, and the errors of `publish`."""
+        given = uuid.uuid4().hex if saga_id is None else str(saga_id)
+        if not isinstance(saga_id, str | int | uuid.UUID | None) or _ID.fullmatch(given) is None:
+            raise ConfigurationError(f"A saga's id is 1 to 255 ASCII characters without spaces, not {saga_id!r}.")
+        if not options.keys().isdisjoint({"delay", "deliver_at"}):
+            raise ConfigurationError("A saga starts at once.", hint="Start it in the handler of a delayed message.")
+        settings, first = self.client().settings, self._steps[0].topic
+        # The application may pass on the headers of a command that it is handling.
+        headers = {name: each for name, each in options.get("headers", {}).items() if not str(name).startswith(PREFIX)}
+        message = outgoing(
+            first, body, compression=settings.compression, encoder=settings.encoder, **options | {"headers": headers}
+        )
+        # Every command has this trace context, so the saga has one trace whatever its participants do.
+        record = tracing.created(message).record
+        sizes = [each.ByteSize() for each in messaging_pb2.Record.FromString(record).headers]
+        if len(record) > MESSAGE_BYTES_MAX or len(sizes) > HEADERS_MAX or sum(sizes) > HEADER_BYTES_MAX:
+            raise ConfigurationError(f"A saga's message may have 1 MiB, with {HEADERS_MAX} headers of 8 KiB in total.")
+        progress = Progress(saga_key(self.group, self.name, given), self._steps)
+        return StoredSaga(self.group, self.name, given, progress, record)
+
+    def start(self, connection: object, saga: StoredSaga, send: Send) -> Flow[str]:
+        """Insert the saga, and queue its first command. Raises SagaExists."""
+        now_ms = self._now_ms()
+        timer, command = self._messages(saga, now_ms)
+        # First, because it raises unless a transaction is open. A timer without its saga is ignored.
+        send(timer)
+        if not (yield from run_sql(connection, lambda dialect: store.insert(dialect, saga, now_ms))):
+            raise SagaExists(f"The saga {self.name} with the id {saga.id} was started before.")
+        send(command)
+        return saga.id
+
+    def _messages(self, saga: StoredSaga, now_ms: int) -> tuple[Outgoing, Outgoing]:
+        """Return the timer and the outstanding command, and record that they are sent."""
+        progress, record = saga.progress, saga.message()
+        step, topic, phase = progress.send(now_ms), progress.topic, progress.phase
+        wait = self._stuck_after_ms if progress.timeout is None else wait_ms("timeout", progress.timeout)
+        timer = Reply(step, phase, Outcome.DEADLINE, progress.sequence).to(self.reply_topic, _unsampled(record))
+        group = progress.steps[progress.position].group
+        command = Command(self.name, saga.id, step, phase, group, topic, self.reply_topic, progress.results)
+        for name, value in command.headers().items():
+            record.headers.add(name=name, value=value.encode())
+        record.born_time_ms = sql.now_ms()
+        return replace(timer, delivery_time_ms=now_ms + wait), Outgoing(topic, record.key, record.SerializeToString())
+
+    def advance(self, message: Message, db: object, call: Callable[..., object]) -> Flow[None]:
+        """Apply a reply. `call(callback, result, db)` runs a callback. Raises Reject."""
+        reply = reply_of(message)
+        saga = yield from run_sql(db, lambda dialect: store.read(dialect, reply.saga_key, locking=True))
+        if saga is None or (saga.group, saga.name) != (self.group, self.name):
+            if reply.outcome is Outcome.DEADLINE:
+                return
+            raise Reject("The reply's saga is not in this database. It was pruned, or the database has lost it.")
+        progress, now_ms = saga.progress, self._now_ms()
+        if not progress.expects(reply):
+            return
+        progress.apply(reply, now_ms)
+        if isinstance(message, Failed) and not progress.stuck_reason:
+            progress.stick(now_ms, f"the starter failed: {message.reason}")
+        if progress.stuck_reason:
+            text = "Saga %s %s is stuck: %s. Remove the cause, and run `tallymq saga retry`"
+            log.error(text, self.name, saga.id, progress.stuck_reason)
+        elif progress.step is not None:
+            for each in self._messages(saga, now_ms):
+                self.client()._publish_with(db, each, None)
+        else:
+            progress.note(now_ms, f"saga {progress.state}", progress.reason)
+            if callback := self.callbacks.get(progress.state):
+                yield call(callback, _result(saga, message), db)
+        yield from run_sql(db, lambda _dialect: store.update(progress, now_ms))
+
+    def concerns(self, _message: Message) -> bool:
+        """See `Interceptor`."""
+        return True
+
+    def around(
+        self, messages: Sequence[Message], _database: Sequence[object], handle: Callable[[Sequence[Message]], object]
+    ) -> Flow[None]:
+        """The handler itself deals with `Failed`."""
+        yield handle(messages)
+
+    def records_failure(self, _message: Message) -> bool:
+        """If the callback keeps raising, or the next command cannot be sent, the saga is stuck."""
+        return True
+
+    def report(self, _message: Message, _reason: str) -> None:
+        """The saga's timer notices a reply that could not be recorded."""
+
+
+def _unsampled(record: messaging_pb2.Record) -> dict[str, str | bytes]:
+    """Return an unsampled trace context. Most timers fire long after their saga, and would stretch its trace."""
+    parent = trace_of({header.name: header.value for header in record.headers}).get("traceparent")
+    return {"traceparent": parent[:-2] + b"00"} if isinstance(parent, bytes) else {}
+
+
+def _result(saga: StoredSaga, reply: Message) -> SagaResult:
+    record, progress = saga.message(), saga.progress
+    facts: Any = readable(record) | {"body": plain_body(record)}
+    message = replace(reply, **facts)
+    return SagaResult(saga.name, saga.id, list(progress.results), progress.failed_step, progress.reason, message)

@@ -1,0 +1,126 @@
+"""The participant's side of sagas. The barrier, the handler's effect, the inbox row and the reply commit together."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from tallymq._base.encoding import encode_body
+from tallymq._base.records import Outgoing
+from tallymq._consume.handlers import ConsumerSpec
+from tallymq._consume.interceptor import Failed
+from tallymq.databases.flows import Flow
+from tallymq.exceptions import ConfigurationError
+from tallymq.sagas import barrier
+from tallymq.sagas.client import Client, run_sql
+from tallymq.sagas.protocol import (
+    GROUP_HEADER,
+    REASON_LENGTH_MAX,
+    RESULT_BYTES_MAX,
+    TOPIC_HEADER,
+    Command,
+    Outcome,
+    Phase,
+    Reply,
+    command_of,
+    to_json,
+    trace_of,
+)
+from tallymq.types import Message, Reject
+
+
+class Participant:
+    """The `Interceptor` of an application's consumer. It acts only on commands that name the consumer's group."""
+
+    def __init__(self, client: Client, spec: ConsumerSpec) -> None:
+        self._client = client
+        self._spec = spec
+        self._group = spec.group.encode() or None
+        self._topic = spec.topic.encode()
+
+    def concerns(self, message: Message) -> bool:
+        """Return whether this consumer must answer the message."""
+        return (
+            message.headers.get(GROUP_HEADER, b"") == self._group and message.headers.get(TOPIC_HEADER) == self._topic
+        )
+
+    def around(
+        self, messages: Sequence[Message], database: Sequence[object], handle: Callable[[Sequence[Message]], object]
+    ) -> Flow[None]:
+        """Call the handler with the messages that pass their barriers, and reply to every command."""
+        if not database:
+            raise ConfigurationError(
+                f"Group {self._spec.group} answers a saga on {self._spec.topic}, but its handler has no db.",
+                hint="Write it as (message, db), and give the client inbox=.",
+            )
+        self._client._require_checker("A handler that answers a saga")
+        (db,) = database
+        passed: list[tuple[Message, Command | None]] = []
+        stopped: list[tuple[Message, Command]] = []
+        for message in messages:
+            command = command_of(message) if self.concerns(message) else None
+            if command is None or (yield from _enter(db, message, command)):
+                passed.append((message, command))
+            else:
+                stopped.append((message, command))
+        if passed:
+            returned = yield handle([message for message, _command in passed])
+            for (message, command), result in zip(passed, self._results(returned, len(passed)), strict=True):
+                if command is not None:
+                    yield from self._answer(db, message, command, result)
+        for message, command in stopped:
+            reply = yield from run_sql(db, partial(barrier.recorded_reply, command=command))
+            self._client._publish_with(db, reply.to(command.reply_to, trace_of(message.headers)), None)
+
+    def _results(self, returned: object, count: int) -> Sequence[object]:
+        if returned is None or not self._spec.takes_lists:
+            return [returned] * count
+        if not isinstance(returned, list) or len(returned) != count:
+            raise TypeError("A batch handler of a saga returns None, or a list with one result for each message.")
+        return returned
+
+    def _answer(self, db: object, message: Message, command: Command, returned: object) -> Flow[None]:
+        result = self._plain(returned) if command.phase is Phase.ACTION else None
+        if result is not None:
+            yield from run_sql(db, lambda _dialect: barrier.store_result(command, result))
+        reply = Reply(command.step, command.phase, barrier.TARGETS[command.phase], result)
+        self._client._publish_with(db, reply.to(command.reply_to, trace_of(message.headers)), None)
+
+    def _plain(self, returned: object) -> Any:  # noqa: ANN401 - any JSON value
+        """Return a result in the types of JSON. Raises Reject, because another attempt would return the same."""
+        try:
+            (result,) = json.loads(encode_body([returned], self._client.settings.encoder)[0])
+        except TypeError as error:
+            raise Reject(f"The handler's result cannot be sent to its saga. {error}") from None
+        if (size := len(to_json(result))) > RESULT_BYTES_MAX:
+            raise Reject(f"The handler's result has {size:,} bytes of JSON; at most {RESULT_BYTES_MAX:,} are allowed.")
+        return result
+
+    def records_failure(self, message: Message) -> bool:
+        """Only an action can be declined. A compensation or a confirmation must stay able to run."""
+        command = _valid_command(message)
+        return command is not None and command.phase is Phase.ACTION
+
+    def report(self, message: Message, reason: str) -> Outgoing | None:
+        """Tell the starter that the command was given up."""
+        if (command := _valid_command(message)) is None:
+            return None
+        reply = Reply(command.step, command.phase, Outcome.FAILED, reason[:REASON_LENGTH_MAX])
+        return reply.to(command.reply_to, trace_of(message.headers))
+
+
+def _enter(db: object, message: Message, command: Command) -> Flow[bool]:
+    if not isinstance(message, Failed):
+        return (yield from run_sql(db, lambda dialect: barrier.enter(dialect, command)))
+    reason = message.reason[:REASON_LENGTH_MAX]
+    yield from run_sql(db, lambda dialect: barrier.decline(dialect, command, reason))
+    return False
+
+
+def _valid_command(message: Message) -> Command | None:
+    try:
+        return command_of(message)
+    except Reject:
+        return None

@@ -1,0 +1,84 @@
+"""The SQL of `tallymq_saga`, in the starter's database."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from tallymq.databases.schema import INSERT_OR_IGNORE
+from tallymq.databases.steps import Plain, Rows, Statement, number, text
+from tallymq.proto import messaging_pb2
+from tallymq.sagas.progress import UNFINISHED, Progress
+
+_COLUMNS = "producer_group, saga_name, saga_id, progress"
+
+
+@dataclass(frozen=True, slots=True)
+class StoredSaga:
+    """A row."""
+
+    group: str
+    name: str
+    id: str
+    progress: Progress
+    record: bytes = b""
+    """The message that it was started with, as an encoded Record. Listings leave it out."""
+
+    def message(self) -> messaging_pb2.Record:
+        """Return a copy of that message."""
+        return messaging_pb2.Record.FromString(self.record)
+
+
+def _stored(row: Sequence[Any]) -> StoredSaga:
+    return StoredSaga(text(row[0]), text(row[1]), text(row[2]), Progress.loads(text(row[3])), *map(bytes, row[4:]))
+
+
+def insert(dialect: str, saga: StoredSaga, now_ms: int) -> Generator[Statement, Rows, bool]:
+    """Insert a saga. Return False if its key exists."""
+    verb, ending = INSERT_OR_IGNORE[dialect]
+    progress = saga.progress
+    columns = f"{_COLUMNS}, record, saga_key, state, changed_ms"
+    inserted = yield Statement(
+        f"{verb} tallymq_saga ({columns}) VALUES (?, ?, ?, ?, ?, ?, ?, ?){ending}",
+        [saga.group, saga.name, saga.id, progress.dumps(), saga.record, progress.key, progress.state, now_ms],
+    )
+    return inserted.count == 1
+
+
+def read(dialect: str, key: str, *, locking: bool) -> Generator[Statement, Rows, StoredSaga | None]:
+    """Return a saga. With `locking`, other transactions that want it wait."""
+    ending = " FOR UPDATE" if locking and dialect != "sqlite" else ""
+    found = yield Statement(f"SELECT {_COLUMNS}, record FROM tallymq_saga WHERE saga_key = ?{ending}", [key])  # noqa: S608 - constants
+    return _stored(found.rows[0]) if found.rows else None
+
+
+def update(progress: Progress, now_ms: int) -> Plain:
+    """Store the progress of a locked saga."""
+    sql = "UPDATE tallymq_saga SET progress = ?, state = ?, changed_ms = ? WHERE saga_key = ?"
+    yield Statement(sql, [progress.dumps(), progress.state, now_ms, progress.key])
+
+
+def select(
+    states: Sequence[str], limit: int, *, group: str = "", name: str = "", saga_id: str = ""
+) -> Generator[Statement, Rows, list[StoredSaga]]:
+    """Return the sagas that match the given values, state by state, the most recently changed first."""
+    given = {"producer_group": group, "saga_name": name, "saga_id": saga_id}
+    given = {column: value for column, value in given.items() if value}
+    conditions = "".join(f" AND {column} = ?" for column in given)
+    sql = f"SELECT {_COLUMNS} FROM tallymq_saga WHERE state = ?{conditions} ORDER BY changed_ms DESC LIMIT ?"  # noqa: S608 - constants
+    sagas: list[StoredSaga] = []
+    for state in states:
+        found = yield Statement(sql, [state, *given.values(), limit - len(sagas)])
+        sagas += map(_stored, found.rows)
+    return sagas
+
+
+def count_unfinished() -> Generator[Statement, Rows, dict[tuple[str, str, str], int]]:
+    """Count the unfinished sagas by producer group, name and state."""
+    found = yield Statement(
+        "SELECT producer_group, saga_name, state, COUNT(*) FROM tallymq_saga WHERE state IN (?, ?, ?, ?) "
+        "GROUP BY producer_group, saga_name, state",
+        UNFINISHED,
+    )
+    return {(text(group), text(name), text(state)): number(count) for group, name, state, count in found.rows}
