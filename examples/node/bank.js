@@ -4,7 +4,10 @@ import { answerChecks } from "./check.js";
 import { broker, pool } from "./connections.js";
 import { insert } from "./insert.js";
 import { receive } from "./receive.js";
+import { participate } from "./saga.js";
 import { send } from "./send.js";
+
+const SAGA_TOPICS = ["credits", "credits.undo"];
 
 /** Repeats a step, with a pause after each failure. */
 async function forever(step) {
@@ -25,7 +28,8 @@ try {
   else if (command === "insert" && transfer) await insert(from, transfer);
   else if (command === "check") await forever(answerChecks);
   else if (command === "receive") await forever(receive);
-  else throw new Error("usage: bank.js send FROM TO AMOUNT | insert FROM TO AMOUNT | check | receive");
+  else if (command === "saga") await Promise.all(SAGA_TOPICS.map((topic) => forever(() => participate(topic))));
+  else throw new Error("usage: bank.js send FROM TO AMOUNT | insert FROM TO AMOUNT | check | receive | saga");
 } catch (error) {
   console.error(error.message);
   process.exitCode = 1;

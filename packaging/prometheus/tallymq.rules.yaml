@@ -244,6 +244,27 @@ groups:
           summary: "Rows of {{ $labels.table }} were set aside."
           description: >-
             `tallymq relay status` shows the reasons. Correct the rows and run `tallymq relay retry`, or delete them.
+      - alert: TallyMQSagaStuck
+        expr: max by (group, saga) (tallymq_sagas{state="stuck"}) > 0
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "Sagas {{ $labels.saga }} of {{ $labels.group }} are stuck."
+          description: >-
+            They are neither done nor undone. `tallymq saga list --state stuck` shows the reasons. Remove the cause,
+            and run `tallymq saga retry --stuck`.
+      - alert: TallyMQSagasNotCounted
+        expr: >-
+          max by (job) (last_over_time(tallymq_saga_up[1d]))
+          unless max by (job) (tallymq_saga_up) == 1
+        for: 10m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Job {{ $labels.job }} does not count its sagas."
+          description: >-
+            A stuck saga would raise no alert. Start `tallymq saga metrics`, or give it back its database.
       - alert: TallyMQCertificateExpires
         expr: tallymq_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m

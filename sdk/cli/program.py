@@ -40,6 +40,7 @@ from tallymq.cli.operation import operation
 from tallymq.cli.printer import Printer
 from tallymq.cli.reconcile import reconcile
 from tallymq.cli.relay import relay
+from tallymq.cli.saga import saga
 from tallymq.cli.scaling import NODE_VERBS, SHARD_VERBS
 from tallymq.cli.shard import shard
 from tallymq.cli.tenant import tenant, user_defaults, user_quota
@@ -83,7 +84,7 @@ root.params.append(
 NOUNS = (
     topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
     completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay,
-    inbox, reconcile,
+    inbox, reconcile, saga,
 )  # fmt: skip
 for noun in NOUNS:
     root.add_command(noun)

@@ -102,7 +102,7 @@ def run_(run: Run, urls: Sequence[str], table: str, columns: str, topic: str, gr
     """
     from tallymq.relay.running import prepare, run_relay
 
-    with _opened(urls, table, columns, topic, group) as (database, source), _listening(listen_http) as listener:
+    with _opened(urls, table, columns, topic, group) as (database, source), listening(listen_http) as listener:
         default_group = database.ask(lambda dialect: prepare(dialect, source))
         client = run.client(group=group or default_group, checker=database.source, mode="outbox")
         with _logging(database):
@@ -182,7 +182,8 @@ def _opened(
 
 
 @contextmanager
-def _listening(address: str) -> Iterator[socket.socket | None]:
+def listening(address: str) -> Iterator[socket.socket | None]:
+    """Listen on the address of --listen-http, if one is given."""
     host, _, port = address.rpartition(":")
     if address and not (host and port.isdecimal() and 0 < int(port) < 65_536):
         raise click.UsageError("--listen-http is HOST:PORT, such as 127.0.0.1:7074.")

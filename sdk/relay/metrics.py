@@ -1,9 +1,8 @@
-"""Counts the backlog, and serves /metrics and /health. The client does not depend on a Prometheus or HTTP library."""
+"""Counts the backlog, and renders it as metrics."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Sequence
 
@@ -18,9 +17,6 @@ COUNT_S = 15.0
 """How often the backlog is counted. Scrapes get the last count, so they put no load on the database."""
 WARN_AGE_MS = 60_000
 """A backlog is logged if its oldest row is older than this."""
-REQUEST_S = 5.0
-REQUEST_BYTES_MAX = 16 * 1024
-CONNECTIONS_MAX = 32
 METRICS = {
     "tallymq_relay_up": ("gauge", "1 if the last poll and the last count of the table succeeded"),
     "tallymq_relay_rows_total": ("counter", "Rows that this relay has moved to the outbox"),
@@ -41,7 +37,6 @@ class Metrics:
         self._group = group
         self._backlogs: Sequence[Backlog] = ()
         self._is_counted = True
-        self._connections = 0
 
     async def run(self) -> None:
         """Count until cancelled."""
@@ -84,24 +79,6 @@ class Metrics:
             for (name, (kind, meaning)), value in zip(METRICS.items(), values, strict=False)
         )
 
-    async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer one HTTP request and close the connection."""
-        self._connections += 1
-        try:
-            with contextlib.suppress(OSError, EOFError, asyncio.LimitOverrunError):
-                async with asyncio.timeout(REQUEST_S if self._connections <= CONNECTIONS_MAX else 0):
-                    status, body = self._reply(await reader.readuntil(b"\r\n\r\n"))
-                    head = (
-                        f"Content-Type: text/plain; version=0.0.4\r\nContent-Length: {len(body)}\r\nConnection: close"
-                    )
-                    writer.write(f"HTTP/1.1 {status}\r\n{head}\r\n\r\n{body}".encode())
-        finally:
-            self._connections -= 1
-            writer.close()
-
-    def _reply(self, request: bytes) -> tuple[str, str]:
-        if request.startswith((b"GET /metrics ", b"GET /metrics?")):
-            return "200 OK", self.page()
-        if request.startswith(b"GET /health "):
-            return ("200 OK", "ok\n") if self._is_up else ("503 Service Unavailable", "The table cannot be relayed.\n")
-        return "404 Not Found", "There are only GET /metrics and GET /health.\n"
+    def problem(self) -> str:
+        """Return why the relay is unhealthy, or an empty string."""
+        return "" if self._is_up else "The table cannot be relayed."

@@ -9,6 +9,7 @@ import socket
 import threading
 from collections.abc import Generator
 
+from tallymq._base.metrics_server import MetricsServer
 from tallymq._base.tasks import stop_tasks
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.signals import on_sigterm
@@ -18,7 +19,7 @@ from tallymq.relay import moving
 from tallymq.relay.database import Database
 from tallymq.relay.intake import Intake
 from tallymq.relay.layout import layout_of
-from tallymq.relay.metrics import REQUEST_BYTES_MAX, Metrics
+from tallymq.relay.metrics import Metrics
 from tallymq.relay.table import Table
 
 log = logging.getLogger("tallymq.relay")
@@ -64,7 +65,7 @@ async def _start(
     intake = Intake(runtime.engine, polling, table, group, runtime.wake_relay)
     metrics = Metrics(intake, counting, table, group)
     if listener is not None:
-        server = await asyncio.start_server(metrics.answer, sock=listener, limit=REQUEST_BYTES_MAX)
+        server = await MetricsServer(metrics.page, metrics.problem).start(listener)
         stack.callback(server.close)
     tasks = [asyncio.create_task(intake.run()), asyncio.create_task(metrics.run())]
 

@@ -7,6 +7,7 @@ They are built on transactional messages, the inbox and delays, and the broker k
     progress      the state machine of one saga, without I/O
     coordinator   the starter's side: starts a saga, and advances it on each reply
     store         its rows in `tallymq_saga`
+    metrics       counts them for Prometheus
     participant   the participant's side: wraps the handler of a command, and replies
     barrier       its rows in `tallymq_barrier`
 """

@@ -21,7 +21,6 @@ WAIT_MS_MAX = 365 * 86_400_000
 STUCK, DONE, FAILED = "stuck", "done", "failed"
 _RUNNING = {Phase.ACTION: "running", Phase.COMPENSATION: "compensating", Phase.CONFIRMATION: "confirming"}
 UNFINISHED = (*_RUNNING.values(), STUCK)
-STATES = (*UNFINISHED, DONE, FAILED)
 _SUCCESSES = {
     Phase.ACTION: {Outcome.DONE, Outcome.CONFIRMED},
     Phase.COMPENSATION: {Outcome.COMPENSATED, Outcome.DECLINED},
@@ -128,7 +127,7 @@ class Progress:
 
     @property
     def state(self) -> str:
-        """One of STATES."""
+        """One of UNFINISHED, or DONE or FAILED."""
         if self.stuck_reason:
             return STUCK
         if self.step is not None:

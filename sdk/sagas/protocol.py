@@ -54,7 +54,12 @@ class Outcome(StrEnum):
 
 def saga_key(group: str, name: str, saga_id: str) -> str:
     """Return the key of a saga's row."""
-    return hashlib.sha256(f"{group} {name} {saga_id}".encode()).hexdigest()[:32]
+    return key_prefix(saga_id) + key_prefix(f"{group} {name} {saga_id}")
+
+
+def key_prefix(saga_id: str) -> str:
+    """Return how the keys of all sagas with this id begin, so that finding them needs no second index."""
+    return hashlib.sha256(saga_id.encode("utf-8", "replace")).hexdigest()[:16]
 
 
 def step_id(began_ms: int, key: str, position: int) -> str:

@@ -9,8 +9,10 @@ from typing import Any
 from tallymq.databases.schema import INSERT_OR_IGNORE
 from tallymq.databases.steps import Plain, Rows, Statement, number, text
 from tallymq.proto import messaging_pb2
-from tallymq.sagas.progress import UNFINISHED, Progress
+from tallymq.sagas.progress import STUCK, UNFINISHED, Progress
+from tallymq.sagas.protocol import key_prefix
 
+PAGE = 500
 _COLUMNS = "producer_group, saga_name, saga_id, progress"
 
 
@@ -28,6 +30,9 @@ class StoredSaga:
     def message(self) -> messaging_pb2.Record:
         """Return a copy of that message."""
         return messaging_pb2.Record.FromString(self.record)
+
+
+Selection = Generator[Statement, Rows, list[StoredSaga]]
 
 
 def _stored(row: Sequence[Any]) -> StoredSaga:
@@ -59,19 +64,33 @@ def update(progress: Progress, now_ms: int) -> Plain:
     yield Statement(sql, [progress.dumps(), progress.state, now_ms, progress.key])
 
 
-def select(
-    states: Sequence[str], limit: int, *, group: str = "", name: str = "", saga_id: str = ""
-) -> Generator[Statement, Rows, list[StoredSaga]]:
-    """Return the sagas that match the given values, state by state, the most recently changed first."""
-    given = {"producer_group": group, "saga_name": name, "saga_id": saga_id}
-    given = {column: value for column, value in given.items() if value}
-    conditions = "".join(f" AND {column} = ?" for column in given)
-    sql = f"SELECT {_COLUMNS} FROM tallymq_saga WHERE state = ?{conditions} ORDER BY changed_ms DESC LIMIT ?"  # noqa: S608 - constants
+def in_states(states: Sequence[str], limit: int, group: str, name: str) -> Selection:
+    """Return up to `limit` sagas, state by state, the most recently changed first."""
     sagas: list[StoredSaga] = []
     for state in states:
-        found = yield Statement(sql, [state, *given.values(), limit - len(sagas)])
-        sagas += map(_stored, found.rows)
+        sagas += yield from _select("state = ?", [state], group, name, "changed_ms DESC", limit - len(sagas))
     return sagas
+
+
+def with_id(saga_id: str, group: str, name: str) -> Selection:
+    """Return the sagas that have this id."""
+    keys = [key_prefix(saga_id) + digit * 16 for digit in "0f"]
+    found = yield from _select("saga_key BETWEEN ? AND ?", keys, group, name, "saga_key", PAGE)
+    return [each for each in found if each.id == saga_id]
+
+
+def stuck_after(key: str, group: str, name: str) -> Selection:
+    """Return the next page of stuck sagas, in the order of their keys."""
+    return _select("state = ? AND saga_key > ?", [STUCK, key], group, name, "saga_key", PAGE)
+
+
+def _select(condition: str, values: Sequence[object], group: str, name: str, order: str, limit: int) -> Selection:
+    """Return sagas without their messages. An empty group or name matches any."""
+    given = {column: value for column, value in (("producer_group", group), ("saga_name", name)) if value}
+    condition += "".join(f" AND {column} = ?" for column in given)
+    sql = f"SELECT {_COLUMNS} FROM tallymq_saga WHERE {condition} ORDER BY {order} LIMIT ?"  # noqa: S608 - constants
+    found = yield Statement(sql, [*values, *given.values(), limit])
+    return [_stored(row) for row in found.rows]
 
 
 def count_unfinished() -> Generator[Statement, Rows, dict[tuple[str, str, str], int]]:

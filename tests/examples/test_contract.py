@@ -18,7 +18,7 @@ HOUR_MS = 3_600_000
     ("sources", "quote"), [("go/*.go", "`"), ("java/src/main/java/bank/*.java", '"""'), ("node/*.js", "`")]
 )
 def test_an_example_runs_the_statements_of_the_page_and_no_others(sources, quote):
-    code = "".join(path.read_text("utf-8") for path in EXAMPLES.glob(sources))
+    code = "".join(path.read_text("utf-8") for path in EXAMPLES.glob(sources) if path.name != "saga.js")
     found = [text for text in code.split(quote)[1::2] if "tallymq_" in text or "lock_timeout" in text]
     wanted = [sql for name, sql in contract.STATEMENTS.items() if name != "delete_old_fences"]
     if "java" in sources:

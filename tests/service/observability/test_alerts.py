@@ -13,6 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
 from tallymq.relay.metrics import METRICS as RELAY_METRICS
+from tallymq.sagas.metrics import METRICS as SAGA_METRICS
 from tallymq.service.features.webhooks import metrics as webhook_metrics
 from tests.service.core.transactions.test_check_times import DAY_MS, Clock
 from tests.service.core.transactions.test_checks import Producer, prepare
@@ -136,7 +137,7 @@ async def test_dead_letters_are_counted_by_their_shards_leader(instant: Running)
 async def test_alerts_ask_for_metrics_that_a_node_has(instant: Running) -> None:
     # A metric with nothing to report has no samples.
     names = {family.name for family in text_string_to_metric_families(instant.node._metrics.page().decode())}
-    names |= {family.name for family in webhook_metrics.families([])} | RELAY_METRICS.keys()
+    names |= {family.name for family in webhook_metrics.families([])} | RELAY_METRICS.keys() | SAGA_METRICS.keys()
     for name, expression in rules().items():
         asked = set(re.findall(r"tallymq_\w+", expression))
         assert asked, name
@@ -182,6 +183,7 @@ EXPIRY = 'tallymq_certificate_expiry_timestamp_seconds{job="mq",instance="a",cer
 WEBHOOK = 'tallymq_webhook_up{job="mq",instance="a",group="%s",kind="messages"}'
 PEER = 'tallymq_peer_connected{job="mq",instance="%s",peer="c"}'
 TWO_NODES = target("mq", "a", UP) | target("mq", "b", UP)
+SAGAS = 'tallymq_sagas{job="sagas",instance="s",group="g",saga="transfer",state="%s"}'
 RELAY = 'tallymq_relay_up{job="relay",instance="%s",table="t",group="g"}'
 OUTAGES = {
     "healthy": (target("mq", "a", UP) | {'up{job="web",instance="w"}': "0x40"}, {}),
@@ -237,6 +239,9 @@ OUTAGES = {
     "a relay without its database": only(relay_up="1x10 0x30", fires=["RelayDown"]),
     "a relay that has ended": only(relay_up="1x10 stale", fires=["RelayDown"]),
     "one of two relays": (target("mq", "a", UP) | {RELAY % "r": "1x10 stale", RELAY % "s": "1x40"}, {}),
+    "a stuck saga": (target("mq", "a", UP) | {SAGAS % "stuck": "1x40"}, {"TallyMQSagaStuck": 1}),
+    "running sagas": (target("mq", "a", UP) | {SAGAS % "running": "9x40", SAGAS % "stuck": "1x9 stale"}, {}),
+    "sagas that are not counted": only(saga_up="1x10 stale", fires=["SagasNotCounted"]),
     "rejected rows": only(relay_rejected_rows="0x10 2x30", fires=["RelayRowsRejected"]),
     "lag within the limit": only(group_lag_seconds="900x40"),
     "disk full in 5 hours": only(disk_free_bytes="430-1x40", disk_free_min_bytes="100x40", fires=["DiskFilling"]),

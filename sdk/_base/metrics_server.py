@@ -1,0 +1,48 @@
+"""Serves /metrics and /health for a command that keeps running. The client has no Prometheus or HTTP library."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable
+
+REQUEST_S = 5.0
+REQUEST_BYTES_MAX = 16 * 1024
+CONNECTIONS_MAX = 32
+
+
+class MetricsServer:
+    """`page` returns the metrics in Prometheus's text format, and `problem` why the command is unhealthy, or ""."""
+
+    def __init__(self, page: Callable[[], str], problem: Callable[[], str]) -> None:
+        self._page = page
+        self._problem = problem
+        self._connections = 0
+
+    async def start(self, listener: socket.socket) -> asyncio.Server:
+        """Begin to serve."""
+        return await asyncio.start_server(self._answer, sock=listener, limit=REQUEST_BYTES_MAX)
+
+    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Answer one HTTP request and close the connection."""
+        self._connections += 1
+        try:
+            with contextlib.suppress(OSError, EOFError, asyncio.LimitOverrunError):
+                async with asyncio.timeout(REQUEST_S if self._connections <= CONNECTIONS_MAX else 0):
+                    status, body = self._reply(await reader.readuntil(b"\r\n\r\n"))
+                    head = (
+                        f"Content-Type: text/plain; version=0.0.4\r\nContent-Length: {len(body)}\r\nConnection: close"
+                    )
+                    writer.write(f"HTTP/1.1 {status}\r\n{head}\r\n\r\n{body}".encode())
+        finally:
+            self._connections -= 1
+            writer.close()
+
+    def _reply(self, request: bytes) -> tuple[str, str]:
+        if request.startswith((b"GET /metrics ", b"GET /metrics?")):
+            return "200 OK", self._page()
+        if request.startswith(b"GET /health "):
+            problem = self._problem()
+            return ("503 Service Unavailable", f"{problem}\n") if problem else ("200 OK", "ok\n")
+        return "404 Not Found", "There are only GET /metrics and GET /health.\n"

@@ -1,0 +1,199 @@
+"""`tallymq saga`: lists, shows, retries and counts the sagas in a starter's database."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from tallymq._base.formats import time_text
+from tallymq.cli.command import Group, Run, pass_run
+from tallymq.cli.exits import Exit
+from tallymq.cli.failure import Failure, failure_of_error, usage_errors
+from tallymq.cli.printer import Column
+from tallymq.cli.relay import URL_VARIABLE, listening, url_argument
+from tallymq.exceptions import TallyError
+
+if TYPE_CHECKING:
+    from tallymq.relay.database import Database
+    from tallymq.sagas.store import StoredSaga
+
+STATES = ("stuck", "compensating", "confirming", "running", "failed", "done")
+"""In the order of a listing: what needs attention comes first."""
+_COLUMNS = (
+    Column("ID", "id"),
+    Column("SAGA", "name"),
+    Column("GROUP", "group"),
+    Column("STATE", "state"),
+    Column("WAITS FOR", "waits_for"),
+    Column("CHANGED", "changed"),
+    Column("REASON", "reason"),
+)
+_LINES = tuple(Column(each.title.capitalize(), each.key) for each in _COLUMNS)
+_EVENTS = (Column("TIME", "time"), Column("TOPIC", "topic"), Column("EVENT", "event"), Column("DETAIL", "detail"))
+
+name_option = click.option("--name", default="", help="Only sagas of this name.")
+group_option = click.option("--group", default="", help="Only sagas of this producer group.")
+
+saga = Group(
+    name="saga",
+    help="Inspect and retry sagas, in the database of the application that started them.\n\n"
+    f"The URL may be in {URL_VARIABLE}, which keeps its password out of the process list.",
+)
+
+
+@saga.command(
+    name="list", examples=("tallymq saga list postgresql://bank@localhost/bank", "tallymq saga list --state stuck")
+)
+@url_argument
+@click.option("--state", "states", type=click.Choice(STATES), multiple=True, help="Only this state; may be repeated.")
+@name_option
+@group_option
+@click.option("--limit", type=click.IntRange(1, 10_000), default=100, show_default=True, help="The most to list.")
+@pass_run
+def list_(run: Run, urls: Sequence[str], states: Sequence[str], name: str, group: str, limit: int) -> None:
+    """List sagas: the stuck ones first and the finished ones last, each by its latest change."""
+    from tallymq.sagas import store
+
+    wanted = [each for each in STATES if each in states or not states]
+    with _opened(urls) as database:
+        found = database.ask(lambda _dialect: store.in_states(wanted, limit + 1, group, name))
+    run.printer.list([_item(each) for each in found[:limit]], _COLUMNS, "No sagas.")
+    if len(found) > limit:
+        run.printer.say("There are more. Raise --limit, or give --state or --name.")
+
+
+@saga.command(examples=("tallymq saga show order-17 postgresql://bank@localhost/bank",))
+@click.argument("saga_id", metavar="ID")
+@url_argument
+@name_option
+@group_option
+@pass_run
+def show(run: Run, saga_id: str, urls: Sequence[str], name: str, group: str) -> None:
+    """Show a saga and its timeline."""
+    with _opened(urls) as database:
+        found = _find(database, saga_id, group, name)
+    events = [
+        {"time": time_text(each.time_ms), "topic": each.topic, "event": each.event, "detail": each.detail}
+        for each in found.progress.events
+    ]
+    steps = [asdict(each) for each in found.progress.steps]
+    run.printer.one(_item(found) | {"steps": steps, "results": found.progress.results, "timeline": events}, _LINES)
+    run.printer.section(events, _EVENTS)
+
+
+@saga.command(
+    examples=(
+        "tallymq saga retry order-17 postgresql://bank@localhost/bank",
+        "tallymq saga retry --stuck --name transfer",
+    )
+)
+@click.argument("words", nargs=-1, metavar="[ID] [DATABASE_URL]")
+@click.option("--stuck", is_flag=True, help="Retry every stuck saga, in place of one ID.")
+@name_option
+@group_option
+@pass_run
+def retry(run: Run, words: Sequence[str], stuck: bool, name: str, group: str) -> None:
+    """Have a saga send its outstanding command again, or run its callback again. It is safe to repeat.
+
+    The request is a message to the saga's reply topic. The application acts on it as soon as it runs.
+    """
+    from tallymq._runtime import flows
+    from tallymq.sagas.progress import UNFINISHED
+    from tallymq.sagas.protocol import reply_topic
+
+    if not stuck and (not words or (len(words) == 1 and "://" in words[0])):
+        raise click.UsageError("Give a saga's ID, or --stuck.")
+    count = 0
+    with _opened(words if stuck else words[1:]) as database, run.client() as client:
+        for each in _stuck(database, group, name) if stuck else [_find(database, words[0], group, name)]:
+            if each.progress.state not in UNFINISHED:
+                raise Failure(Exit.REFUSED, f"The saga has ended as {each.progress.state}.", definite=True)
+            request = each.progress.retry().to(reply_topic(each.group, each.name), {})
+            client._drive(flows.publish(request, client.settings.timeout_s))
+            count += 1
+    run.printer.one({"retried": count}, (Column("Retried", "retried"),))
+
+
+@saga.command(
+    examples=(
+        "tallymq saga metrics --listen-http 127.0.0.1:7075",
+        "tallymq saga metrics sqlite:///bank.db > sagas.prom",
+    )
+)
+@url_argument
+@click.option("--listen-http", default="", metavar="HOST:PORT", help="Keep running, and serve /metrics and /health.")
+@pass_run
+def metrics(run: Run, urls: Sequence[str], listen_http: str) -> None:
+    """Count the unfinished sagas in Prometheus's format, for the alert on stuck ones."""
+    from tallymq.sagas import store
+    from tallymq.sagas.metrics import page, serve
+
+    with _opened(urls) as database, listening(listen_http) as listener:
+        counts = database.ask(lambda _dialect: store.count_unfinished())
+        if listener is not None:
+            signal.signal(signal.SIGTERM, signal.default_int_handler)
+            with contextlib.suppress(KeyboardInterrupt):
+                asyncio.run(serve(database.checker(), listener, counts))
+        elif run.printer.for_programs:
+            keys = ("group", "name", "state", "count")
+            run.printer.list([dict(zip(keys, (*key, count), strict=True)) for key, count in counts.items()], (), "")
+        else:
+            run.printer.text(page(counts))
+
+
+@contextlib.contextmanager
+def _opened(urls: Sequence[str]) -> Iterator[Database]:
+    """Check the URL, and turn the block's errors into failures."""
+    from tallymq.relay.database import Database
+
+    urls = urls or [os.environ.get(URL_VARIABLE, "")]
+    if len(urls) > 1 or "://" not in urls[0]:
+        raise click.UsageError(f"Give one database URL as the last argument, or set {URL_VARIABLE}.")
+    try:
+        with usage_errors():
+            yield Database(urls[0])
+    except TallyError as error:
+        raise failure_of_error(error) from None
+
+
+def _find(database: Database, saga_id: str, group: str, name: str) -> StoredSaga:
+    from tallymq.sagas import store
+
+    found = database.ask(lambda _dialect: store.with_id(saga_id, group, name))
+    if not found:
+        raise Failure(Exit.NOT_FOUND, "No saga has this id.", hint="`tallymq saga list` shows the ids.")
+    if len(found) > 1:
+        kinds = ", ".join(f"--group {each.group} --name {each.name}" for each in found)
+        raise Failure(Exit.USAGE, "Several sagas have this id.", hint=f"Add one of: {kinds}.")
+    return found[0]
+
+
+def _stuck(database: Database, group: str, name: str) -> Iterator[StoredSaga]:
+    from tallymq.sagas import store
+
+    after = ""
+    while page := database.ask(lambda _dialect: store.stuck_after(after, group, name)):  # noqa: B023 - called at once
+        yield from page
+        after = page[-1].progress.key
+
+
+def _item(found: StoredSaga) -> dict[str, Any]:
+    progress = found.progress
+    callback = "on_failed" if progress.phase == "compensation" else "on_done"
+    return {
+        "id": found.id,
+        "name": found.name,
+        "group": found.group,
+        "state": progress.state,
+        "waits_for": progress.topic or (callback if progress.stuck_reason else None),
+        "started": time_text(progress.events[0].time_ms),
+        "changed": time_text(progress.events[-1].time_ms),
+        "reason": progress.stuck_reason or progress.reason or None,
+    }
