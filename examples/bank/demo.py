@@ -1,6 +1,7 @@
 """Transfer money between two banks while the banks and the node are killed with SIGKILL. Run it with `make demo`.
 
-Exits with 0 only if the balances are exact and transaction checks resolved the interrupted transfers.
+The later transfers are sagas, and every second one goes to a closed account. Exits with 0 only if the balances are
+exact, each transfer was credited or refunded once, and transaction checks resolved the interrupted ones.
 """
 
 import contextlib
@@ -19,18 +20,21 @@ from tallymq.proto import admin_pb2, admin_pb2_grpc
 
 HERE = Path(__file__).resolve().parent
 TRANSFERS = 120
+SAGAS = range(TRANSFERS + 1, TRANSFERS + 21)
+"""The numbers of the transfers that are sagas. The even ones go to a closed account."""
 START_YUAN = 20_000
-DEADLINE_S = 50.0
+DEADLINE_S = 90.0
 
 LILEI_TABLES = """
 CREATE TABLE account (owner TEXT PRIMARY KEY, balance INTEGER NOT NULL);
 CREATE TABLE transfer (number INTEGER PRIMARY KEY);
+CREATE TABLE refund (number INTEGER NOT NULL, reason TEXT NOT NULL);
 INSERT INTO account VALUES ('lilei', 20000);
 """
 HANMEIMEI_TABLES = """
-CREATE TABLE account (owner TEXT PRIMARY KEY, balance INTEGER NOT NULL);
+CREATE TABLE account (owner TEXT PRIMARY KEY, balance INTEGER NOT NULL, closed INTEGER NOT NULL);
 CREATE TABLE receipt (number INTEGER PRIMARY KEY, message_id TEXT NOT NULL);
-INSERT INTO account VALUES ('hanmeimei', 0);
+INSERT INTO account VALUES ('hanmeimei', 0, 0), ('lintao', 0, 1);
 """
 
 BEGAN = time.monotonic()
@@ -83,9 +87,9 @@ class Demo:
             with contextlib.closing(sqlite3.connect(database)) as connection:
                 connection.executescript(tables + printed.stdout)
 
-    def make_topic(self) -> None:
-        """Create the `transfers` topic."""
-        command = ["--server", self.node.address, "topic", "create", "transfers", "--queues", "4"]
+    def make_topic(self, name: str) -> None:
+        """Create a topic."""
+        command = ["--server", self.node.address, "topic", "create", name, "--queues", "4"]
         subprocess.run(
             [sys.executable, "-m", "tallymq.cli", *command],
             check=True,
@@ -97,6 +101,10 @@ class Demo:
     def run_lilei(self, death: str = "", transfers: int = TRANSFERS) -> subprocess.Popen[bytes]:
         """Starts Li Lei's bank; `death` says when it is killed."""
         return self.run("lilei.py", str(self.lilei), str(transfers), death)
+
+    def run_sagas(self, death: str = "") -> subprocess.Popen[bytes]:
+        """Starts the program of Li Lei's bank that sends sagas."""
+        return self.run("refunds.py", str(self.lilei), str(SAGAS[-1]), death)
 
     def run_hanmeimei(self, death: str = "") -> subprocess.Popen[bytes]:
         """Starts Han Meimei's bank."""
@@ -136,7 +144,7 @@ def tell(demo: Demo) -> None:
     demo.make_banks()
     say(f"Two banks, two databases. Li Lei has {START_YUAN} yuan, Han Meimei has none.")
     say(f"A node is ready after {demo.node.start():.1f} s. {TRANSFERS} transfers of 100 yuan begin.")
-    demo.make_topic()
+    demo.make_topic("transfers")
     receiver = demo.run_hanmeimei("after:70")
 
     sender = demo.run_lilei("after:25")
@@ -151,7 +159,7 @@ def tell(demo: Demo) -> None:
 
     demo.wait_death(receiver, "Han Meimei's bank dies after the COMMIT of transfer 70")
     say("kill -9: Han Meimei's bank, after it credited transfer 70, before it could acknowledge.")
-    demo.run_hanmeimei()
+    demo.run_hanmeimei(f"after:{SAGAS[4]}")
     say("Han Meimei's bank is back. Transfer 70 will be delivered to it a second time.")
 
     wait("transfer 90", lambda: demo.sent() >= 90)
@@ -163,6 +171,24 @@ def tell(demo: Demo) -> None:
     wait("all transfers credited", lambda: demo.received() == TRANSFERS)
     wait("the second delivery of transfer 70", lambda: demo.was_delivered_twice(70))
     say("Transfer 70 was delivered twice. The second time it was recognised, acknowledged and not run.")
+
+
+def tell_sagas(demo: Demo) -> None:
+    """Run and narrate the transfers that may be declined. Han Meimei's bank is the last program that was started."""
+    receiver = demo.programs[-1]
+    demo.make_topic("bank-a.transfer.replies")
+    say(f"{len(SAGAS)} more transfers begin, as sagas. Every second one goes to Lin Tao, whose account is closed.")
+    sender = demo.run_sagas(f"after:{SAGAS[7]}")
+    demo.wait_death(receiver, f"Han Meimei's bank dies after the COMMIT of transfer {SAGAS[4]}")
+    say(f"kill -9: Han Meimei's bank, after it credited transfer {SAGAS[4]}, before its reply was visible.")
+    demo.run_hanmeimei()
+    demo.wait_death(sender, f"Li Lei's bank dies after the refund of transfer {SAGAS[7]}")
+    say(f"kill -9: Li Lei's bank, after it refunded transfer {SAGAS[7]}, before it could acknowledge the reply.")
+    demo.run_sagas()
+    ended = "SELECT count(*) FROM tallymq_saga WHERE state IN ('done', 'failed')"
+    wait("all sagas to end", lambda: ask(demo.lilei, ended) == len(SAGAS))
+    refunds = ask(demo.lilei, "SELECT count(*) FROM refund")
+    say(f"Both are back. {demo.received() - TRANSFERS} sagas were credited, and {refunds} declined and refunded.")
 
 
 def transactions(address: str) -> list[admin_pb2.Transaction]:
@@ -186,15 +212,23 @@ def none_in_doubt(address: str) -> bool:
 
 
 def balances(lilei: Path, hanmeimei: Path) -> tuple[int, int]:
-    """Return the balances of Li Lei and Han Meimei, in yuan."""
-    return ask(lilei, "SELECT balance FROM account"), ask(hanmeimei, "SELECT balance FROM account")
+    """Return the yuan in each bank."""
+    return ask(lilei, "SELECT sum(balance) FROM account"), ask(hanmeimei, "SELECT sum(balance) FROM account")
+
+
+def numbers(database: Path, table: str) -> list[int]:
+    """Return the transfers that a table lists."""
+    with contextlib.closing(sqlite3.connect(database, timeout=30)) as connection:
+        return sorted(number for (number,) in connection.execute(f"SELECT number FROM {table}"))
 
 
 def is_exact(lilei: Path, hanmeimei: Path) -> bool:
-    """Return whether both balances are exact and each transfer was made and credited once."""
-    moved = 100 * TRANSFERS
-    made, credited = ask(lilei, "SELECT count(*) FROM transfer"), ask(hanmeimei, "SELECT count(*) FROM receipt")
-    return balances(lilei, hanmeimei) == (START_YUAN - moved, moved) and made == credited == TRANSFERS
+    """Return whether both balances are exact, and each transfer was made, and credited or refunded, once."""
+    made, refunded = list(range(1, SAGAS.stop)), list(SAGAS[1::2])
+    credited = [number for number in made if number not in refunded]
+    found = numbers(lilei, "transfer"), numbers(lilei, "refund"), numbers(hanmeimei, "receipt")
+    moved = 100 * len(credited)
+    return balances(lilei, hanmeimei) == (START_YUAN - moved, moved) and found == (made, refunded, credited)
 
 
 def ranges(numbers: list[int]) -> str:
@@ -208,23 +242,30 @@ def ranges(numbers: list[int]) -> str:
     return ", ".join("-".join(map(str, part)) for part in parts)
 
 
-def judge(demo: Demo) -> bool:
-    """Print how each transaction was decided and the final balances. Return whether the result is correct."""
+def tell_decisions(demo: Demo) -> int:
+    """Print how each transaction was decided. Return how many were decided by a check."""
     wait("nothing in doubt", lambda: none_in_doubt(demo.node.address))
     with contextlib.closing(sqlite3.connect(demo.hanmeimei)) as connection:
-        numbers = {message: number for number, message in connection.execute("SELECT number, message_id FROM receipt")}
+        number_of = {
+            message: number for number, message in connection.execute("SELECT number, message_id FROM receipt")
+        }
     decided: dict[tuple[str, str], list[int]] = {}
     for one in transactions(demo.node.address):
         state = "committed" if one.state == admin_pb2.TRANSACTION_STATE_COMMITTED else "rolled back"
         # A rolled-back transaction has no receipt, so it is listed as transfer 0.
-        decided.setdefault((state, one.decided_by), []).append(numbers.get(one.transaction_id.hex(), 0))
+        decided.setdefault((state, one.decided_by), []).append(number_of.get(one.transaction_id.hex(), 0))
     print("\n  Who decided each transaction:")
     for (state, by), those in sorted(decided.items()):
         which = f"transfers {ranges(those)}" if any(those) else "what never was a transfer"
         print(f"  {len(those):4} {state} by {by}: {which}")
+    print()
+    return sum(len(those) for (_, by), those in decided.items() if by == "check")
+
+
+def judge(demo: Demo, checked: int) -> bool:
+    """Print the final balances. Return whether the result is correct."""
     lilei, hanmeimei = balances(demo.lilei, demo.hanmeimei)
     print(f"\n  Li Lei has {lilei} yuan, Han Meimei has {hanmeimei}, together {lilei + hanmeimei}.")
-    checked = sum(len(those) for (_, by), those in decided.items() if by == "check")
     good = is_exact(demo.lilei, demo.hanmeimei) and checked >= 2
     print("  Every yuan is where it belongs.\n" if good else "  THIS IS WRONG.\n")
     return good
@@ -236,7 +277,9 @@ def main() -> int:
         demo = Demo(Path(folder))
         try:
             tell(demo)
-            good = judge(demo)
+            checked = tell_decisions(demo)
+            tell_sagas(demo)
+            good = judge(demo, checked)
         except (TimeoutError, RuntimeError) as error:
             print(f"{error}\n{demo.said.read_text(encoding='utf-8', errors='replace')}")
             return 1

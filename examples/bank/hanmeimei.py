@@ -1,11 +1,15 @@
-"""Han Meimei's bank. Each transfer adds 100 yuan to her account, once, however often its message is delivered."""
+"""Han Meimei's bank. Each transfer adds 100 yuan to her account, once, however often its message is delivered.
+
+A transfer to a closed account is declined. If a saga sent it, the client replies, and the sender refunds it.
+"""
 
 import logging
 import sys
+from functools import partial
 
 import mortal
 
-from tallymq import Message, Tally
+from tallymq import Decline, Message, Tally
 
 
 def main() -> None:
@@ -13,15 +17,16 @@ def main() -> None:
     url, database, death = sys.argv[1:]
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     mortal.choose_death(death)
-    with Tally(url, inbox=lambda: mortal.connect(database)) as tally:
+    connect = partial(mortal.connect, database)
+    with Tally(url, group="bank-b", checker=connect, inbox=connect) as tally:
 
         @tally.consumer("transfers", group="bank-b", lease_s=3)
         def credit(message: Message, bank: mortal.MortalConnection) -> None:
             transfer = message.json()
             bank.transfer = transfer["number"]
-            bank.execute(
-                "UPDATE account SET balance = balance + ? WHERE owner = ?", (transfer["amount"], transfer["to"])
-            )
+            deposit = "UPDATE account SET balance = balance + ? WHERE owner = ? AND NOT closed"
+            if bank.execute(deposit, (transfer["amount"], transfer["to"])).rowcount == 0:
+                raise Decline("account closed")
             bank.execute("INSERT INTO receipt (number, message_id) VALUES (?, ?)", (transfer["number"], message.id))
 
         tally.start()

@@ -27,6 +27,7 @@ def test_the_books_always_balance_whatever_is_killed(tmp_path: Path, mode: str) 
     assert outcome.kills == dict.fromkeys(parts_of([mode]), ROUNDS)
     assert outcome.made + outcome.refused == TRANSFERS
     assert outcome.refused >= TRANSFERS // 20
+    assert outcome.refunded >= (0 if mode == "relay" else TRANSFERS // 100)
     assert outcome.decided["in doubt"] == 0
     assert outcome.looks >= ROUNDS * len(outcome.kills)
 

@@ -39,10 +39,13 @@ def make_banks(demo: ModuleType, folder: Path) -> tuple[Path, Path]:
     for database, tables in ((lilei, demo.LILEI_TABLES), (hanmeimei, demo.HANMEIMEI_TABLES)):
         with closing(sqlite3.connect(database)) as connection:
             connection.executescript(tables)
-    for number in range(1, demo.TRANSFERS + 1):
-        change(lilei, "UPDATE account SET balance = balance - 100")
+    for number in range(1, demo.SAGAS.stop):
         change(lilei, f"INSERT INTO transfer VALUES ({number})")
-        change(hanmeimei, "UPDATE account SET balance = balance + 100")
+        if number in demo.SAGAS[1::2]:
+            change(lilei, f"INSERT INTO refund VALUES ({number}, 'account closed')")
+            continue
+        change(lilei, "UPDATE account SET balance = balance - 100")
+        change(hanmeimei, "UPDATE account SET balance = balance + 100 WHERE NOT closed")
         change(hanmeimei, f"INSERT INTO receipt VALUES ({number}, 'id {number}')")
     return lilei, hanmeimei
 
@@ -62,6 +65,8 @@ def test_the_demo_sees_each_missing_yuan_and_each_missing_transfer(demo: ModuleT
         assert not demo.is_exact(*banks)
         change(bank, f"INSERT INTO {table} SELECT * FROM kept")
         assert demo.is_exact(*banks)
+    change(banks[0], "INSERT INTO refund SELECT * FROM refund LIMIT 1")
+    assert not demo.is_exact(*banks)
 
 
 def test_the_demo_names_every_transfer_by_who_decided_it(demo: ModuleType) -> None:

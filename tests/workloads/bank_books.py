@@ -1,4 +1,4 @@
-"""A bank's tables in PostgreSQL or MySQL: accounts, completed or declined transfers, and receipts."""
+"""A bank's tables in PostgreSQL or MySQL: accounts, completed or declined transfers, receipts and refunds."""
 
 import contextlib
 from collections.abc import Sequence
@@ -15,6 +15,9 @@ START_YUAN = 1_000
 AMOUNT_MAX = 400
 REGRET_EVERY = 19
 """Every nth transfer is rolled back just before its commit. It is coprime to ACCOUNTS, so every account is hit."""
+SAGA_EVERY = 4
+CLOSED_EVERY = 20
+"""In a run with sagas, every nth account is closed. Only sagas pay into those, and a fifth of the sagas do."""
 
 ERRORS = (psycopg.Error, pymysql.Error, OSError)
 """The exceptions that a database outage causes."""
@@ -23,13 +26,19 @@ TABLES = (
     "CREATE TABLE account (id integer PRIMARY KEY, balance bigint NOT NULL)",
     # One row per transfer, so it cannot be both made and declined.
     "CREATE TABLE transfer (number integer PRIMARY KEY, made smallint NOT NULL, amount bigint NOT NULL)",
+    "CREATE TABLE closed (id integer PRIMARY KEY)",
+    # Transfers that this bank took back, and credits that it undid. Without keys, so that a repeat is visible.
+    "CREATE TABLE refund (number integer NOT NULL, amount bigint NOT NULL)",
+    "CREATE TABLE undone (number integer NOT NULL, amount bigint NOT NULL)",
 )
 # No unique constraint on the transfer number, so that a duplicate credit is visible.
 RECEIPT = "CREATE TABLE receipt (id {} PRIMARY KEY, number integer NOT NULL, amount bigint NOT NULL)"
 COUNTING = {"postgresql": "serial", "mysql": "integer AUTO_INCREMENT"}
 TOTALS = (
     "SELECT (SELECT sum(balance) FROM account), (SELECT coalesce(sum(amount), 0) FROM transfer),"
-    " (SELECT coalesce(sum(amount), 0) FROM receipt), (SELECT count(*) FROM transfer)"
+    " (SELECT coalesce(sum(amount), 0) FROM receipt), (SELECT count(*) FROM transfer),"
+    " (SELECT coalesce(sum(amount), 0) FROM refund), (SELECT coalesce(sum(amount), 0) FROM undone),"
+    " (SELECT count(*) FROM tallymq_saga WHERE state NOT IN ('done', 'failed'))"
 )
 
 
@@ -56,11 +65,15 @@ class Totals:
     sent: int
     received: int
     done: int
+    refunded: int
+    undone: int
+    """The yuan that were received and then compensated."""
+    open_sagas: int
 
     @property
     def is_sound(self) -> bool:
-        """Whether the balance equals the starting balance minus the yuan sent plus the yuan received."""
-        return self.balance == ACCOUNTS * START_YUAN - self.sent + self.received
+        """Whether the balance equals the starting balance minus the yuan that left plus the yuan that came."""
+        return self.balance == ACCOUNTS * START_YUAN - self.sent + self.refunded + self.received - self.undone
 
 
 @dataclass(frozen=True)
@@ -96,6 +109,11 @@ class Books:
             rows = ", ".join(f"({account}, {START_YUAN})" for account in range(ACCOUNTS))
             execute(connection, f"INSERT INTO account VALUES {rows}")
 
+    def close_accounts(self) -> None:
+        """Make some accounts decline every credit."""
+        with contextlib.closing(self.connect()) as connection:
+            execute(connection, f"INSERT INTO closed SELECT id FROM account WHERE mod(id, {CLOSED_EVERY}) = 0")
+
     def totals(self) -> Totals:
         """Read the totals in one statement, so that they are consistent. Raises one of ERRORS."""
         with contextlib.closing(self.connect()) as connection:
@@ -109,6 +127,14 @@ class Books:
     def receipts(self) -> list[tuple[int, int]]:
         """Return the transfer number and amount of each credit."""
         return self._numbers("SELECT number, amount FROM receipt")
+
+    def refunds(self) -> list[tuple[int, int]]:
+        """Return the transfer number and amount of each refund."""
+        return self._numbers("SELECT number, amount FROM refund")
+
+    def undone(self) -> list[tuple[int, int]]:
+        """Return the transfer number and amount of each compensated credit."""
+        return self._numbers("SELECT number, amount FROM undone")
 
     def _numbers(self, sql: str) -> list[tuple[int, int]]:
         with contextlib.closing(self.connect()) as connection:

@@ -1,7 +1,8 @@
 """Two banks on PostgreSQL and MariaDB exchange money while every component is killed and an auditor checks both.
 
 `make bank` runs 10,000 transfers; `make bank LONG=1` runs 100,000 with 504 kills. MODE=outbox or MODE=relay makes
-both banks send in that way and receive with group commit.
+both banks send in that way and receive with group commit. Except with the relay, a quarter of the transfers are sagas,
+which are refunded if the account is closed or the credit times out.
 """
 
 import argparse
@@ -21,7 +22,7 @@ from tallymq.cli.exits import Exit
 from tests.support.programs import need_databases
 from tests.support.restartable import Restartable
 from tests.support.waiting import wait_for
-from tests.workloads.bank_books import ACCOUNTS, ERRORS, START_YUAN, Books, Totals
+from tests.workloads.bank_books import ACCOUNTS, CLOSED_EVERY, ERRORS, START_YUAN, Books, Totals, move
 from tests.workloads.between_banks import BetweenBanks, between_banks
 from tests.workloads.transaction_states import decided, is_anything_in_doubt
 
@@ -47,6 +48,9 @@ class Outcome:
     wrong: list[str]
     kills: Counter[str] = field(default_factory=Counter)
     settled_s: float = 0.0
+    refunded: int = 0
+    undone: int = 0
+    """The refunded transfers that had been credited."""
 
 
 class Bank:
@@ -130,7 +134,8 @@ class Watch(threading.Thread):
         before, other, after = first.totals(), second.totals(), first.totals()
         self.looks += 1
         self.wrong += [f"{bank} is not sound" for bank in (before, other, after) if not bank.is_sound]
-        if before.received > other.sent or other.received > after.sent:
+        kept_by_first, kept_by_second = before.received - after.undone, other.received - other.undone
+        if kept_by_first > other.sent - other.refunded or kept_by_second > after.sent - before.refunded:
             self.wrong.append(f"money arrived that was not sent: {before}, {other}, {after}")
 
     def end(self) -> None:
@@ -142,7 +147,8 @@ class Watch(threading.Thread):
 class Run:
     """Controls the two banks and the cluster, and injects the faults."""
 
-    def __init__(self, place: BetweenBanks, modes: Sequence[str] = ("half", "half")) -> None:
+    def __init__(self, place: BetweenBanks, modes: Sequence[str] = ("half", "half"), sagas: bool = False) -> None:
+        self.has_sagas = sagas
         self.cluster = place.cluster
         self.servers = {"PostgreSQL": place.postgres, "MariaDB": place.mariadb}
         books = Books("postgresql", place.postgres.url), Books("mysql", str(place.mariadb.port))
@@ -158,9 +164,17 @@ class Run:
         for bank in self.banks:
             bank.books.make()
             self.cluster.create_topic(f"to-{bank.books.kind}", 8)
+            if self.has_sagas:
+                self._set_up_sagas(bank)
         for bank in self.banks:
             bank.start()
         self.watch.start()
+
+    def _set_up_sagas(self, bank: Bank) -> None:
+        bank.books.close_accounts()
+        for topic in (f"to-{bank.books.kind}.undo", f"teller-{bank.books.kind}.transfer.replies"):
+            self.cluster.create_topic(topic, 8)
+        bank.teller.environment["BANK_SAGAS"] = bank.clerk.environment["BANK_SAGAS"] = "1"
 
     def end(self) -> None:
         """Stop the programs and the auditor."""
@@ -240,13 +254,14 @@ class Run:
             wait_for(what, look, max(1.0, deadline - time.monotonic()))
 
         wait("all transfers made or refused", lambda: self.done() == transfers // 2 * 2)
-        wait("all money to arrive", lambda: self._money_in_flight() == 0)
+        wait("all money to arrive or come back", self._has_all_arrived)
         wait("nothing in doubt", lambda: not is_anything_in_doubt(self.cluster))
         return time.monotonic() - self.last_fault
 
-    def _money_in_flight(self) -> int:
+    def _has_all_arrived(self) -> bool:
         totals: list[Totals] = [bank.books.totals() for bank in self.banks]
-        return sum(bank.sent - bank.received for bank in totals)
+        in_flight = sum(bank.sent - bank.refunded - bank.received + bank.undone for bank in totals)
+        return in_flight == 0 and not any(bank.open_sagas for bank in totals)
 
     def _stored(self, topic: str) -> int:
         with Tally(self.cluster.url) as tally:
@@ -266,7 +281,7 @@ class Run:
             if (stored := self._stored(f"to-{receiver.kind}")) != len(sent):
                 wrong.append(f"{stored} messages for {len(sent)} transfers to {receiver.kind}")
             wrong += [f"{number} credited twice at {receiver.kind}" for number in twice(received)]
-            wrong += [f"{number} not credited at {receiver.kind}" for number in sent.keys() - dict(received).keys()]
+            wrong += self._not_ended_once(sender, receiver)
             wrong += [
                 f"{one} credited at {receiver.kind}, not sent so" for one in received if sent.get(one[0]) != one[1]
             ]
@@ -274,7 +289,20 @@ class Run:
         if together != 2 * ACCOUNTS * START_YUAN:
             wrong.append(f"{together} yuan in both banks together")
         done = sum(bank.books.totals().done for bank in self.banks)
-        return Outcome(made, done - made, decided(self.cluster), self.watch.looks, wrong, self.kills, settled_s)
+        outcome = Outcome(made, done - made, decided(self.cluster), self.watch.looks, wrong, self.kills, settled_s)
+        outcome.refunded, outcome.undone = len(here.refunds() + there.refunds()), len(here.undone() + there.undone())
+        return outcome
+
+    def _not_ended_once(self, sender: Books, receiver: Books) -> list[str]:
+        """Name the transfers that were not either credited or refunded, once, and the credits to closed accounts."""
+        received, refunds, undone = Counter(receiver.receipts()), Counter(sender.refunds()), Counter(receiver.undone())
+        wrong = [f"{one} undone at {receiver.kind}, but not credited" for one in undone - received]
+        for one in sender.transfers().items():
+            if (kept := received[one] - undone[one]) + refunds[one] != 1:
+                wrong.append(f"{one} credited {kept} times at {receiver.kind}, and refunded {refunds[one]} times")
+            if self.has_sagas and received[one] and move(one[0]).payee % CLOSED_EVERY == 0:
+                wrong.append(f"{one} credited to a closed account at {receiver.kind}")
+        return wrong
 
 
 def twice(received: list[tuple[int, int]]) -> list[int]:
@@ -308,9 +336,8 @@ def run(
     """Run the workload, in one mode per bank. `meddle` is called once all has settled. Raises TimeoutError."""
     chooser = random.Random(seed)
     with between_banks(folder) as place:
-        return drive(
-            Run(place, modes), transfers, schedule(parts_of(modes), rounds, chooser), chooser, settle_s, meddle
-        )
+        banks = Run(place, modes, sagas="relay" not in modes)
+        return drive(banks, transfers, schedule(parts_of(modes), rounds, chooser), chooser, settle_s, meddle)
 
 
 def drive(
@@ -346,6 +373,7 @@ def drive(
 def report(outcome: Outcome) -> int:
     """Print the outcome and return the exit code, which is 1 on a violation."""
     print(f"\n  {outcome.made} transfers made, {outcome.refused} refused and rolled back")
+    print(f"  {outcome.refunded} were refunded, {outcome.undone} of them after their credit was undone")
     for name, count in sorted(outcome.decided.items()):
         print(f"  {count:6} {name}")
     print(f"  kills: {dict(outcome.kills)}")
