@@ -23,7 +23,7 @@ TRANSFERS = 120
 SAGAS = range(TRANSFERS + 1, TRANSFERS + 21)
 """The numbers of the transfers that are sagas. The even ones go to a closed account."""
 START_YUAN = 20_000
-DEADLINE_S = 90.0
+DEADLINE_S = 180.0
 
 LILEI_TABLES = """
 CREATE TABLE account (owner TEXT PRIMARY KEY, balance INTEGER NOT NULL);
