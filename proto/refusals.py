@@ -308,6 +308,12 @@ class Error(StrEnum):
         "Send the same frame again, which is then accepted, and refresh the route for later frames.",
         retryable=True,
     )
+    CONSUMER_KIND_CONFLICT = _row(
+        "TXN-049 CONSUMER_KIND_CONFLICT FAILED_PRECONDITION",
+        "A group consumes a topic either by offsets, with RocketMQ's remoting clients, or by leases, with any other.",
+        "Use another group, or let the other kind finish its retries and stop. Remoting clients count as live for "
+        "45 s. `tallymq group reset` ends the retries.",
+    )
     # Scaling.
     LAYOUT_CHANGED = _row(
         "SCALING-001 LAYOUT_CHANGED ABORTED",

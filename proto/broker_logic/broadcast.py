@@ -177,9 +177,21 @@ def start_offsets(view: View, options: ReadOptions, topic_id: int, queues: Itera
 
 
 class ShardReader:
-    """Reads queues of one shard into `page`, within the limits of `options`. The first record always fits."""
+    """Reads queues of one shard into `page`, within the limits of `options`. The first record always fits.
 
-    def __init__(self, view: View, read: Read, options: ReadOptions, topic_id: int, matcher: Matcher | None) -> None:
+    With a `group_number`, it also reads what was redriven for that group.
+    """
+
+    def __init__(
+        self,
+        view: View,
+        read: Read,
+        options: ReadOptions,
+        topic_id: int,
+        matcher: Matcher | None,
+        group_number: int = 0,
+    ) -> None:
+        self._group_number = group_number
         self.page = ShardPage()
         self._view = view
         self._batches = Batches(read)
@@ -214,7 +226,7 @@ class ShardReader:
                 page.more = True
                 return
             self._offsets_left -= count
-            for run in lookup.browse(self._view, self._topic, queue, start, count):
+            for run in lookup.browse(self._view, self._topic, queue, start, count, self._group_number):
                 page.offsets[queue] = run.first_offset + (passed := self._take(run))
                 if passed < run.count or self._batches.bytes_read >= SCAN_BYTES_MAX:
                     break
@@ -243,7 +255,8 @@ class ShardReader:
         count = min(count, self._records_left)
         while count:
             selected = bits.pick(run.selected, first, count)
-            part = replace(run, first_offset=run.first_offset + first, count=count, selected=selected, attempt=1)
+            offset, attempt = run.first_offset + first, run.attempt + 1
+            part = replace(run, first_offset=offset, count=count, selected=selected, attempt=attempt)
             delivered = delivery_of(part, self._batches.sliced)
             if len(delivered.records) <= self._bytes_left or (count == 1 and not self.page.deliveries):
                 self.page.deliveries.append(delivered)

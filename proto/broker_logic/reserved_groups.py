@@ -1,6 +1,7 @@
-"""Reserved producer groups: one per topic, for RocketMQ's producers, which have no group of their own.
+"""Reserved producer groups: one per topic for RocketMQ's gRPC producers, and one per group of its remoting producers.
 
-No valid name contains the suffix, so a client that names its group can neither prepare in one nor get its checks.
+No valid name contains their suffixes, so no other client can prepare in one or get its checks. The SDK would find no
+marker row for such a transaction, and roll it back.
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX, check_name
 
 SUFFIX = "%rocketmq"
+REMOTING_SUFFIX = "%remoting"
+"""Follows the name that the producers gave their group. The grants for that name apply."""
 
 
 def reserved_group(topic: str) -> str:
@@ -23,8 +26,8 @@ def topic_of_reserved(group: str) -> str:
 
 def check_producer_group(group: str, may_be_reserved: bool) -> None:
     """Reject a missing or invalid producer group."""
-    if may_be_reserved and group.endswith(SUFFIX):
+    if may_be_reserved and group.endswith((SUFFIX, REMOTING_SUFFIX)):
         if len(group) > NAME_BYTES_MAX:
             raise Refused(Error.ILLEGAL_NAME, "producer_group")
-        group = group.removesuffix(SUFFIX)
+        group = group.rpartition("%")[0]
     check_name(group, "producer_group")

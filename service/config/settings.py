@@ -367,4 +367,4 @@ class ServerSettings:
     @property
     def feature_listeners(self) -> dict[str, Address]:
         """Where features listen for clients, by key."""
-        return {key: each for key, each in self.of_features.items() if isinstance(each, Address)}
+        return {key: each for key, each in self.of_features.items() if each and key.startswith("listen_")}

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import structlog
 
-from tallymq.proto.broker_logic.reserved_groups import topic_of_reserved
+from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX, topic_of_reserved
 from tallymq.service.config.loading import is_public
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Error, Refused
@@ -274,7 +274,8 @@ def _text(resource: Resource) -> str:
     kind = resource.kind.replace("_", " ")
     if resource.kind == "cluster":
         return "the cluster"
-    return {"": f"every {kind}", UNRESOLVED: f"the {kind}"}.get(resource.name, f"{kind} {resource.name}")
+    name = resource.name.removesuffix(REMOTING_SUFFIX)
+    return {"": f"every {kind}", UNRESOLVED: f"the {kind}"}.get(name, f"{kind} {name}")
 
 
 def build_authorizer(settings: ServerSettings) -> Authorizer:

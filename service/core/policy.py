@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
-from tallymq.proto.broker_logic.reserved_groups import topic_of_reserved
+from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX, topic_of_reserved
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.txn.metadata import access
 from tallymq.txn.metadata.tenant import tenant_subject
@@ -159,6 +159,8 @@ class Policy:
         if (tenant := tenant_of(name)) and not covers(Grant("", "tenant", tenant), resource):
             # No grant takes a tenant's principal outside its tenant.
             return False
+        if resource.kind == "producer_group":
+            resource = Resource(resource.kind, resource.name.removesuffix(REMOTING_SUFFIX))
         topic = topic_of_reserved(resource.name) if resource.kind == "producer_group" else ""
         if topic and action in (Action.DECIDE, Action.DESCRIBE):
             # A topic's reserved group consists of its publishers.

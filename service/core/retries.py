@@ -23,6 +23,7 @@ class Repeat(Enum):
     HARMLESS = True, ""
     LEASES_OTHERS = True, "Poll again. Any messages that this call leased are delivered again when their lease ends."
     HAS_NEW_ID = True, "The client's own retries are stored once. Sending the messages anew may store them twice."
+    MAY_DUPLICATE = False, "A retry may store the messages twice."
     STORES_AGAIN = False, "A retry may store the messages twice. A request_id or Idempotency-Key makes retries safe."
     STORES_FRAME_AGAIN = False, "A retry may store the frame twice. To make retries safe, give frames an identity."
     ACTS_AGAIN = False, "A retry may have a further effect. Check whether this call took effect before you repeat it."
@@ -72,6 +73,7 @@ REPEATS: Mapping[str, tuple[Repeat, Callable[[Fields], bool]]] = {
     "Broker.Receive": (Repeat.LEASES_OTHERS, _never),
     "RocketMQ.SendMessage": (Repeat.HAS_NEW_ID, _never),
     "RocketMQ.ReceiveMessage": (Repeat.LEASES_OTHERS, _never),
+    "Remoting.Send": (Repeat.MAY_DUPLICATE, _never),
     "Admin.ResetGroup": (Repeat.ACTS_AGAIN, lambda fields: _has_request_id(fields) or _is_dry_run(fields)),
     "Admin.DeleteDeadLetters": (Repeat.ACTS_AGAIN, lambda fields: bool(fields.get("until_time_ms"))),
     "Admin.RedriveDeadLetters": (Repeat.ACTS_AGAIN, _is_fixed_page),

@@ -4,9 +4,9 @@ Each is a package whose `__init__` declares a `Feature`. Every server imports th
 feature only once it is used. Features import the core, but neither each other nor the server.
 """
 
-from tallymq.service.features import backups, mirrors, mqtt, webhooks
+from tallymq.service.features import backups, mirrors, mqtt, remoting, webhooks
 
-FEATURES = (mqtt.FEATURE, webhooks.FEATURE, mirrors.FEATURE, backups.FEATURE)
+FEATURES = (mqtt.FEATURE, remoting.FEATURE, webhooks.FEATURE, mirrors.FEATURE, backups.FEATURE)
 
 
 def admin_handlers(method: str) -> type | None:

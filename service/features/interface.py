@@ -15,9 +15,12 @@ if TYPE_CHECKING:
     from tallymq.service.core.api import Core
     from tallymq.service.core.broker import Broker
     from tallymq.service.core.cluster import Cluster
+    from tallymq.service.core.consume.consumers import Consumers
     from tallymq.service.core.identity.secrets import Secrets
     from tallymq.service.core.overload.admission import Admission
+    from tallymq.service.core.overload.pacing import Pacing
     from tallymq.service.observability.metrics import Metrics
+    from tallymq.service.observability.traffic import Traffic
 
 _Value = TypeVar("_Value")
 
@@ -46,7 +49,7 @@ class Feature:
     """The methods of the Admin service that `handlers.Handlers` answers, on nodes and gateways."""
     key_prefix: bytes = b""
     settings: tuple[Setting, ...] = ()
-    """Nodes and gateways accept them. An address is a listener for clients, and gets the same checks as `listen`."""
+    """Nodes and gateways accept them. A `listen_` address is for clients, and gets the same checks as `listen`."""
     front_setting: FeatureSetting[Any] | None = None
     connections_setting: FeatureSetting[int] | None = None
     """Limits the front's connections, which share a shortage of open files with those of the other fronts."""
@@ -70,6 +73,9 @@ class Node(NamedTuple):
     admission: Admission
     broker: Broker
     core: Core
+    consumers: Consumers
+    pacing: Pacing
+    traffic: Traffic
 
 
 class Loops(Protocol):

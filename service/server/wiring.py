@@ -108,7 +108,8 @@ class Parts:
         self._build_broker(settings, random, authority)
         self._build_forwarding(settings, random)
         self._build_controllers(settings, random)
-        node = Node(settings, self._secrets, cluster, self.authorizer, self.admission, self.broker, self.core)
+        parts = self.authorizer, self.admission, self.broker, self.core, self.consumers, self.pacing, self._traffic
+        node = Node(settings, self._secrets, cluster, *parts)
         self.features = LoadedFeatures(node)
         self.broker.dispatcher.load = self.features.load
         add_gauges(metrics, cluster, self.checks.sessions, self.consumers, self.group_lags, self.retention)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tests.fuzz import clients, copies, disk, joining, mqtt, services, wire
+from tests.fuzz import clients, copies, disk, joining, mqtt, remoting, services, wire
 
 
 class Target(NamedTuple):
@@ -35,6 +35,7 @@ TARGETS: dict[str, Target] = {
     "receipt": Target(clients.read_tokens, clients.token_seeds, 600),
     "batches": Target(clients.read_batches, clients.batch_seeds),
     "mqtt": Target(mqtt.read_packets, mqtt.packet_seeds, 512),
+    "remoting": Target(remoting.read_frames, remoting.frame_seeds, 512),
     "backup-chunk": Target(copies.read_chunk, copies.chunk_seeds, 256),
     "mirrored-batch": Target(copies.read_mirrored_batch, copies.mirrored_batch_seeds, 256),
     "record": Target(disk.read_record, disk.record_seeds),

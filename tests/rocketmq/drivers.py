@@ -20,6 +20,8 @@ from tests.support.toolchains import QUICK_JVM, compile_maven, install_npm
 
 HERE = Path(__file__).parent
 SECONDS = 90
+REMOTING = ("java4", "java5")
+"""The Java clients of the remoting protocol, 4.9.8 and 5.5.1. The other programs use gRPC."""
 
 
 class ClientError(Exception):
@@ -30,6 +32,15 @@ class ClientError(Exception):
 def command_of(language: str) -> list[str]:
     if language == "java":
         return [program_path("java"), *QUICK_JVM, "-cp", compile_maven(HERE / "java"), "Driver"]
+    if language in REMOTING:
+        classes = compile_maven(HERE / "remoting" / language)
+        # A client that finds its queue locked or moved tries again at its next rebalancing, by default after 20 s.
+        options = (
+            "-Xmx128m",
+            "-Drocketmq.client.rebalance.waitInterval=1000",
+            "-Drocketmq.client.rebalance.lockInterval=2000",
+        )
+        return [program_path("java"), *QUICK_JVM, *options, "-cp", classes, "Driver"]
     if language == "node":
         install_npm(HERE / "node")
         return [program_path("node"), str(HERE / "node" / "driver.js")]

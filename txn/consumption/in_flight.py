@@ -102,7 +102,8 @@ def watermark_of(draft: Draft, cursor_id: bytes, cursor: CursorState) -> int:
         return cursor.next_offset
     start = keys.in_flight_key(cursor_id, 0)
     first = draft.range(start, keys.end_of(start[:-8]), 1, InFlightRange)
-    return first[0][1].first_offset if first else cursor.next_offset
+    # A message that was sent back may lie above the cursor; see `offsets`.
+    return min(first[0][1].first_offset, cursor.next_offset) if first else cursor.next_offset
 
 
 def unfinished_bits(draft: Draft, cursor_id: bytes, cursor: CursorState, start: int, end: int) -> int:

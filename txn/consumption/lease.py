@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import failover, growth, key_lock, unhandled
+from tallymq.txn.consumption import failover, growth, key_lock, offsets, unhandled
 from tallymq.txn.consumption.group import on_topic, present
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import (
@@ -130,7 +130,7 @@ def leased_run(
     )
 
 
-def lease(draft: Draft, command: Lease) -> Leased | Rejection:
+def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - one branch for each kind of queue
     """Lease as many available messages as the command's limits allow."""
     group = present(draft, command.group)
     if isinstance(group, Rejection):
@@ -144,6 +144,8 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:
     cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
     known = draft.get(keys.cursor_key(cursor_id), CursorState)
     cursor = _new_cursor(draft, command, group, queue, command.queue) if known is None else known
+    if cursor.offsets is not None:
+        return offsets.hand_to_leases(draft, cursor_id, cursor, queue) or lease(draft, command)
     is_unfiltered = not group.options and cursor.filter_id == unhandled.NO_FILTER
     cursor = cursor if is_unfiltered else unhandled.under_filter(cursor, group)
     is_blocked = queue.split is not None and growth.is_blocked(draft, command.topic, cursor_id, queue)

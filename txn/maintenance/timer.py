@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import reset
+from tallymq.txn.consumption import offsets, reset
 from tallymq.txn.consumption.in_flight import delete_range
 from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_dead_letter
 from tallymq.txn.messages import coordinator, delayed, delayed_index, frame, hold_queue, transaction
@@ -80,6 +80,9 @@ def _end_range(draft: Draft, due_ms: int, rest: bytes) -> int:
     in_flight = draft.get(keys.in_flight_key(cursor_id, last_offset), InFlightRange)
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
     if in_flight is None or cursor is None or in_flight.due_ms != due_ms or cursor.clearing_from:
+        return 1
+    if cursor.offsets is not None:
+        offsets.requeue(draft, cursor_id, cursor, in_flight)
         return 1
     if in_flight.lease == 0:
         draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)

@@ -459,6 +459,53 @@ class FilteredLease(Lease, frozen=True, tag=50):
     skipped: bytes = b""
 
 
+class CommitOffset(BaseCommand, frozen=True, tag=210):
+    """Move the cursor of a group that consumes by offsets: forward, or with `may_rewind` in either direction.
+
+    With `is_read`, the consumer only reads from `offset`. That gives a new group its position, and confirms a reset.
+    """
+
+    group: str
+    topic: str
+    topic_id: int
+    queue: int
+    offset: int
+    may_rewind: bool = False
+    is_read: bool = False
+
+    frees_space = True
+    may_defer_replication = True
+
+
+class SendBack(BaseCommand, frozen=True, tag=211):
+    """For a group that consumes by offsets: deliver a message again after `delay_ms`, or make it a dead letter."""
+
+    group: str
+    topic: str
+    topic_id: int
+    queue: int
+    offset: int
+    delay_ms: int
+    dead_letter: bool = False
+
+    frees_space = True
+    may_defer_replication = True
+
+
+class LockQueue(BaseCommand, frozen=True, tag=212):
+    """For a group that consumes by offsets: lock a queue for one consumer for `lock_ms`. 0 releases the lock."""
+
+    group: str
+    topic: str
+    topic_id: int
+    queue: int
+    holder: int
+    lock_ms: int
+
+    frees_space = True
+    may_defer_replication = True
+
+
 class LeasedRange(Struct, frozen=True):
     """Consecutive offsets of one lease."""
 
@@ -1131,6 +1178,9 @@ Command = (
     | DeleteMirror
     | StoreCopies
     | AdvanceGroup
+    | CommitOffset
+    | SendBack
+    | LockQueue
     | RecordAudit
     | EndReset
     | BeginReset
@@ -1218,6 +1268,9 @@ _SINCE: dict[type[Struct], int] = {
     DeleteMirror: MACHINE_VERSION_11,
     StoreCopies: MACHINE_VERSION_11,
     AdvanceGroup: MACHINE_VERSION_11,
+    CommitOffset: MACHINE_VERSION_12,
+    SendBack: MACHINE_VERSION_12,
+    LockQueue: MACHINE_VERSION_12,
     RecordAudit: MACHINE_VERSION_11,
     EndReset: MACHINE_VERSION_11,
     BeginReset: MACHINE_VERSION_11,

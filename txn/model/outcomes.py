@@ -58,6 +58,8 @@ class Rejection(Enum):
     GROUP_DELETING = "GROUP_DELETING"
     FILTER_CHANGED = "FILTER_CHANGED"
     """The lease was not evaluated under the current version of the group's filter."""
+    CONSUMER_KIND_CONFLICT = "CONSUMER_KIND_CONFLICT"
+    """The group consumes the queue by offsets and the command is for leases, or the reverse."""
     TOO_MANY_POLICIES = "TOO_MANY_POLICIES"
     RESET_IN_PROGRESS = "RESET_IN_PROGRESS"
     UNKNOWN_TENANT = "UNKNOWN_TENANT"

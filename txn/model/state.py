@@ -194,11 +194,13 @@ class Redrive(Struct, frozen=True):
     """Marks a queue entry as redriven dead letters, which only the group with this number receives.
 
     They keep the `replay_epoch` in which they died, or an inbox that applied them before the replay would skip them.
+    With `attempts`, it is the retry of a message that was sent back so many times; see `consumption.offsets`.
     """
 
     group_number: int
     run: int
     replay_epoch: int = 0
+    attempts: int = 0
 
 
 class QueueEntry(Struct, frozen=True):
@@ -365,6 +367,19 @@ class RequestState(Struct, frozen=True):
     record: int = 0
 
 
+class OffsetState(Struct, frozen=True):
+    """Marks a cursor whose group consumes by offsets; see `consumption.offsets`.
+
+    Without `has_offset`, the cursor only holds a lock. `reset_ms` is the last reset that the consumer has followed.
+    """
+
+    has_offset: bool
+    reset_ms: int = 0
+    claimed_until_ms: int = 0
+    holder: int = 0
+    locked_until_ms: int = 0
+
+
 class CursorState(Struct, frozen=True):
     """A group's position on a queue. Offsets from `next_offset` on were never leased. The counts are of messages.
 
@@ -396,6 +411,7 @@ class CursorState(Struct, frozen=True):
     epochs: tuple[tuple[int, int], ...] = ()
     unhandled: tuple[tuple[int, int], ...] = ()
     filter_id: int = 0
+    offsets: OffsetState | None = None
 
 
 class InFlightRange(Struct, frozen=True):

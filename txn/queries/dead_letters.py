@@ -93,7 +93,8 @@ def _matching(queue: QueueInfo, dead: DeadState, criteria: Criteria, start: int)
     entry, source = dead.entry, dead.entry.source
     if criteria.reason not in dead.reason or 0 < criteria.until_ms < dead.time_ms:
         return
-    if entry.redrive is not None and entry.redrive.run == criteria.run:
+    # The retry of a message that was sent back belongs to no run.
+    if entry.redrive is not None and 0 != entry.redrive.run == criteria.run:
         return
     passed = max(start - dead.first_offset, 0)
     letters = bits.unpack(dead.outstanding) >> passed << passed

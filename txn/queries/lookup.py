@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from tallymq.txn.consumption import growth, key_lock
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import entries_at, overlapping, watermark_of, within
@@ -340,10 +342,11 @@ def _letters(topic: str, queue: int, dead: DeadState) -> Iterator[DeadLetterInfo
             )
 
 
-def browse(view: View, topic: str, queue: int, offset: int, records_max: int) -> list[LeasedRun]:
+def browse(view: View, topic: str, queue: int, offset: int, records_max: int, group_number: int = 0) -> list[LeasedRun]:
     """Return the messages at `records_max` offsets from `offset` on, as leased runs with attempt and lease 0.
 
-    Redriven messages are omitted, because they are for one group. So an empty result need not be the queue's end.
+    Redriven messages are for one group, and are omitted unless it has `group_number`. Their attempt is the number of
+    earlier failures. An empty result need not be the queue's end.
     """
     draft = reading(view)
     state = draft.get(keys.queue_key(topic, queue), QueueState)
@@ -359,6 +362,9 @@ def browse(view: View, topic: str, queue: int, offset: int, records_max: int) ->
         first, end = max(entry.first_offset, start), min(entry.first_offset + entry.count, start + wanted)
         if entry.redrive is None:
             runs.append(leased_run(topic, queue, entry, first, end - first, scanned))
+        elif entry.redrive.group_number == group_number:
+            retried = replace(scanned, attempt=entry.redrive.attempts)
+            runs.append(leased_run(topic, queue, entry, first, end - first, retried))
         if end == start + wanted:
             break
     return runs

@@ -39,6 +39,7 @@ from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.upgrade import require_support
 from tallymq.txn.consumption.lease import KEY_RECORDS_MAX
 from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.queries.offsets import excludes_leases
 
 GATHER_S = 0.25
 """How long a fetch keeps leasing after its first message or its deadline. A busy topic always has more, and the first
@@ -81,6 +82,7 @@ class Consumers:
         await self._ensure_group(options.group)
         # Look again: the topic may have been deleted meanwhile, and only registered subscriptions are told.
         topic = await self._usable_topic(options.topic)
+        self._check_kind(options.group, topic)
         subscription = Subscription(partial(Member, options, self._unsent), topic.topic_id, sink)
         member = subscription.member
         self._subscriptions.add(subscription)
@@ -189,7 +191,17 @@ class Consumers:
                 await self._undelivered.release(member, topic, lambda: found)
         if not found and self._is_gone(topic.name, topic.topic_id):
             raise Refused(Error.UNKNOWN_TOPIC, topic.name)
+        if not found:
+            self._check_kind(options.group, topic)
         return found
+
+    def _check_kind(self, group: str, topic: TopicInfo) -> None:
+        """Tell a consumer why it gets nothing if its group consumes by offsets. One queue led here shows that."""
+        for queue, shard in enumerate(map(self._cluster.shards.get, topic.queue_shards)):
+            if shard is not None and shard.is_leader:
+                if excludes_leases(shard.view, group, topic.name, topic.topic_id, queue, shard.clock_ms):
+                    raise Refused(Error.CONSUMER_KIND_CONFLICT, f"group {group} consumes {topic.name} by offsets")
+                return
 
     async def _wait(
         self,

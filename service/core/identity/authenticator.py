@@ -20,7 +20,7 @@ from tallymq.service.core.identity.failures import FailedLogins
 
 HEADERS_MAX = 4
 """The `authorization` headers of a request that are looked at. A proxy may add its own to the client's."""
-_SIGNED = "signed"
+_SIGNED, _SIGNED_BYTES = "signed", "signed-base64"
 
 Verify = Callable[[str, str, bool, bool], Awaitable[Principal | None]]
 """See `Verifier.verify`."""
@@ -39,21 +39,25 @@ class Caller(NamedTuple):
 
 
 class Signature(NamedTuple):
-    """Proof of an access key without its secret: the HMAC-SHA1 of `text` under the secret, in hexadecimal."""
+    """Proof of an access key without its secret: the HMAC-SHA1 of `content` under the secret, in hexadecimal."""
 
     key_id: str
     digest: str
-    text: str
+    content: bytes
 
     def as_credential(self) -> str:
         """Return it in the form that `Verify` takes, which no Bearer or Basic header yields."""
-        return " ".join((_SIGNED, *self))
+        if self.content.isascii():
+            return f"{_SIGNED} {self.key_id} {self.digest} {self.content.decode()}"
+        return f"{_SIGNED_BYTES} {self.key_id} {self.digest} {base64.b64encode(self.content).decode()}"
 
     @classmethod
     def of(cls, credential: str) -> Signature | None:
         """Return the signature in a credential, or None if that is of another kind."""
         kind, *parts = credential.split(" ", 3)
-        return cls(*parts) if kind == _SIGNED and len(parts) == 3 else None
+        if kind not in (_SIGNED, _SIGNED_BYTES) or len(parts) != 3:
+            return None
+        return cls(parts[0], parts[1], parts[2].encode() if kind == _SIGNED else base64.b64decode(parts[2]))
 
 
 class Authenticator:
@@ -75,7 +79,7 @@ class Authenticator:
         return certified
 
     async def authenticate_signed(self, caller: Caller, signature: Signature) -> Principal:
-        """Return the principal of a signed request. The front checks that the signed text is recent. Raises Refused."""
+        """Return the principal of a signed request. The front checks what was signed. Raises Refused."""
         certified, is_protected = _of_connection(caller)
         return await self._verified(signature.as_credential(), certified.source, is_protected, True) or certified
 

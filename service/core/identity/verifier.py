@@ -120,7 +120,7 @@ class Verifier:
     def _signer_of(self, signature: Signature, source: str) -> Principal | None:
         found = self._authorizer.policy.find_key(signature.key_id)
         secret = found and self._secrets.unseal(signature.key_id, found[1].sealed_secret)
-        expected = hmac.digest(secret or _NO_DIGEST, signature.text.encode(), "sha1").hex()
+        expected = hmac.digest(secret or _NO_DIGEST, signature.content, "sha1").hex()
         is_right = hmac.compare_digest(expected.encode(), signature.digest.lower().encode())
         if found and found[1].sealed_secret and not secret and signature.key_id not in self._unreadable:
             self._unreadable.add(signature.key_id)

@@ -81,6 +81,14 @@ class SimpleBroker:
         with hints():
             return await self._producer.send_one(principal, message, request_id)
 
+    async def send_to_queue(self, principal: Principal, messages: Sequence[Message], queue: int) -> tuple[int, int]:
+        """Like `send`, to one queue of one topic. A topic that is ordered by key still places messages by their keys.
+
+        Return the queue and offset of the first message. The offset means nothing if that is not visible yet.
+        """
+        with hints():
+            return await self._producer.send_to_queue(principal, messages, queue)
+
     async def cancel(self, principal: Principal, message_id: str) -> bool:
         """Remove a message that waits for its delivery time. Return whether an earlier call had done so."""
         try:
@@ -109,14 +117,24 @@ class SimpleBroker:
             return await self._producer.prepare(principal, producer_group, messages, request_id, check_after_ms)
 
     async def prepare_reserved(
-        self, principal: Principal, producer: str, message: Message, *, request_id: str, check_after_ms: int = 0
+        self,
+        principal: Principal,
+        producer: str,
+        message: Message,
+        *,
+        request_id: str,
+        check_after_ms: int = 0,
+        group: str = "",
+        queue: int | None = None,
     ) -> str:
-        """Like `send_one`, but prepare the message in its topic's reserved group, and return the transaction id.
+        """Like `send_one`, but prepare the message in a reserved group, and return the transaction id.
 
-        `producer` is any name that the client keeps for life. Checks go to that name's `reserved_checks` first.
+        `producer` is any name that the client keeps for life. Checks go to that name's `reserved_checks` first. The
+        group is the topic's by default, and `queue` is as in `send_to_queue`.
         """
+        owner = group or reserved_group(message.topic), producer
         with hints():
-            return await self._producer.prepare_reserved(principal, producer, message, request_id, check_after_ms)
+            return await self._producer.prepare_reserved(principal, *owner, message, request_id, check_after_ms, queue)
 
     def group_of_transaction(self, transaction_id: str) -> str:
         """Return the producer group that a transaction id names."""
@@ -143,11 +161,11 @@ class SimpleBroker:
         return self._checks(principal, SessionOptions(producer_group, self._random_id(), client=client))
 
     def reserved_checks(
-        self, principal: Principal, topic: str, producer: str
+        self, principal: Principal, group: str, producer: str
     ) -> AbstractAsyncContextManager[CheckStream]:
-        """Like `checks`, for a topic's reserved group. `producer` is as in `prepare_reserved`."""
+        """Like `checks`, for a reserved group. `producer` is as in `prepare_reserved`."""
         instance, client = instance_of_producer(producer), clipped(producer, CLIENT_BYTES_MAX)
-        return self._checks(principal, SessionOptions(reserved_group(topic), instance, client=client, is_reserved=True))
+        return self._checks(principal, SessionOptions(group, instance, client=client, is_reserved=True))
 
     async def poll_checks(
         self, principal: Principal, producer_group: str, *, max_checks: int = 0, wait_ms: int = 0, client: str = ""

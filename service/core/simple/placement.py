@@ -31,14 +31,24 @@ class Part(NamedTuple):
 
 
 def place(
-    messages: Sequence[Message], records: Sequence[bytes], topics: Mapping[str, TopicInfo], spread: int
+    messages: Sequence[Message],
+    records: Sequence[bytes],
+    topics: Mapping[str, TopicInfo],
+    spread: int,
+    chosen: int | None = None,
 ) -> list[Part]:
     """Return the frames for a call; the first begins with the first message. Raises Refused KEY_MISSING.
 
     The result depends only on the arguments. `spread` is any number, and selects the queues of messages without a key.
+    If the caller has `chosen` a queue of the call's one topic, all go there, unless the topic is ordered by key.
     """
+    first = topics[messages[0].topic]
+    if chosen is None or first.ordered_by_key:
+        queues = _queues(messages, topics, spread)
+    else:
+        queues = [chosen % len(first.queue_shards)] * len(messages)
     by_shard: dict[int, dict[tuple[str, int], list[int]]] = {}
-    for index, queue in enumerate(_queues(messages, topics, spread)):
+    for index, queue in enumerate(queues):
         topic = topics[messages[index].topic]
         by_shard.setdefault(topic.queue_shards[queue], {}).setdefault((topic.name, queue), []).append(index)
     parts = []
@@ -78,13 +88,14 @@ def place_repeatably(
             related = range(batch.queue, len(shards), batch.queue_count)
             if len(related) > 1:
                 keyless = related[(spread >> 32) % len(related)]
-                queue, *others = {_queue_of_key(key, len(shards)) if key else keyless for key in keys}
+                queue, *others = {queue_of_key(key, len(shards)) if key else keyless for key in keys}
                 if not others and queue in related and shards[queue] == part.shard:
                     part.batches[position] = replace(batch, queue=queue, queue_count=len(shards))
     return parts
 
 
-def _queue_of_key(key: str, queue_count: int) -> int:
+def queue_of_key(key: str, queue_count: int) -> int:
+    """Return the queue of the messages with a key."""
     return xxhash.xxh64_intdigest(key.encode(), 0) % queue_count
 
 
@@ -96,7 +107,7 @@ def _queues(messages: Sequence[Message], topics: Mapping[str, TopicInfo], spread
     for index, message in enumerate(messages):
         topic = topics[message.topic]
         if message.key:
-            queue = _queue_of_key(message.key, len(topic.queue_shards))
+            queue = queue_of_key(message.key, len(topic.queue_shards))
             queues.append(queue)
             used.add(topic.queue_shards[queue])
         elif topic.ordered_by_key:

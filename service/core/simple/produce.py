@@ -15,7 +15,6 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import Accepted, EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.proto.broker_logic.requests import request_of, with_window
-from tallymq.proto.broker_logic.reserved_groups import reserved_group
 from tallymq.proto.broker_logic.validation import check_text
 from tallymq.proto.request_ids import REQUEST_ID_BYTES_MAX, fingerprint, spread_of
 from tallymq.service.core.access import Principal
@@ -94,6 +93,24 @@ class Producer:
 
         return await self._store(principal, "", messages, request_id, store)
 
+    async def send_to_queue(self, principal: Principal, messages: Sequence[Message], queue: int) -> tuple[int, int]:
+        """Publish messages of one topic, and return the queue and offset of the first. Raises Refused."""
+
+        async def store(parts: list[Part], _request: Request | None, _attempt: int) -> tuple[int, int]:
+            batch, position = parts[0].batches[0], 0
+            if _shareable(parts, None) is not None:
+                target = _Target(principal, batch.topic, batch.queue, batch.queue_count, "", 0)
+                accepted, position = await self._sends.submit(target, batch)
+            elif len(parts) == 1:
+                frame = Frame(parts[0].batches, identity=self._forwarding.new_identity())
+                accepted = await self._forwarding.publish(principal, frame)
+            else:
+                await self._publish(principal, parts, None)
+                return batch.queue, 0
+            return accepted.batches[0].queue, accepted.batches[0].first_offset + position
+
+        return await self._store(principal, "", messages, "", store, queue)
+
     async def prepare(
         self, principal: Principal, group: str, messages: Sequence[Message], request_id: str, check_after_ms: int
     ) -> Prepared:
@@ -120,15 +137,28 @@ class Producer:
         return message_id(accepted.identity.instance, accepted.identity.sequence, record)
 
     async def prepare_reserved(
-        self, principal: Principal, producer: str, message: Message, request_id: str, check_after_ms: int
+        self,
+        principal: Principal,
+        group: str,
+        producer: str,
+        message: Message,
+        request_id: str,
+        check_after_ms: int,
+        queue: int | None,
     ) -> str:
-        """Prepare a message once in its topic's reserved group, and return the transaction id. Raises Refused."""
-        group = reserved_group(message.topic)
-        accepted, record = await self._store_one(principal, message, request_id, group, producer, check_after_ms)
+        """Prepare a message once in a reserved group, and return the transaction id. Raises Refused."""
+        accepted, record = await self._store_one(principal, message, request_id, group, producer, check_after_ms, queue)
         return self._tokens.transaction_id(group, _handle(accepted, record))
 
     async def _store_one(
-        self, principal: Principal, message: Message, request_id: str, group: str, producer: str, check_after_ms: int
+        self,
+        principal: Principal,
+        message: Message,
+        request_id: str,
+        group: str,
+        producer: str,
+        check_after_ms: int,
+        queue: int | None = None,
     ) -> tuple[Accepted[Any], int]:
         """Return the frame that holds a message, and the message's position. It may share the frame with others."""
         check_text(request_id, 1, REQUEST_ID_BYTES_MAX, "request_id")
@@ -145,7 +175,7 @@ class Producer:
             assert accepted is not None
             return accepted, accepted.first_record + position
 
-        return await self._store(principal, group, [message], request_id, store)
+        return await self._store(principal, group, [message], request_id, store, queue)
 
     async def _store_requests(self, target: _Target, calls: list[tuple[EncodedBatch, Request]]) -> Accepted[Any] | None:
         """Return None if there are several and one is a retry. Nothing is stored then, and each must be sent alone."""
@@ -202,6 +232,7 @@ class Producer:
         messages: Sequence[Message],
         request_id: str,
         store: Callable[[list[Part], Request | None, int], Awaitable[_Result]],
+        queue: int | None = None,
     ) -> _Result:
         """Validate and place the messages, then `store` them. `group` is empty for a send."""
         records = encode_records(messages, self._forwarding.directory.clock_ms())
@@ -214,7 +245,10 @@ class Producer:
             topics = {name: await self._forwarding.topic(principal, name) for name in names}
             try:
                 windowed = None if request is None else with_window(request, topics.values())
-                parts = (place_repeatably if request else place)(messages, records, topics, spread)
+                if request and queue is None:
+                    parts = place_repeatably(messages, records, topics, spread)
+                else:
+                    parts = place(messages, records, topics, spread, queue)
                 return await store(parts, windowed, attempt)
             except Refused as error:
                 attempt += 1

@@ -129,7 +129,7 @@ class Calls:
                 signed = signed or _SIGNED.match(str(value))
         caller = caller_of(context)
         if signed:
-            signature = Signature(signed[1], signed[2] or "", _recent(metadata.get("x-mq-date-time", "")))
+            signature = Signature(signed[1], signed[2] or "", _recent(metadata.get("x-mq-date-time", "")).encode())
             principal = await self._core.authenticator.authenticate_signed(caller, signature)
         elif self._needs_signature:
             raise Rejected(pb.UNAUTHORIZED, "This port needs an access key, in place of a client certificate.")

@@ -52,9 +52,13 @@ def status_of(error: Refused | Rejected) -> pb.Status:
     """Return the status for an error. One from the core keeps its own code and hint in the text."""
     if isinstance(error, Rejected):
         return pb.Status(code=error.code, message=str(error))
+    code = _BY_NAME.get(error.name) or _BY_GRPC_STATUS.get(error.row.status, pb.INTERNAL_SERVER_ERROR)
+    return pb.Status(code=code, message=text_of(error))
+
+
+def text_of(error: Refused) -> str:
+    """Return all that an error says, for RocketMQ's protocols, which have no fields for its parts."""
     row = error.row
-    code = _BY_NAME.get(row.name) or _BY_GRPC_STATUS.get(row.status, pb.INTERNAL_SERVER_ERROR)
     text = f"{row.code} {row.name}: {error.message}{'' if row.definite else NOT_DEFINITE} {row.hint}"
-    # The protocol has no field for it.
     retry_time = f" Retry time: {error.retry_after_ms} ms." if error.retry_after_ms else ""
-    return pb.Status(code=code, message=text + retry_time)
+    return text + retry_time

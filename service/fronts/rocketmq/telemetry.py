@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tallymq.proto import rocketmq_pb2 as pb
+from tallymq.proto.broker_logic.reserved_groups import reserved_group
 from tallymq.proto.broker_logic.validation import check_items
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
@@ -145,7 +146,7 @@ class _Stream:
                 # The task may have inherited the deadline of a send.
                 with deadline(None):
                     async with self._core.simple.reserved_checks(
-                        self._call.principal, topic, self._call.client_id
+                        self._call.principal, reserved_group(topic), self._call.client_id
                     ) as checks:
                         while True:
                             (check,) = await checks.take()

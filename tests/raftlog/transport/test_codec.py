@@ -188,6 +188,12 @@ COMMANDS += CROSS_SHARD + REFUNDS
 COMMANDS += IDENTITIES
 REDELIVER = c.Redeliver("g", "t", 1, 2, (3, 4), 1 << 63)
 COMMANDS.append(REDELIVER)
+BY_OFFSETS = [
+    c.CommitOffset("g", "t", 5, 1_023, 1 << 40, True, True),
+    c.SendBack("g", "t", 5, 1_023, 1 << 40, 7_200_000, True),
+    c.LockQueue("g", "t", 5, 1_023, (1 << 64) - 1, 60_000),
+]
+COMMANDS += BY_OFFSETS
 NODES = (c.PutNode, c.BeginAdd, c.Join, c.BeginRemove, c.BeginReplace, c.CancelOperation, c.EndOperation)
 
 
@@ -386,7 +392,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert [c.machine_version([command]) for command in COMMANDS if type(command) is c.Lease] == [1, 7, 11, 11]
     assert [type(command) for command in COMMANDS if c.machine_version([command]) == 10] == [c.DropDeadLetters]
     assert [command for command in COMMANDS if c.machine_version([command]) == 11] == REFUNDS
-    assert {c.machine_version([command]) for command in (*IDENTITIES, REDELIVER)} == {12}
+    assert {c.machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
     assert STATE_MACHINE_VERSION == 12
     assert c.machine_version([c.RaiseVersion(8)]) == 8
 

@@ -34,6 +34,7 @@ from tallymq.service.core.operations.model import Also, Servers
 from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.features import admin_handlers
 from tallymq.service.features.mirrors.model import Login, Read
+from tallymq.service.features.remoting.model import Place
 from tallymq.service.features.webhooks.admin import WebhookSettings
 from tallymq.service.fronts.admin.handlers import Admin, snake_case
 from tallymq.txn.model.access import AccessKey, Grant
@@ -61,6 +62,7 @@ ARGUMENTS = {
     "LeasedRange": LeasedRange("", 0, 0, 0, 0),
     "Login": Login(),
     "Mirror": Mirror("", "", (), ()),
+    "Place": Place("", "", 0, 0),
     "Read": Read("", 0, (), (), 0, 0),
     "ReadOptions": ReadOptions(""),
     "ResetRequest": ResetRequest("", ""),

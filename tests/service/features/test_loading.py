@@ -22,7 +22,7 @@ from tests.service.running import SECONDS, batch, bodies, running
 from tests.support.waiting import until
 
 PACKAGE = "tallymq.service.features."
-DECLARATIONS = {"interface", "backups", "mirrors", "mirrors.metrics", "mqtt", "webhooks"}
+DECLARATIONS = {"interface", "backups", "mirrors", "mirrors.metrics", "mqtt", "remoting", "webhooks"}
 
 
 async def publish(node, text):

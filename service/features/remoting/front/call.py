@@ -1,0 +1,63 @@
+"""What a handler gets and returns."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from tallymq.service.core.access import Principal
+from tallymq.service.features.remoting.front.client import Client
+from tallymq.service.features.remoting.front.codes import Rejected, Reply
+from tallymq.service.features.remoting.front.incoming import number_of
+from tallymq.service.features.remoting.front.names import group_name, topic_name
+
+JSON_BYTES_MAX = 512 << 10
+
+_Body = TypeVar("_Body")
+
+
+class Answer(NamedTuple):
+    """A reply."""
+
+    fields: Mapping[str, str] = {}
+    body: bytes = b""
+    code: Reply = Reply.OK
+    remark: str = ""
+
+
+class Call(NamedTuple):
+    """An identified request. The methods raise Rejected."""
+
+    principal: Principal
+    client: Client
+    code: int
+    fields: Mapping[str, str]
+    body: bytes
+
+    def number(self, name: str, default: int | None = None) -> int:
+        """Return a field as a number. Only with a default may it be missing or negative."""
+        if default is not None and not self.fields.get(name):
+            return default
+        number = number_of(self.fields.get(name, ""), name)
+        if number < 0 and default is None:
+            raise Rejected(Reply.ILLEGAL_MESSAGE, f"{name} is negative.")
+        return number
+
+    def topic(self, given: str) -> str:
+        """Return the name of a topic that this request names."""
+        return topic_name(given, self.fields.get("ns", ""))
+
+    def group(self, given: str) -> str:
+        """Return the name of a group that this request names."""
+        return group_name(given, self.fields.get("ns", ""))
+
+    def json(self, kind: type[_Body]) -> _Body:
+        """Return the body."""
+        if len(self.body) > JSON_BYTES_MAX:
+            raise Rejected(Reply.ERROR, f"The request has more than {JSON_BYTES_MAX} bytes.")
+        try:
+            return msgspec.json.decode(self.body, type=kind)
+        except (ValueError, RecursionError) as error:
+            raise Rejected(Reply.ERROR, f"The request's body is malformed: {error}") from None

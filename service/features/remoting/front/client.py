@@ -1,0 +1,118 @@
+"""What the server knows about the client on one connection."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from typing import Any, NamedTuple, Protocol
+
+from tallymq.service.config.settings import Address
+from tallymq.service.core.access import Principal
+from tallymq.service.core.identity.authenticator import Caller
+from tallymq.service.core.quotas.connections import Connection
+from tallymq.service.features.remoting.front.codes import Code
+from tallymq.service.features.remoting.front.outgoing import packed_host
+
+PROTOCOL = "remoting"
+"""As the list of connections shows it."""
+
+
+class Wire(Protocol):
+    """The connection."""
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether the client has much left to read."""
+
+    def tell(self, code: Code, fields: Mapping[str, str], body: bytes = b"") -> None:
+        """Send a request that needs no reply."""
+
+    async def drained(self) -> None:
+        """Return once the connection is not congested."""
+
+    def read_on(self) -> None:
+        """Take more requests if the limits allow it now."""
+
+    def finish(self) -> None:
+        """Close the connection once the requests in progress are answered."""
+
+    def abort(self) -> None:
+        """Close the connection at once."""
+
+
+class Consumer(NamedTuple):
+    """A consumer, as the last heartbeat described it."""
+
+    is_broadcast: bool
+    is_push: bool
+    starts_at: str
+    filters: dict[str, tuple[str, str]]
+    """The type and the text of each subscription, by the topic's name on the wire."""
+
+
+class Client:
+    """`address` is the client's, and `local` the one at which it has reached this server."""
+
+    def __init__(self, wire: Wire, caller: Caller, address: str, local: Address) -> None:
+        self.wire = wire
+        self.caller = caller
+        self.address = address
+        self.local = local
+        self.id = ""
+        """Known from its first heartbeat on."""
+        self.host = packed_host(local.host, local.port)
+        self.principal: Principal | None = None
+        """That of the last request that was let in."""
+        self.quota: Connection | None = None
+        self.held = ExitStack()
+        """What the connection takes from the limits of `principal`."""
+        self.consumers: dict[str, Consumer] = {}
+        """By group."""
+        self._commits: set[asyncio.Task[Any]] = set()
+        self.on_close: dict[str, Callable[[], object]] = {}
+        """By the name of what it ends."""
+        self.is_closed = False
+        self._waits: set[asyncio.Task[Any]] = set()
+
+    @property
+    def wait_count(self) -> int:
+        """How many of its requests are waiting for messages."""
+        return len(self._waits)
+
+    async def check_quota(self) -> None:
+        """Raise Refused if the connection is beyond its user's or tenant's quota."""
+        if self.quota is not None and not self.quota.is_admitted:
+            await self.quota.try_admit()
+            self.quota.check()
+
+    def end_with_connection(self) -> None:
+        """Have the current request cancelled when the client leaves. All others run to their end."""
+        if self.is_closed:
+            raise asyncio.CancelledError
+        _add_current(self._waits)
+        self.wire.read_on()
+
+    def add_commit(self) -> None:
+        """Let `wait_for_commits` cover the current request."""
+        _add_current(self._commits)
+
+    async def wait_for_commits(self) -> None:
+        """Return once the offsets that came earlier are stored. Clients send them without waiting for a reply."""
+        if self._commits:
+            await asyncio.wait(set(self._commits))
+
+    def close(self) -> None:
+        """End what is registered or waiting."""
+        self.is_closed = True
+        for task in list(self._waits):
+            task.cancel()
+        while self.on_close:
+            self.on_close.popitem()[1]()
+
+
+def _add_current(tasks: set[asyncio.Task[Any]]) -> None:
+    task = asyncio.current_task()
+    assert task is not None, "every request has a task"
+    tasks.add(task)
+    task.add_done_callback(tasks.discard)

@@ -1,0 +1,127 @@
+"""Accepts connections on `listen_rocketmq_remoting`."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+
+import structlog
+
+from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
+from tallymq.raftlog.transport.tls import why
+from tallymq.service.auth.reloading import FileGroup
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.core.api import Core
+from tallymq.service.core.errors import Error
+from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.remoting import ADVERTISE, LISTEN
+from tallymq.service.features.remoting.front.connection import Connection
+from tallymq.service.features.remoting.front.requests import Requests
+from tallymq.service.fronts.listening import listen_failure, tls_context
+
+HANDSHAKE_S = 10.0
+UNIDENTIFIED_MAX = 1_024
+"""For each of TLS handshakes and connections before their first admitted request. The busiest host loses its oldest."""
+
+log = structlog.get_logger("tallymq.service.features.remoting.front")
+
+
+class RemotingFront:
+    """Serves up to `connections_max` connections."""
+
+    def __init__(self, settings: ServerSettings, connections_max: int) -> None:
+        self._settings = settings
+        self._connections_max = connections_max
+        self._acceptor = Acceptor(self._protocol, _log_handshake, None, HANDSHAKE_S, handshakes_max=UNIDENTIFIED_MAX)
+        self._requests: Requests | None = None
+        self._open: set[Connection] = set()
+        self._newest: dict[Connection, str] = {}
+        """The connections that were not known to be identified when last looked at, oldest first."""
+        self._all_closed: asyncio.Future[None] | None = None
+        self._tasks = Tasks(lambda error: log.error("a task of the remoting front failed", exc_info=error))
+
+    async def bind(self) -> None:
+        """Take the port. Raises StartFailedError or SettingsError."""
+        listen = self._settings.feature_listeners[LISTEN.key]
+        self._use_tls(self._tls_context())
+        try:
+            await self._acceptor.start(listen.host, listen.port)
+        except (OSError, UnicodeError) as error:
+            raise listen_failure(LISTEN.key, listen, error) from None
+
+    def follow_certificates(self, files: FileGroup, /) -> None:
+        """Use reloaded certificates for new connections."""
+        if self._acceptor.tls is not None:
+            files.add(self._tls_context, self._use_tls)
+
+    async def start(self, core: Core, /) -> None:
+        """Serve clients."""
+        advertised, needs_identity = ADVERTISE.of(self._settings), self._settings.client_certificate_required
+        self._requests = Requests(core, self._tasks, advertised, self._connections_max, needs_identity=needs_identity)
+        core.metrics.gauge(
+            "tallymq_remoting_connections", "Open connections of remoting clients", lambda: [({}, len(self._open))]
+        )
+        log.info("serving RocketMQ's remoting protocol", port=self._acceptor.port, tls=self._acceptor.tls is not None)
+
+    async def drain(self) -> None:
+        """Answer the requests in progress and close all connections, so that their clients move to another server."""
+        self._acceptor.close()
+        self._all_closed = asyncio.get_running_loop().create_future()
+        if self._open and self._requests is not None:
+            self._requests.core.draining.wait_for(self._all_closed)
+        for connection in self._open:
+            connection.finish()
+
+    async def stop(self, grace_s: float, /) -> None:
+        """Close what remains within `grace_s`."""
+        await self._acceptor.wait_closed()
+        if self._open and self._all_closed is not None:
+            await asyncio.wait({self._all_closed}, timeout=grace_s)
+        for connection in list(self._open):
+            connection.cancel()
+        self._tasks.cancel()
+        await self._tasks.wait()
+
+    def _tls_context(self) -> ssl.SSLContext | None:
+        return tls_context(self._settings, for_api=True)
+
+    def _use_tls(self, context: ssl.SSLContext | None) -> None:
+        self._acceptor.tls = context
+
+    def _protocol(self) -> asyncio.BaseProtocol:
+        return Connection(self._opened, self._closed)
+
+    def _opened(self, connection: Connection) -> Requests | None:
+        """Take a connection, if need be at the cost of one that has not identified itself."""
+        if self._requests is None or self._all_closed is not None:
+            return None
+        if self._is_crowded():
+            self._newest = {each: host for each, host in self._newest.items() if each.client.principal is None}
+        if self._is_crowded():
+            if not self._newest:
+                self._requests.core.metrics.count_call("Remoting.Connect", Error.TOO_MANY_STREAMS)
+                return None
+            evicted = first_of_busiest(self._newest)
+            del self._newest[evicted]
+            evicted.abort()
+        self._open.add(connection)
+        self._newest[connection] = connection.client.address
+        return self._requests
+
+    def _is_crowded(self) -> bool:
+        return len(self._open) >= self._connections_max or len(self._newest) >= UNIDENTIFIED_MAX
+
+    def _closed(self, connection: Connection) -> None:
+        self._open.remove(connection)
+        self._newest.pop(connection, None)
+        if not self._open and self._all_closed is not None:
+            self._all_closed.set_result(None)
+
+
+def build(settings: ServerSettings, connections: int, _websockets: object) -> RemotingFront:
+    """Return the front."""
+    return RemotingFront(settings, connections)
+
+
+def _log_handshake(address: str, error: Exception) -> None:
+    log.debug("TLS handshake with a remoting client failed", address=address, reason=why(error))

@@ -1,0 +1,222 @@
+"""Pulls, offsets, retries, members and locks, and what operators can do with such a group."""
+
+import asyncio
+import time
+
+import pytest
+import zstandard
+
+from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto.broker_logic.dead_letters import Selection
+from tallymq.proto.broker_logic.resets import ResetRequest
+from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.errors import Refused
+from tallymq.service.features.remoting import members, model
+from tallymq.service.features.remoting.front.codes import Code, Reply
+from tallymq.service.features.remoting.members import Members
+from tallymq.service.features.remoting.operations import OPERATIONS
+from tallymq.txn.model.commands import TrimQueue, UpdateGroup
+from tallymq.txn.model.types import GroupOptions
+from tests.service.features.remoting.raw import stored_in
+from tests.service.running import SECONDS, batch
+from tests.support.waiting import until
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    monkeypatch.setattr(members, "GATHER_S", 0)
+    monkeypatch.setattr(model, "DELAY_LEVELS_S", (0, 3_600, 0, 3_600))
+
+
+async def status(node):
+    """Return the group's position on the first queue."""
+    reply = await node.admin.GetGroup(admin_pb2.GetGroupRequest(name="readers"), timeout=SECONDS)
+    return next(each for each in reply.group.queues if each.queue == 0)
+
+
+async def set_options(admin, **options):
+    await admin.groups.update_group(SYSTEM, UpdateGroup("readers", GroupOptions("", **options), tuple(options)))
+
+
+async def test_a_pull_waits_for_a_message_and_passes_those_that_its_filter_rejects(node, client):
+    assert (await client.pull()).code == Reply.NO_SUBSCRIPTION
+    await client.beat(tags="paid ||")
+    waiting = asyncio.create_task(client.pull(0, 20_000))
+    await until(lambda: node.node.parts.consumers.count("readers"))
+    await client.fill(b"other", TAGS="new")
+    assert ((await waiting).code, (await waiting).fields["nextBeginOffset"]) == (Reply.PULL_AGAIN, "1")
+    await client.fill(b"first", b"second", TAGS="paid", n="2")
+    assert [each.body for each in await client.read(1, maxMsgNums=1)] == [b"first"]
+    assert [each.offset for each in await client.read(where="n > 1")] == [1, 2]
+    assert (await client.pull(where="n >")).code == Reply.ILLEGAL_FILTER
+    beyond = await client.pull(9)
+    assert (beyond.code, beyond.fields["nextBeginOffset"]) == (Reply.OFFSET_MOVED, "0")
+
+
+async def test_a_reply_ends_before_decompressed_bodies_overflow_the_clients_frame(node, client):
+    body = zstandard.compress(bytes(3 << 20))
+    record = messaging_pb2.Record(body=body, compression=messaging_pb2.COMPRESSION_ZSTD, plain_bytes=3 << 20)
+    await node.create_topic("packed", 1)
+    await node.messaging.Publish(messaging_pb2.PublishRequest(batches=[batch("packed", [record] * 6)]), timeout=SECONDS)
+    reply = await client.pull(topic="packed", where="")
+    assert ([len(each.body) for each in stored_in(reply.body)], reply.fields["nextBeginOffset"]) == ([3 << 20], "1")
+
+
+async def test_a_broadcast_consumer_seeks_and_leaves_no_state(node, client):
+    await client.fill(b"a", b"b")
+    before = node.state()
+    await client.beat(model="BroadCasting")
+    assert [each.body for each in await client.read(1)] == [b"b"]
+    times = [{"code": Code.OFFSET_AT_TIME, "timestamp": each} for each in (0, int(time.time() + 60) * 1_000)]
+    asked = [{"code": Code.FIRST_OFFSET}, {"code": Code.END_OFFSET}, *times]
+    assert [await client.offset(**each) for each in asked] == [0, 2, 0, 2]
+    assert node.state() == before
+
+
+async def test_a_new_group_starts_at_zero_until_the_queue_is_trimmed(node, client):
+    async def starts():
+        found = []
+        for start in ("LAST_OFFSET", "FIRST_OFFSET", "TIMESTAMP"):
+            await client.beat(start=start)
+            found.append(await client.offset())
+        return found
+
+    await client.fill(b"a", b"b")
+    assert await starts() == [0, 0, None]
+    topic = node.node.parts.cluster.topic("orders")
+    await node.host.shards[topic.queue_shards[0]].propose(TrimQueue("orders", topic.topic_id, 0, 1, 9))
+    assert await starts() == [None, 1, None]
+    assert [each.offset for each in await client.read(0)] == [1]
+
+
+@pytest.mark.parametrize(("kind", "stored"), [("PASSIVELY", 2), ("ACTIVELY", 1)])
+async def test_a_commit_is_the_groups_position_and_only_a_pull_consumer_can_lower_it(node, client, kind, stored):
+    await client.fill(b"a", b"b", b"c")
+    await client.beat(kind=kind)
+    for offset in (2, 1):
+        client.writer.write(
+            client.frame(Code.COMMIT_OFFSET, consumerGroup="readers", topic="orders", queueId=0, commitOffset=offset)
+        )
+        await client.offset()
+    assert (await client.offset(), (await status(node)).floor_offset) == (stored, stored)
+
+
+async def test_a_message_is_retried_becomes_a_dead_letter_and_is_redriven(node, admin, client):
+    await client.fill(b"fails", b"waits", UNIQ_KEY="A")
+    await client.beat()
+    failing, waiting = await client.read()
+    assert [(await client.send_back(*each)).code for each in ((waiting, 2), (failing, 0))] == [Reply.OK] * 2
+    (again,) = await client.read(2)
+    assert (again.body, again.retries, again.properties["UNIQ_KEY"]) == (b"fails", 1, "A")
+    await client.send_back(again, retries=1)
+    await client.commit(3)
+    assert ((await status(node)).waiting, (await status(node)).dead_letters) == (1, 1)
+    assert [each.offset for each in await client.read(group="others", where="")] == [0, 1]
+    await admin.dead_letters.remove(SYSTEM, Selection("readers", "orders"), redrive=True, dry_run=False)
+    (redriven,) = await client.read(3)
+    assert (redriven.body, redriven.retries) == (b"fails", 0)
+    copy = redriven.properties | {"RETRY_TOPIC": "orders", "DELAY": "1"}
+    await client.fill(b"fails", topic="%RETRY%readers", **copy)
+    (again,) = await client.read(4)
+    await client.send_back(again, level=-1)
+    assert (again.retries, (await status(node)).dead_letters) == (1, 1)
+
+
+async def test_a_paused_group_gets_nothing_until_it_is_resumed(node, admin, client):
+    await client.beat()
+    await client.pull()
+    await set_options(admin, paused=True)
+    await client.fill(b"a")
+    assert (await client.pull()).code == Reply.NOTHING_NEW
+    waiting = asyncio.create_task(client.read())
+    await until(lambda: node.node.parts.consumers.count("readers"))
+    await set_options(admin, paused=False)
+    assert len(await waiting) == 1
+
+
+async def test_a_groups_rate_limit_bounds_its_pulls(admin, client):
+    await client.fill(*[b"a"] * 30)
+    await client.beat()
+    await client.pull(maxMsgNums=1)
+    await set_options(admin, max_rate=4)
+    assert 1 <= len(await client.read(1)) <= 4
+
+
+async def test_a_reset_moves_a_waiting_consumer_whatever_it_commits_meanwhile(node, admin, client):
+    await client.fill(b"a", b"b", b"c")
+    await client.beat()
+    waiting = asyncio.create_task(client.pull(3, 20_000))
+    await until(lambda: node.node.parts.consumers.count("readers"))
+    await client.commit(3)
+    await admin.replay.reset_group(
+        SYSTEM, ResetRequest("readers", "orders", admin_pb2.RESET_TO_OFFSET, offset=1, queue=0)
+    )
+    assert ((await waiting).code, (await waiting).fields["nextBeginOffset"]) == (Reply.OFFSET_MOVED, "1")
+    await client.commit(3)
+    assert await client.offset() == 1
+    assert len(await client.read(1)) == 2
+    await client.commit(3)
+    assert await client.offset() == 3
+
+
+async def test_an_added_queue_of_an_ordered_topic_waits_for_its_parent(node, client):
+    await client.beat(topic="accounts")
+    await client.fill(b"earlier", topic="accounts")
+    await client.read(topic="accounts")
+    request = admin_pb2.UpdateTopicRequest(name="accounts", queue_count=8)
+    await node.admin.UpdateTopic(request, timeout=SECONDS)
+    await client.fill(b"later", topic="accounts", queue=4)
+    assert (await client.pull(topic="accounts", queue=4)).code == Reply.NOTHING_NEW
+    waiting = asyncio.create_task(client.read(topic="accounts", queue=4))
+    await client.commit(1, topic="accounts")
+    assert [each.body for each in await waiting] == [b"later"]
+
+
+async def test_a_group_consumes_by_offsets_or_by_leases_and_the_other_kind_is_told(node, client):
+    simple = node.node.parts.core.simple
+    await client.fill(b"a")
+    await client.beat()
+    for queue in range(2):
+        await client.pull(queue=queue)
+    with pytest.raises(Refused, match="consumes orders by offsets"):
+        await simple.receive(SYSTEM, "orders", "readers")
+    assert await simple.receive(SYSTEM, "orders", "leasing", wait_ms=20_000)
+    await client.beat("leasing")
+    assert "has unfinished leases" in (await client.pull(group="leasing")).remark
+
+
+async def test_members_are_told_who_joins_and_leaves_on_any_server(node, connect, monkeypatch):
+    async def expect(*wanted):
+        while await first.members() != sorted(wanted):
+            assert (await first.next(Code.MEMBERS_CHANGED)).fields == {"consumerGroup": "readers"}
+
+    first, second, third = await connect(), await connect(), await connect()
+    assert await first.members() is None
+    for client in (first, second, third):
+        await client.beat()
+    await expect(first.id, second.id, third.id)
+    await second.ok(Code.UNREGISTER, consumerGroup="readers")
+    third.close()
+    await expect(first.id)
+    monkeypatch.setattr(members, "EXPIRY_S", members.HOLD_S + 0.5)
+    await node.node.parts.broker.call.using(OPERATIONS)(Members.report_members, SYSTEM, "readers", 7, ["silent"], [])
+    await expect(first.id, "silent")
+    await expect(first.id)
+
+
+async def test_a_new_leader_drops_no_member_before_the_others_have_had_time_to_report(node, monkeypatch):
+    monkeypatch.setattr(members, "GATHER_S", 3_600)
+    report = node.node.parts.broker.call.using(OPERATIONS).bind(Members.report_members)
+    assert await report(SYSTEM, "readers", 1, ["a", "c"], ["a", "b"]) == ["a", "b", "c"]
+
+
+async def test_a_queue_is_locked_for_one_client_of_a_group_on_any_connection(connect):
+    first, second, moved = await connect(), await connect(), await connect()
+    moved.id = first.id
+    assert [await first.lock(0), await second.lock(0, 1, 2), await moved.lock(0, 1)] == [[0], [1], [0]]
+    assert [await second.lock(0, group="others"), await second.lock(0, topic="%RETRY%readers")] == [[0], [0]]
+    await second.lock(0, code=Code.UNLOCK)
+    assert await second.lock(0) == []
+    await first.lock(0, code=Code.UNLOCK)
+    assert await second.lock(0) == [0]
+    assert stored_in((await second.pull(topic="%RETRY%readers")).body) == []

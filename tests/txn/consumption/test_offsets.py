@@ -1,0 +1,210 @@
+"""Groups that consume by offsets: commits, send-backs, locks, and how they meet resets, trimming and leases."""
+
+from random import Random
+
+import pytest
+
+from tallymq.txn.consumption.group import default_group
+from tallymq.txn.consumption.offsets import CLAIM_MS
+from tallymq.txn.model import commands as c
+from tallymq.txn.model import keys
+from tallymq.txn.model.outcomes import Done, Rejection
+from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.queries import lookup, offsets
+from tests.support.view import Shard
+
+AT = ("g", "t", 1, 0)
+CONFLICT = Rejection.CONSUMER_KIND_CONFLICT
+
+
+class Queue(Shard):
+    """One queue with two batches of three messages. A message is named by its place in the order of publishing."""
+
+    def __init__(self, ordered=False):
+        super().__init__()
+        self.apply(
+            default_group("g"), default_group("other"), c.EnsureQueue("t", 1, 0, 1, 0, 0, ordered_by_key=ordered)
+        )
+        for number in range(2):
+            batch = Batch("t", 0, 1, 3, 0, 30, 0, key_hashes=(1, 2, 1) if ordered else ())
+            self.do(c.Publish(Identity(1, number, self.now_ms), "", "", (batch,)))
+
+    def commit(self, offset, **options):
+        return self.do(c.CommitOffset(*AT, offset, **options))
+
+    def send_back(self, offset, delay_ms=100, **options):
+        return self.do(c.SendBack(*AT, offset, delay_ms, **options))
+
+    def after(self, ms):
+        self.now_ms += ms
+        self.do(c.Expire(100))
+
+    def reset(self, offset):
+        self.after(1)
+        self.do(c.ResetQueue("g", 0, "t", 1, 0, offset, self.now_ms, False, 100))
+
+    def position(self):
+        return lookup.group_queue(self.view, "g", "t", 0)
+
+    def read(self, offset, group="g"):
+        """Return each message with its earlier failures."""
+        number = offsets.standing(self.view, group, "t", 1, 0).group_number
+        runs = lookup.browse(self.view, "t", 0, offset, 1_000, number)
+        return [(name, run.attempt) for run in runs for name in names(run)]
+
+    def lease(self, group="g"):
+        return self.do(c.Lease(group, "t", 0, 1, 100, 10_000, 1_000, False))
+
+    def acknowledge(self, leased):
+        ranges = [c.LeasedRange("t", 0, run.lease, run.first_offset, run.count) for run in leased.runs]
+        assert not any(self.do(c.Acknowledge("g", tuple(ranges))).results)
+        return [name for run in leased.runs for name in names(run)]
+
+    def dead(self):
+        return [each.offset for each in lookup.dead_letters(self.view, "g", "t", 0, -1, 1_000)]
+
+    def trim(self):
+        return self.do(c.TrimQueue("t", 1, 0, 1_000, 1_000)).first_offset
+
+
+def names(run):
+    return [3 * run.sequence + bit for bit in range(3) if run.selected >> bit & 1]
+
+
+def test_an_offset_goes_back_only_for_a_consumer_that_may_rewind_and_never_beyond_the_end():
+    queue = Queue()
+    for offset, options, expected in (
+        (2, {"is_read": True}, 2),
+        (5, {"is_read": True}, 2),
+        (4, {}, 4),
+        (3, {}, 4),
+        (7, {}, 4),
+        (1, {"may_rewind": True}, 1),
+    ):
+        assert queue.commit(offset, **options) == Done()
+        assert queue.position().next_offset == expected
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_a_retry_is_appended_for_its_group_only_and_holds_retention_until_then(ordered):
+    queue = Queue(ordered)
+    queue.commit(0)
+    assert [queue.send_back(4), queue.send_back(4)] == [Done(), Done()]
+    assert (queue.position().floor_offset, queue.position().waiting, queue.trim()) == (0, 1, 0)
+    queue.commit(6)
+    queue.after(99)
+    assert (queue.position().floor_offset, queue.trim(), queue.read(6)) == (4, 3, [])
+    queue.after(1)
+    assert (queue.read(6), queue.read(6, "other"), queue.trim()) == ([(4, 1)], [], 6)
+    assert lookup.key_hashes(queue.view, "t", 0, 6, 1) == {2} if ordered else not queue.lease("other").runs
+    queue.send_back(6)
+    queue.after(100)
+    assert queue.read(7) == [(4, 2)]
+    queue.send_back(7, dead_letter=True)
+    (letter,) = lookup.dead_letters(queue.view, "g", "t", 0, -1, 10)
+    assert (letter.attempts, letter.sequence, letter.position) == (3, 1, 1)
+    queue.do(c.RedriveDeadLetters(*AT, (7,), (2,), 9))
+    assert queue.read(8) == [(4, 0)]
+
+
+def test_a_group_cannot_send_back_the_retry_of_another():
+    queue = Queue()
+    queue.do(c.SendBack("other", "t", 1, 0, 1, 0))
+    queue.after(0)
+    assert queue.read(6, "other") == [(1, 1)]
+    for offset in (6, 7):
+        queue.send_back(offset, dead_letter=True)
+    assert queue.dead() == []
+
+
+def test_after_a_reset_stale_commits_and_send_backs_are_ignored_until_the_consumer_reads_from_there():
+    queue = Queue()
+    queue.commit(5)
+    queue.send_back(3)
+    queue.reset(1)
+    queue.commit(6)
+    queue.commit(6, is_read=True)
+    queue.send_back(5)
+    assert (queue.position().next_offset, queue.position().waiting) == (1, 0)
+    queue.commit(1, is_read=True)
+    queue.commit(2)
+    assert queue.position().next_offset == 2
+
+
+def test_a_lock_excludes_other_holders_until_it_ends_and_gives_the_group_no_offset():
+    queue = Queue()
+
+    def lock(holder, lock_ms=100):
+        return queue.do(c.LockQueue(*AT, holder, lock_ms)) == Done()
+
+    assert [lock(1), lock(2), lock(2, 0), lock(1)] == [True, False, False, True]
+    queue.after(100)
+    assert [lock(2), lock(1), lock(2, 0), lock(1)] == [True, False, True, True]
+    queue.commit(4, is_read=True)
+    assert queue.position().next_offset == 4
+
+
+def test_offsets_and_leases_exclude_each_other_until_the_other_kind_has_finished():
+    queue = Queue()
+    leased = queue.lease()
+    assert [queue.commit(6), queue.send_back(0), queue.do(c.LockQueue(*AT, 1, 100))] == [CONFLICT] * 3
+    queue.acknowledge(leased)
+    assert queue.commit(1, may_rewind=True) == Done()
+    queue.send_back(0, dead_letter=True)
+    queue.send_back(2, dead_letter=True)
+    queue.send_back(3, 2 * CLAIM_MS)
+    queue.after(CLAIM_MS)
+    assert queue.lease() == CONFLICT
+    queue.commit(2)
+    queue.after(CLAIM_MS - 1)
+    assert queue.lease() == CONFLICT
+    queue.after(1)
+    assert not queue.lease().runs
+    queue.after(0)
+    assert (queue.acknowledge(queue.lease()), queue.dead()) == ([2, 3, 4, 5, 3], [0])
+
+
+def test_a_dead_letter_between_two_that_leases_stored_together_joins_them():
+    queue = Queue()
+    leased = queue.do(c.Lease("g", "t", 0, 1, 3, 10_000, 1_000, False)).runs[0].lease
+    queue.do(c.Acknowledge("g", (c.LeasedRange("t", 0, leased, 1, 1),)))
+    queue.do(c.NegativeAcknowledge("g", (c.LeasedRange("t", 0, leased, 0, 3),), 0, "", True))
+    queue.send_back(1, dead_letter=True)
+    assert (queue.dead(), queue.position().dead_letters) == ([0, 1, 2], 3)
+
+
+def random_step(queue, random):
+    offset = random.randrange(lookup.queue(queue.view, "t", 0).next_offset + 1)
+    match random.randrange(9):
+        case 0 | 1:
+            queue.commit(offset, may_rewind=random.random() < 0.5)
+        case 2 | 3:
+            queue.send_back(offset, random.choice((0, 10, 3 * CLAIM_MS)), dead_letter=random.random() < 0.3)
+        case 4:
+            queue.after(random.choice((10, CLAIM_MS)))
+        case 5 if random.random() < 0.3:
+            queue.reset(offset)
+            queue.commit(offset, is_read=True)
+        case 6 if random.random() < 0.3:
+            queue.trim()
+        case 7 if (leased := queue.lease()) != CONFLICT:
+            queue.acknowledge(leased)
+        case 8:
+            queue.do(c.DiscardDeadLetters(*AT, (offset,)))
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_any_sequence_keeps_the_counts_right_lets_leases_finish_and_leaks_no_body(ordered):
+    for seed in range(40):
+        random, queue = Random(seed), Queue(ordered)
+        queue.commit(0)
+        for _ in range(40):
+            random_step(queue, random)
+            assert queue.position().dead_letters == len(queue.dead()), seed
+        for _ in range(20):
+            queue.after(4 * CLAIM_MS)
+            queue.acknowledge(queue.lease())
+        end = lookup.queue(queue.view, "t", 0).next_offset
+        assert (queue.position().floor_offset, queue.position().waiting, queue.trim()) == (end, 0, end), seed
+        queue.do(c.DiscardDeadLetters(*AT, tuple(queue.dead())))
+        assert not queue.view.range(keys.BODIES, keys.end_of(keys.BODIES), 1), seed

@@ -1,0 +1,197 @@
+"""Consuming by offsets: the consumer reads a queue by itself, and commits the lowest offset that it has not finished.
+
+Nothing is leased. A message that the consumer sends back becomes a dead letter or a waiting range, and either may lie
+at or above the cursor. When a waiting range is due, its message is appended to the queue again for its group only, like
+a redriven one. So a committed offset covers retries too.
+
+A group consumes a queue by offsets or by leases. It can change over once the other kind has nothing unfinished there.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from tallymq.txn.consumption import growth
+from tallymq.txn.consumption.dead_letter import record_at
+from tallymq.txn.consumption.group import find_cursor
+from tallymq.txn.consumption.in_flight import delete_range, entries_at, has_in_flight, overlapping, put_range, spanning
+from tallymq.txn.consumption.key_lock import first_token
+from tallymq.txn.consumption.retry import store_dead_letters
+from tallymq.txn.messages import usage
+from tallymq.txn.messages.queue import append, load
+from tallymq.txn.messages.transaction import append_visible
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.commands import CommitOffset, LockQueue, SendBack
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.outcomes import Done, Rejection
+from tallymq.txn.model.state import CursorState, DeadState, InFlightRange, OffsetState, QueueEntry, QueueState, Redrive
+
+CLAIM_MS = 45_000
+"""How long each command keeps leases from the queue."""
+SENT_BACK = "sent back by its consumer"
+"""The reason stored with a dead letter."""
+
+
+class _Claimed(NamedTuple):
+    queue: QueueState
+    cursor_id: bytes
+    cursor: CursorState
+    state: OffsetState
+
+
+def commit(draft: Draft, command: CommitOffset) -> Done | Rejection:
+    """Move a group's cursor. After a reset it stays until the consumer reads from there, as its offsets are stale."""
+    claimed = _claim(draft, command)
+    if isinstance(claimed, Rejection):
+        return claimed
+    queue, cursor_id, cursor, state = claimed
+    before, offset = cursor.next_offset, max(command.offset, queue.first_offset)
+    if awaits_reset(cursor):
+        if command.is_read and offset == max(before, queue.first_offset):
+            state = replace(state, reset_ms=cursor.reset_ms, has_offset=True)
+    elif offset <= queue.next_offset and (
+        not state.has_offset or (not command.is_read and (offset > before or command.may_rewind))
+    ):
+        cursor, state = replace(cursor, next_offset=offset), replace(state, has_offset=True)
+    draft.put(keys.cursor_key(cursor_id), replace(cursor, offsets=state))
+    growth.wake_descendants(draft, cursor_id, cursor, queue, before)
+    return Done()
+
+
+def lock(draft: Draft, command: LockQueue) -> Done | Rejection:
+    """Take, renew or release a group's lock on a queue. It is advisory: it excludes only other holders."""
+    claimed = _claim(draft, command)
+    if isinstance(claimed, Rejection):
+        return claimed
+    _, cursor_id, cursor, state = claimed
+    if is_locked_by_other(state, command.holder, draft.stamped_ms):
+        return Rejection.LEASE_LOST
+    state = replace(state, holder=command.holder, locked_until_ms=draft.stamped_ms + command.lock_ms)
+    draft.put(keys.cursor_key(cursor_id), replace(cursor, offsets=state))
+    return Done()
+
+
+def send_back(draft: Draft, command: SendBack) -> Done | Rejection:
+    """Schedule a message's retry, or make it a dead letter. Nothing happens to one that is waiting, dead or trimmed."""
+    claimed = _claim(draft, command)
+    if isinstance(claimed, Rejection):
+        return claimed
+    queue, cursor_id, cursor, _ = claimed
+    offset = command.offset
+    entry = entry_for(draft, cursor_id, queue, offset)
+    # A reset has decided anew which messages are done.
+    if entry is not None and not cursor.clearing_from and not awaits_reset(cursor):
+        failed = InFlightRange(offset, b"", attempts_before(entry) + 1, 0, draft.stamped_ms + command.delay_ms, 0)
+        cursor = _fail(draft, cursor_id, cursor, failed, command.dead_letter)
+    draft.put(keys.cursor_key(cursor_id), cursor)
+    return Done()
+
+
+def _fail(draft: Draft, cursor_id: bytes, cursor: CursorState, failed: InFlightRange, dead_letter: bool) -> CursorState:
+    offset = failed.first_offset
+    if cursor.waiting and any(overlapping(draft, cursor_id, offset, offset + 1)):
+        return cursor
+    around = spanning(draft, keys.dead_key(cursor_id, offset), offset + 1, DeadState) if cursor.dead_letters else ()
+    for last_offset, dead in list(around):
+        letters, own = bits.unpack(dead.outstanding), 1 << (offset - dead.first_offset)
+        if letters & own:
+            return cursor
+        if dead_letter:
+            # Stored dead letters must not overlap, so it joins those on both its sides.
+            joined = replace(dead, outstanding=bits.pack(letters | own))
+            usage.put(draft, keys.dead_key(cursor_id, last_offset), dead, joined)
+            return replace(cursor, dead_letters=cursor.dead_letters + 1)
+    if dead_letter:
+        store_dead_letters(draft, cursor_id, failed, 1, SENT_BACK)
+        return replace(cursor, dead_letters=cursor.dead_letters + 1)
+    put_range(draft, cursor_id, 1, failed)
+    return replace(cursor, waiting=cursor.waiting + 1)
+
+
+def requeue(draft: Draft, cursor_id: bytes, cursor: CursorState, due: InFlightRange) -> None:
+    """Append the one message of a waiting range that is due to its queue."""
+    append_visible(draft)
+    number, offset = keys.queue_number_of(cursor_id), due.first_offset
+    queue = load(draft, cursor.topic, number)
+    if queue.removing:
+        return
+    entry = next(entries_at(draft, cursor_id[:12], offset))
+    mark = replace(entry.redrive or Redrive(keys.group_number_of(cursor_id), 0), attempts=due.attempt)
+    key_hash = entry.key_hashes[8 * (offset - entry.first_offset) :][:8]
+    append(draft, cursor.topic, number, entry.source, 1 << record_at(entry, offset), key_hash, mark)
+    delete_range(draft, cursor_id, offset, due)
+    cursor = replace(cursor, waiting=cursor.waiting - 1)
+    draft.put(keys.cursor_key(cursor_id), cursor)
+    growth.wake_descendants(draft, cursor_id, cursor, queue, offset)
+
+
+def hand_to_leases(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState) -> Rejection | None:
+    """Give a cursor to leases. As in a reset, the dead letters from it on are removed, and delivered again."""
+    if excludes_leases(draft, cursor_id, cursor, queue, draft.stamped_ms):
+        return Rejection.CONSUMER_KIND_CONFLICT
+    above = keys.dead_key(cursor_id, cursor.next_offset), keys.dead_key(cursor_id, queue.next_offset)
+    if cursor.dead_letters and not cursor.clearing_from and draft.range(*above, 1, DeadState):
+        cursor = replace(cursor, clearing_from=above[0])
+        draft.put_timer(draft.stamped_ms, keys.Timer.RESET, cursor_id)
+    draft.put(keys.cursor_key(cursor_id), replace(cursor, offsets=None))
+    return None
+
+
+def excludes_leases(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, now_ms: int) -> bool:
+    """Return whether a queue is claimed, or has retries that leases cannot take over."""
+    if cursor.offsets is None:
+        return False
+    if now_ms < cursor.offsets.claimed_until_ms:
+        return True
+    # On a key-ordered queue they would need key locks.
+    above = overlapping(draft, cursor_id, cursor.next_offset, queue.next_offset)
+    return cursor.waiting > 0 and (cursor.ordered_by_key or any(above))
+
+
+def excludes_offsets(cursor: CursorState) -> bool:
+    """Return whether consumers with leases have unfinished messages."""
+    return cursor.offsets is None and has_in_flight(cursor)
+
+
+def awaits_reset(cursor: CursorState) -> bool:
+    """Return whether the group was reset, and its consumer has yet to read from the new offset."""
+    return cursor.offsets is not None and cursor.offsets.reset_ms != cursor.reset_ms
+
+
+def is_locked_by_other(state: OffsetState, holder: int, now_ms: int) -> bool:
+    """Return whether another holder's lock lasts."""
+    return state.holder != holder and now_ms < state.locked_until_ms
+
+
+def entry_for(draft: Draft, cursor_id: bytes, queue: QueueState, offset: int) -> QueueEntry | None:
+    """Return the queue entry with a retained offset, unless it is for another group."""
+    if not queue.first_offset <= offset < queue.next_offset:
+        return None
+    entry = next(entries_at(draft, cursor_id[:12], offset))
+    return entry if entry.redrive is None or entry.redrive.group_number == keys.group_number_of(cursor_id) else None
+
+
+def attempts_before(entry: QueueEntry) -> int:
+    """Return how many deliveries of an entry's messages had failed when it was appended."""
+    return 0 if entry.redrive is None else entry.redrive.attempts
+
+
+def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claimed | Rejection:
+    """Return the cursor with its claim renewed. This stores nothing."""
+    found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
+    if isinstance(found, Rejection):
+        return found
+    _, queue, cursor_id, cursor = found
+    if cursor is None:
+        token, is_ordered = first_token(draft.stamped_ms), queue.ordered_by_key
+        cursor = CursorState(command.group, command.topic, queue.first_offset, token, ordered_by_key=is_ordered)
+        state = OffsetState(has_offset=False)
+    elif excludes_offsets(cursor):
+        return Rejection.CONSUMER_KIND_CONFLICT
+    else:
+        state = cursor.offsets or OffsetState(has_offset=True, reset_ms=cursor.reset_ms)
+    state = replace(state, claimed_until_ms=draft.stamped_ms + CLAIM_MS)
+    # These consumers have their own filters and no inbox, so all that they pass counts as `unhandled`.
+    return _Claimed(queue, cursor_id, replace(cursor, offsets=state, filter_id=0), state)
