@@ -15,6 +15,7 @@ from pathlib import Path
 
 from rich.console import Console
 
+from benchmarks import neighbours
 from benchmarks.baseline.run import run_baseline
 from benchmarks.compiled import build_unary
 from benchmarks.measure import OTHERS_CORES_MAX, Figures, generator, limit_s, medians, module, run_load
@@ -155,7 +156,8 @@ class Runs:
 
     def rows(self, works: Sequence[Work]) -> Iterator[Row]:
         """Yield each row as it is measured, grouped by cluster configuration."""
-        alone = [work for work in works if work.kind == "start" or work.is_compared]
+        own_cluster = {"start": self._start, "neighbour": self._neighbour}
+        alone = [work for work in works if work.kind in own_cluster or work.is_compared]
         shared = [work for work in works if work not in alone]
         for tls, shards, light in dict.fromkeys((work.tls, work.shards, work.light) for work in shared):
             with self._cluster(tls, shards) as cluster, self._servers:
@@ -163,7 +165,7 @@ class Runs:
                     if (work.tls, work.shards, work.light) == (tls, shards, light):
                         yield self._tried(work, partial(self._kinds.get(work.kind, self._repeated), cluster))
         for work in alone:
-            yield self._tried(work, self._start if work.kind == "start" else self._compared)
+            yield self._tried(work, own_cluster.get(work.kind, self._compared))
 
     def _tried(self, work: Work, measure: Callable[[Work], Row]) -> Row:
         """Measure one row, recording a failure instead of raising it."""
@@ -190,6 +192,15 @@ class Runs:
                 yield cluster
         finally:
             shutil.rmtree(folder, ignore_errors=True)
+
+    def _neighbour(self, work: Work) -> Row:
+        runs = []
+        for number in range(self.options.repeats):
+            runs.append(
+                neighbours.measure(self.folder / f"neighbour-{number}", self.options.seconds, self.options.warm_up_s)
+            )
+            shutil.rmtree(self.folder / f"neighbour-{number}")
+        return Row(work, facts={name: statistics.median([each[name] for each in runs]) for name in runs[0]})
 
     def _topic(self, cluster: Cluster, work: Work) -> str:
         self._topics += 1

@@ -118,6 +118,7 @@ WORKS: Sequence[Work] = (
     replace(SMALL, key="small-plain", name=f"{SMALL.name}, no TLS between nodes", tls=False),
     replace(LARGE, key="large-plain", name=f"{LARGE.name}, no TLS between nodes", tls=False),
     replace(ONE, key="one-plain", name=f"{ONE.name}, no TLS between nodes", tls=False),
+    Work("neighbour", "a quiet tenant beside a flood, and the cost of authorization", "neighbour"),
     Work("start", "from start to ready", "start"),
 )
 

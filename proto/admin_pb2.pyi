@@ -890,6 +890,78 @@ class DelayedMessage(_message.Message):
     delivery_time_ms: int
     def __init__(self, message_id: _Optional[bytes] = ..., queue: _Optional[int] = ..., delivery_time_ms: _Optional[int] = ...) -> None: ...
 
+class ListConnectionsRequest(_message.Message):
+    __slots__ = ("server", "address", "protocol", "user", "tenant", "client_id", "after", "limit")
+    SERVER_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    PROTOCOL_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    server: str
+    address: str
+    protocol: str
+    user: str
+    tenant: str
+    client_id: str
+    after: bytes
+    limit: int
+    def __init__(self, server: _Optional[str] = ..., address: _Optional[str] = ..., protocol: _Optional[str] = ..., user: _Optional[str] = ..., tenant: _Optional[str] = ..., client_id: _Optional[str] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ListConnectionsReply(_message.Message):
+    __slots__ = ("connections", "next", "missing_servers")
+    CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    MISSING_SERVERS_FIELD_NUMBER: _ClassVar[int]
+    connections: _containers.RepeatedCompositeFieldContainer[Connection]
+    next: bytes
+    missing_servers: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, connections: _Optional[_Iterable[_Union[Connection, _Mapping]]] = ..., next: _Optional[bytes] = ..., missing_servers: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class Connection(_message.Message):
+    __slots__ = ("server", "address", "protocol", "user", "credential", "client_id", "since_time_ms")
+    SERVER_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    PROTOCOL_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
+    SINCE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    server: str
+    address: str
+    protocol: str
+    user: str
+    credential: str
+    client_id: str
+    since_time_ms: int
+    def __init__(self, server: _Optional[str] = ..., address: _Optional[str] = ..., protocol: _Optional[str] = ..., user: _Optional[str] = ..., credential: _Optional[str] = ..., client_id: _Optional[str] = ..., since_time_ms: _Optional[int] = ...) -> None: ...
+
+class CloseConnectionsRequest(_message.Message):
+    __slots__ = ("server", "address", "protocol", "user", "tenant", "client_id")
+    SERVER_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    PROTOCOL_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
+    server: str
+    address: str
+    protocol: str
+    user: str
+    tenant: str
+    client_id: str
+    def __init__(self, server: _Optional[str] = ..., address: _Optional[str] = ..., protocol: _Optional[str] = ..., user: _Optional[str] = ..., tenant: _Optional[str] = ..., client_id: _Optional[str] = ...) -> None: ...
+
+class CloseConnectionsReply(_message.Message):
+    __slots__ = ("count", "missing_servers")
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    MISSING_SERVERS_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    missing_servers: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, count: _Optional[int] = ..., missing_servers: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class ListAuditRecordsRequest(_message.Message):
     __slots__ = ("since_time_ms", "user", "action", "resource", "tenant", "denied", "after", "limit")
     SINCE_TIME_MS_FIELD_NUMBER: _ClassVar[int]

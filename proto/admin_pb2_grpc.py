@@ -429,6 +429,16 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.ListAuditRecordsRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.ListAuditRecordsReply.FromString,
                 )
+        self.ListConnections = channel.unary_unary(
+                '/tallymq.v1.Admin/ListConnections',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.ListConnectionsRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.ListConnectionsReply.FromString,
+                )
+        self.CloseConnections = channel.unary_unary(
+                '/tallymq.v1.Admin/CloseConnections',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.CloseConnectionsRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.CloseConnectionsReply.FromString,
+                )
         self.GetOperation = channel.unary_unary(
                 '/tallymq.v1.Admin/GetOperation',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.GetOperationRequest.SerializeToString,
@@ -1029,6 +1039,20 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListConnections(self, request, context):
+        """Lists the connections of clients.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CloseConnections(self, request, context):
+        """Closes connections of clients.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetOperation(self, request, context):
         """Returns one node operation.
         """
@@ -1459,6 +1483,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListAuditRecords,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.ListAuditRecordsRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.ListAuditRecordsReply.SerializeToString,
+            ),
+            'ListConnections': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListConnections,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.ListConnectionsRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.ListConnectionsReply.SerializeToString,
+            ),
+            'CloseConnections': grpc.unary_unary_rpc_method_handler(
+                    servicer.CloseConnections,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.CloseConnectionsRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.CloseConnectionsReply.SerializeToString,
             ),
             'GetOperation': grpc.unary_unary_rpc_method_handler(
                     servicer.GetOperation,
@@ -2862,6 +2896,40 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/ListAuditRecords',
             tallymq_dot_proto_dot_admin__pb2.ListAuditRecordsRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.ListAuditRecordsReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListConnections(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/ListConnections',
+            tallymq_dot_proto_dot_admin__pb2.ListConnectionsRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.ListConnectionsReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CloseConnections(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/CloseConnections',
+            tallymq_dot_proto_dot_admin__pb2.CloseConnectionsRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.CloseConnectionsReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

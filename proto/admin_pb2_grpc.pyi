@@ -208,6 +208,10 @@ class AdminStub:
     """Lists node operations."""
     ListAuditRecords: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListAuditRecordsRequest, _admin_pb2.ListAuditRecordsReply]
     """Lists administrative changes, forced decisions and denials."""
+    ListConnections: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListConnectionsRequest, _admin_pb2.ListConnectionsReply]
+    """Lists the connections of clients."""
+    CloseConnections: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.CloseConnectionsReply]
+    """Closes connections of clients."""
     GetOperation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetOperationRequest, _admin_pb2.GetOperationReply]
     """Returns one node operation."""
     CancelOperation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CancelOperationRequest, _admin_pb2.CancelOperationReply]
@@ -397,6 +401,10 @@ class AdminAsyncStub(AdminStub):
     """Lists node operations."""
     ListAuditRecords: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListAuditRecordsRequest, _admin_pb2.ListAuditRecordsReply]  # type: ignore[assignment]
     """Lists administrative changes, forced decisions and denials."""
+    ListConnections: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListConnectionsRequest, _admin_pb2.ListConnectionsReply]  # type: ignore[assignment]
+    """Lists the connections of clients."""
+    CloseConnections: _aio.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.CloseConnectionsReply]  # type: ignore[assignment]
+    """Closes connections of clients."""
     GetOperation: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetOperationRequest, _admin_pb2.GetOperationReply]  # type: ignore[assignment]
     """Returns one node operation."""
     CancelOperation: _aio.UnaryUnaryMultiCallable[_admin_pb2.CancelOperationRequest, _admin_pb2.CancelOperationReply]  # type: ignore[assignment]
@@ -1063,6 +1071,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.ListAuditRecordsReply, _abc.Awaitable[_admin_pb2.ListAuditRecordsReply]]:
         """Lists administrative changes, forced decisions and denials."""
+
+    @_abc_1.abstractmethod
+    def ListConnections(
+        self,
+        request: _admin_pb2.ListConnectionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListConnectionsReply, _abc.Awaitable[_admin_pb2.ListConnectionsReply]]:
+        """Lists the connections of clients."""
+
+    @_abc_1.abstractmethod
+    def CloseConnections(
+        self,
+        request: _admin_pb2.CloseConnectionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.CloseConnectionsReply, _abc.Awaitable[_admin_pb2.CloseConnectionsReply]]:
+        """Closes connections of clients."""
 
     @_abc_1.abstractmethod
     def GetOperation(

@@ -27,6 +27,7 @@ from tallymq.admin.cluster import (
     ReplicaProgress,
     ShardStatus,
 )
+from tallymq.admin.connections import ClosedConnections, Connection, Connections
 from tallymq.admin.inboxes import Difference, InboxPruning, Reconciliation, UncheckedRange
 from tallymq.admin.membership import Admission, ClusterSize, NodeChange, NodeOperation, PlanStep, ShardTransfer
 from tallymq.admin.messages import (
@@ -74,6 +75,9 @@ __all__ = [
     "Admission",
     "AsyncAdmin",
     "AuditRecord",
+    "ClosedConnections",
+    "Connection",
+    "Connections",
     "AuthStatus",
     "Backup",
     "BackupPruning",

@@ -29,6 +29,7 @@ Result = TypeVar("Result")
 PagedRequest = (
     pb.BrowseDeadLettersRequest
     | pb.ListAuditRecordsRequest
+    | pb.ListConnectionsRequest
     | pb.ListDelayedMessagesRequest
     | pb.ListTransactionsRequest
 )

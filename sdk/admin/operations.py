@@ -24,6 +24,7 @@ from tallymq.admin.audit import AuditOperations
 from tallymq.admin.backups import BackupOperations
 from tallymq.admin.browsing import BrowsingOperations
 from tallymq.admin.cluster import ClusterOperations
+from tallymq.admin.connections import ConnectionOperations
 from tallymq.admin.inboxes import InboxOperations
 from tallymq.admin.membership import MembershipOperations
 from tallymq.admin.messages import MessageOperations
@@ -51,6 +52,7 @@ class Operations(
     MessageOperations,
     AccessOperations,
     AuditOperations,
+    ConnectionOperations,
     BackupOperations,
     BrowsingOperations,
     ClusterOperations,

@@ -23,6 +23,7 @@ from tallymq.cli.cluster import cluster
 from tallymq.cli.cluster_init import cluster_init
 from tallymq.cli.command import Group, Run, global_options
 from tallymq.cli.completion import COMPLETE_VARIABLE, completion
+from tallymq.cli.connection import connection
 from tallymq.cli.context import context
 from tallymq.cli.dead_letter import dead_letter
 from tallymq.cli.exits import Exit
@@ -84,7 +85,7 @@ root.params.append(
 NOUNS = (
     topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
     completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay,
-    inbox, reconcile, saga,
+    inbox, reconcile, saga, connection,
 )  # fmt: skip
 for noun in NOUNS:
     root.add_command(noun)

@@ -19,6 +19,9 @@ class Change(Protocol):
     async def before(self, shard: Shard, command: Command | None = None) -> Result | None:
         """Record the call before it acts on a shard. Return the command's result if it need not be proposed."""
 
+    async def before_local(self) -> None:
+        """Record a call that acts on no shard."""
+
 
 current = ContextVar[Change | None]("change", default=None)
 

@@ -21,6 +21,7 @@ from tallymq.service.core.admin.cluster.nodes import GatewayStatus
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.clients.sockets import address_of_peer
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.fronts.grpc.calls import GenericHandler
 from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.gateway.admission import Admission, GatewayHello, GatewayRejected, NodeHello
@@ -34,6 +35,7 @@ log = structlog.get_logger("tallymq.service.gateway")
 class _Linked:
     hello: GatewayHello
     since_s: float
+    rpc: Rpc
 
 
 class GatewayAcceptor:
@@ -82,6 +84,10 @@ class GatewayAcceptor:
             for linked in self._linked.values()
         ]
         return sorted(found, key=lambda status: status.gateway)
+
+    def links(self) -> dict[str, Rpc]:
+        """Return the means to call each linked gateway, by name."""
+        return {linked.hello.name: linked.rpc for linked in self._linked.values()}
 
     def _use_admission(self, admission: Admission) -> None:
         self._admission = admission
@@ -150,7 +156,7 @@ class GatewayAcceptor:
         if len(self._linked) >= self._gateways_max:
             raise LinkClosed(f"the node already has {len(self._linked)} gateways, which is its gateways_max")
         backend = self._make_backend(hello, link.send, has_certificate=has_certificate)
-        self._linked[link] = _Linked(hello, time.monotonic())
+        self._linked[link] = _Linked(hello, time.monotonic(), backend.rpc)
         log.info("gateway connected", gateway=hello.name, address=hello.client_address)
         try:
             await link.send_hello(NodeHello(self._cluster.node, self._cluster.name))

@@ -36,7 +36,7 @@ class Backend:
         self._gateway = hello.name
         self._clients = hello.clients
         self._has_certificate = has_certificate
-        rpc = self._rpc = Rpc(lambda _peer, message: send(message))
+        rpc = self.rpc = Rpc(lambda _peer, message: send(message))
         held = sessions.HeldSessions(broker, rpc, hello.name, sessions_max)
         rpc.serve_others = self._operation
         self._serve(directory.METHOD, directory.POLL, directory.RouteSource(cluster).poll)
@@ -48,20 +48,20 @@ class Backend:
     def received(self, message: bytes | memoryview) -> None:
         """Handle a message of the gateway. Raises LinkClosed if it is malformed."""
         try:
-            self._rpc.received(self._gateway, message)
+            self.rpc.received(self._gateway, message)
         except Refused as error:
             raise LinkClosed(error.message) from None
 
     def close(self) -> None:
         """Cancel the gateway's calls, which also ends its sessions."""
-        self._rpc.close()
+        self.rpc.close()
 
     def _operation(self, name: str) -> Served:
         signature, handler = self._dispatcher.serve(name, is_certified=self._has_certificate)
         return signature, partial(self._call, signature, partial(handler, self._gateway))
 
     def _serve(self, method: str, signature: Signature, function: Handler) -> None:
-        self._rpc.register(method, signature, partial(self._call, signature, function))
+        self.rpc.register(method, signature, partial(self._call, signature, function))
 
     async def _call(self, signature: Signature, function: Handler, _peer: str, /, **arguments: object) -> object:
         check_arguments(signature, arguments)

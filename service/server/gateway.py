@@ -17,6 +17,7 @@ from tallymq.service.config.addresses import announced
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.admin.access.users import AccessAdmin
+from tallymq.service.core.admin.cluster.connections import serve_clients
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.broker import ForwardingBroker
@@ -99,7 +100,7 @@ class Gateway:
             in_background(self._directory.run),
             Step(partial(self._wait_for_cluster, on_waiting)),
             Step(stop=self._standing.close),
-            MemoryAlarm(self.settings.memory_alarm_bytes, self._pools.request_bytes, self._metrics),
+            MemoryAlarm(self.settings.memory_alarm_bytes, self._pools, self._metrics),
             Step(self._build_core, lambda: self.core.forwarding.close() if self.core else None),
             Step(lambda: self._serving.start(cast("Core", self.core)), self._serving.stop),
             in_background(self._publish_readiness),
@@ -179,6 +180,7 @@ class Gateway:
         verifier = RemoteVerifier(forwarding.call, has_certificate=self.settings.peer_certificate is not None)
         authenticator = Authenticator(verifier.verify, self.settings.login_failures_per_second)
         self.core = Core(forwarding, authenticator, self._standing, admin_handlers)
+        serve_clients(self._rpc, self.core.clients)
 
     def _use_client_rules(self, rules: ClientRules) -> None:
         self._clients = rules

@@ -28,6 +28,7 @@ from tallymq.service.controllers.stalled_groups import StalledGroups
 from tallymq.service.controllers.timers import ShardTimers
 from tallymq.service.core import replica_queries, transaction_queries
 from tallymq.service.core.access import build_authorizer
+from tallymq.service.core.admin.cluster.connections import ConnectionAdmin
 from tallymq.service.core.admin.cluster.nodes import Warnings
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.topics import delayed
@@ -120,7 +121,7 @@ class Parts:
         metrics.gauge("tallymq_dead_letters", "Dead letters on the shards that this node leads", counts)
         controllers = self.timers, self.retention, self.dead_letters, self.placing.shards
         self._per_shard = self.checks.shards, self.resolvers, *controllers
-        self.memory = MemoryAlarm(settings.memory_alarm_bytes, cluster.pools.request_bytes, metrics)
+        self.memory = MemoryAlarm(settings.memory_alarm_bytes, cluster.pools, metrics)
         self.memory.on_change = self.admission.set_memory_alarm
         self.components = Components(
             self.memory,
@@ -213,6 +214,7 @@ class Parts:
         broker.use_filter_holds(forwarding.filter_holds)
         authenticator = Authenticator(self.verifier.verify, settings.login_failures_per_second)
         self.core = Core(forwarding, authenticator, self._standing, admin_handlers, broker)
+        self.connections = broker.dispatcher.add(ConnectionAdmin(cluster, self.core.clients, self.rpc))
 
     def _build_controllers(self, settings: ServerSettings, random: Random) -> None:
         cluster, admin, lags, traffic = self.cluster, self.admin, self.group_lags, self._traffic

@@ -34,8 +34,9 @@ from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN
 from tallymq.service.config import settings
 from tallymq.service.core import errors
 from tallymq.service.core.admin.access import users as access
-from tallymq.service.core.admin.cluster import joining, monitoring
+from tallymq.service.core.admin.cluster import connections, joining, monitoring
 from tallymq.service.core.admin.transactions import handlers as transactions
+from tallymq.service.core.clients.registry import Selection
 from tallymq.service.core.consume import subscription
 from tallymq.service.core.transactions.sessions import CHECKS_MAX, CLIENT_BYTES_MAX
 from tallymq.service.features.backups import admin as backups
@@ -254,6 +255,9 @@ LENGTH_MAX = {
     "NegativeAcknowledgeRequest.reason": validation.REASON_BYTES_MAX,
     "ResetGroupRequest.operator": resets.TEXT_BYTES_MAX, "ResetGroupRequest.request_id": resets.TEXT_BYTES_MAX,
     **{f"ListAuditRecordsRequest.{name}": validation.NAME_BYTES_MAX for name in AUDIT_FILTERS},
+    **{f"{rpc}ConnectionsRequest.{name}": connections.TEXT_BYTES_MAX
+       for rpc in ("List", "Close") for name in Selection.__struct_fields__},
+    "ListConnectionsRequest.after": connections.TEXT_BYTES_MAX,
     "ListAuditRecordsRequest.after": PLACE_BYTES,
     **{f"CreateMirrorRequest.tls_{name}": mirror_limits.PEM_BYTES_MAX for name in ("ca", "certificate", "key")},
     "CreateMirrorRequest.credential": CREDENTIAL_BYTES_MAX, "CreateMirrorRequest.servers": joining.ADDRESS_BYTES_MAX,
@@ -344,6 +348,7 @@ RANGES = {
     "UpdateTopicRequest.max_rate": (0, RATE_MAX),
     "ResetGroupRequest.time_ms": (0, validation.TIME_MS_MAX),
     "ListAuditRecordsRequest.since_time_ms": (0, validation.TIME_MS_MAX),
+    "ListConnectionsRequest.limit": (0, validation.LIMIT_MAX),
     "ListAuditRecordsRequest.limit": (0, validation.LIMIT_MAX),
     "ScanGroupRequest.since_time_ms": (0, validation.TIME_MS_MAX),
     "RedeliverMessagesRequest.offsets": (0, (1 << 63) - 1),

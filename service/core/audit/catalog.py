@@ -20,6 +20,7 @@ RECORDED = frozenset(
         *("name", "topic", "group", "queue", "node", "number", "by", "zone", "operator", "reason"),
         *("shard_count", "replication_factor"),
         *("servers", "topics", "groups"),
+        *("server", "address", "protocol", "user", "tenant", "client_id"),
         *("queue_count", "retention_ms", "retention_bytes", "ordered_by_key", "priority", "dedup_window_ms"),
         *("topic_class", "max_rate", "paused", "attempts_max", "lease_ms", "backoff_ms_min", "backoff_ms_max"),
         "dead_letters_kept_ms",

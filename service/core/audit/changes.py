@@ -58,6 +58,11 @@ class Change:
         self._begin_in_order()
         return None
 
+    async def before_local(self) -> None:
+        """Record a call that acts on no shard."""
+        if self._record is None:
+            await self._begin_elsewhere()
+
     def end(self, result: str) -> AuditRecord | None:
         """Queue and return the record with its result, if the call has acted."""
         self.has_ended = True

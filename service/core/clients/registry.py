@@ -7,6 +7,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 
 import structlog
@@ -21,6 +22,9 @@ CROWDED = 7 / 8
 """The part of a gRPC port's limit of connections above which some are closed, so that others can still connect."""
 STALE_MAX = 1_000
 """How many closed gRPC connections may stay registered until a sweep finds them gone."""
+
+current_address = ContextVar("current_address", default="")
+"""The connection on which the current call arrived."""
 
 log = structlog.get_logger("tallymq.service.core.clients")
 
@@ -86,6 +90,7 @@ class Clients:
         self, address: str, protocol: str, principal: Principal, close: Callable[[], object] | None, client_id: str = ""
     ) -> None:
         """Register a connection, or update it. `address` is from `sockets.address_text`, and `close` must not block."""
+        current_address.set(address)
         known = self._open.get(address)
         if known is None or known.principal != principal or known.protocol != protocol:
             since_time_ms = known.since_time_ms if known else time.time_ns() // 1_000_000
@@ -114,7 +119,7 @@ class Clients:
         found = [each for each in self._selected(selection) if each.address > after]
         return sorted(found, key=lambda each: each.address)[:limit]
 
-    async def close(self, selection: Selection, spared: Collection[str] = ()) -> int:
+    async def close(self, selection: Selection, spared: tuple[str, ...] = ()) -> int:
         """Close the selected connections, except those with the addresses `spared`, and return how many."""
         await self._scan()
         addresses = {each.address for each in self._selected(selection)}.difference(spared)

@@ -6,6 +6,7 @@ from tallymq.service.core.access import Action
 from tallymq.service.core.admin.access.audit import AuditAdmin, may_read_audit_log
 from tallymq.service.core.admin.access.tenants import TenantAdmin, may_describe_tenant, may_see_quotas
 from tallymq.service.core.admin.access.users import AccessAdmin, may_change_grants, may_see_permission
+from tallymq.service.core.admin.cluster.connections import ConnectionAdmin, may_manage_connections
 from tallymq.service.core.admin.cluster.joining import JoinAdmin
 from tallymq.service.core.admin.cluster.membership import MembershipAdmin
 from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
@@ -220,6 +221,12 @@ OPERATIONS = Table({
     AuditAdmin: (
         Operation("admin.audit.list_audit_records", AuditAdmin.list_audit_records, METADATA, may_read_audit_log,
                   also=FILTERS, retry=True),
+    ),
+    ConnectionAdmin: (
+        Operation("admin.connections.list_connections", ConnectionAdmin.list_connections, ANY_NODE,
+                  may_manage_connections, retry=True),
+        Operation("admin.connections.close_connections", ConnectionAdmin.close_connections, ANY_NODE,
+                  may_manage_connections, audit=Audit()),
     ),
     NodeAdmin: (
         Operation("admin.nodes.get_cluster_status", NodeAdmin.get_cluster_status, ANY_NODE, describe_cluster,

@@ -11,7 +11,7 @@ from pathlib import Path, PurePosixPath
 
 import structlog
 
-from tallymq.service.core.shares.pool import Shares
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.observability.metrics import Metrics
 
 INTERVAL_S = 0.1
@@ -21,7 +21,7 @@ DEFAULT_PART = 0.8
 """Of the memory that the process may use. The rest is for what is in flight when the alarm is raised."""
 CLEAR_PART = 0.9
 """The alarm ends below this part of its threshold."""
-BUDGET_DIVISOR = 16
+DIVISOR = 16
 _STATM = Path("/proc/self/statm")
 
 log = structlog.get_logger("tallymq.service.core.shares")
@@ -53,15 +53,14 @@ def used_bytes() -> int:
 
 
 class MemoryAlarm:
-    """While it is raised, the byte `budget` is a sixteenth. `on_change` gets each new state."""
+    """While it is raised, the pools that take memory are cut to a sixteenth. `on_change` gets each new state."""
 
-    def __init__(self, threshold_bytes: int, budget: Shares, metrics: Metrics) -> None:
+    def __init__(self, threshold_bytes: int, pools: Pools, metrics: Metrics) -> None:
         """A threshold of 0 means `DEFAULT_PART` of the available memory."""
         self.threshold_bytes = threshold_bytes or int(DEFAULT_PART * available_bytes())
         self.is_raised = False
         self.on_change: Callable[[bool], None] = lambda _: None
-        self._budget = budget
-        self._budget_bytes = budget.limit
+        self._pools = pools
         self._timer: asyncio.TimerHandle | None = None
         self._trim_s = 0.0
         metrics.gauge("tallymq_memory_alarm", "1 while memory is short", lambda: [({}, self.is_raised)])
@@ -76,7 +75,7 @@ class MemoryAlarm:
         # Without a free file, nothing can be measured.
         if used and is_short != self.is_raised:
             self.is_raised = is_short
-            self._budget.limit = self._budget_bytes // (BUDGET_DIVISOR if is_short else 1)
+            self._pools.cut(DIVISOR if is_short else 1)
             self.on_change(is_short)
             if is_short:
                 log.warning("memory alarm: shedding load", used_bytes=used, memory_alarm_bytes=self.threshold_bytes)

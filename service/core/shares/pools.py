@@ -8,6 +8,7 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 
 from tallymq.service.core.errors import Error
 from tallymq.service.core.shares.pool import Shares
+from tallymq.service.core.shares.turns import Turns
 
 REQUEST_BYTES_DEFAULT = 512 << 20
 
@@ -19,15 +20,31 @@ class Pools:
         self, is_administrator: Callable[[str], bool] = lambda _: False, request_bytes_max: int = REQUEST_BYTES_DEFAULT
     ) -> None:
         self.by_name: dict[str, Shares] = {}
+        self.turns = Turns()
         self._is_administrator = is_administrator
-        self.request_bytes = self.get("request_bytes", request_bytes_max, "bytes of requests in progress")
+        self._memory_limits: dict[Shares, int] = {}
+        self._divisor = 1
+        self.request_bytes = self.get(
+            "request_bytes", request_bytes_max, "bytes of requests in progress", takes_memory=True
+        )
         """The budget of all fronts together. A front holds a request's size from reading it until it has answered."""
 
-    def get(self, name: str, limit: int, what: str, error: Error = Error.OVERLOADED) -> Shares:
+    def get(
+        self, name: str, limit: int, what: str, error: Error = Error.OVERLOADED, *, takes_memory: bool = False
+    ) -> Shares:
         """Return a pool, and create it at the first call. `name` is its label in metrics."""
         if name not in self.by_name:
             self.by_name[name] = Shares(limit, what, error, self._is_administrator)
+            if takes_memory:
+                self._memory_limits[self.by_name[name]] = limit
+                self.cut(self._divisor)
         return self.by_name[name]
+
+    def cut(self, divisor: int) -> None:
+        """Divide the limits of the pools that take memory. 1 restores them."""
+        self._divisor = divisor
+        for pool, limit in self._memory_limits.items():
+            pool.limit = limit // divisor
 
     def collect(self) -> Iterable[Metric]:
         """Return the metrics of all pools."""

@@ -19,6 +19,7 @@ from tallymq.proto.broker_logic.topics import changes_of, holder_message, option
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.access.audit import AuditAdmin
 from tallymq.service.core.admin.access.tenants import TenantAdmin
+from tallymq.service.core.admin.cluster.connections import ConnectionAdmin
 from tallymq.service.core.admin.cluster.joining import JoinAdmin
 from tallymq.service.core.admin.cluster.membership import MembershipAdmin
 from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
@@ -32,9 +33,10 @@ from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
 from tallymq.service.core.api import Core
+from tallymq.service.core.clients.registry import current_address
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
-from tallymq.service.fronts.admin import audit, replies
+from tallymq.service.fronts.admin import audit, connections, replies
 from tallymq.service.fronts.admin.access import AccessHandlers
 
 
@@ -212,6 +214,21 @@ class Admin(AccessHandlers):
     ) -> pb.ListAuditRecordsReply:
         wanted, after, limit = audit.filter_of(request), request.after, request.limit
         return audit.page_message(await self._call(AuditAdmin.list_audit_records, principal, wanted, after, limit))
+
+    async def list_connections(
+        self, request: pb.ListConnectionsRequest, principal: Principal
+    ) -> pb.ListConnectionsReply:
+        selection, after, limit = connections.selection_of(request), request.after, request.limit
+        return connections.page_message(
+            await self._call(ConnectionAdmin.list_connections, principal, selection, after, limit)
+        )
+
+    async def close_connections(
+        self, request: pb.CloseConnectionsRequest, principal: Principal
+    ) -> pb.CloseConnectionsReply:
+        selection = connections.selection_of(request)
+        closed = await self._call(ConnectionAdmin.close_connections, principal, selection, current_address.get())
+        return pb.CloseConnectionsReply(count=closed.count, missing_servers=closed.missing_servers)
 
     async def cancel_message(self, request: pb.CancelMessageRequest, principal: Principal) -> pb.CancelMessageReply:
         return delayed.cancelled_message(await self._call(DelayedAdmin.cancel_message, principal, request.message_id))

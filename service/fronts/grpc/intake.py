@@ -24,8 +24,10 @@ END: Any = grpc.aio.EOF  # type: ignore[attr-defined]
 """What a read returns once the client has half-closed the stream."""
 READS_MAX = 128
 """Requests that are being read at a time; further ones wait. gRPC tells a request's size only once it has all of it."""
+UNREAD_MAX = 2_048
+"""Calls that are being read or wait for that. gRPC buffers up to a window for each."""
 STRANGERS_MAX = 64
-"""The same for callers without a credential. They do not wait: the busiest host loses its oldest call."""
+"""Reads for callers without a credential. They do not wait: the busiest host loses its oldest call."""
 REQUEST_S_MAX = 60.0
 UNCOUNTED_BYTES = 4 << 10
 """A request of this size is less than its call costs anyway. So decisions and acknowledgements pass a full budget."""
@@ -64,7 +66,8 @@ class Intake:
     def __init__(self, core: Core, service: str, limits: Mapping[str, int], protocol: str = "grpc") -> None:
         self._core = core
         self._protocol = protocol
-        self._reads = core.pools.get("grpc_reads", READS_MAX, "requests that are being read")
+        self._reads = core.pools.get("grpc_reads", READS_MAX, "requests that are being read", takes_memory=True)
+        self._unread = core.pools.get("grpc_unread", UNREAD_MAX, "calls that wait to be read", takes_memory=True)
         self._strangers = StrangerReads()
         short = service.rpartition(".")[2]
         self._calls = {
@@ -86,8 +89,10 @@ class Intake:
         if self._core.standing.turns_away(principal):
             return await self._strangers.request(context)
         try:
-            async with self._reads.queue(principal.name), asyncio.timeout(REQUEST_S_MAX):
-                return _present(await context.read())
+            with self._unread.hold(principal.name):
+                await self._core.pools.turns.wait(principal.name)
+                async with self._reads.queue(principal.name), asyncio.timeout(REQUEST_S_MAX):
+                    return _present(await context.read())
         except TimeoutError:
             raise Refused(Error.REQUEST_TOO_SLOW, f"no request within {REQUEST_S_MAX:g} s") from None
 

@@ -170,6 +170,8 @@ ADMIN_ROUTES = (
     _route("GET /v1/auth", "GetAuthStatus"),
     _route("GET /v1/auth/permission", "GetPermission", ["permission", "kind"]),
     _route("GET /v1/audit", "ListAuditRecords"),
+    _route("GET /v1/connections", "ListConnections"),
+    _route("POST /v1/connections/close", "CloseConnections"),
     _route("GET /v1/cluster", "GetClusterStatus"),
     _route("GET /v1/nodes", "ListNodes"),
     _route("POST /v1/nodes", "AddNode", ["node"]),

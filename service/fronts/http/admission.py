@@ -38,6 +38,12 @@ class Admission:
         """Count new calls in these pools."""
         self._calls = pools.get("http_requests", self._calls_max, "requests", Error.TOO_MANY_STREAMS)
         self._bytes = pools.request_bytes
+        self._turns = pools.turns
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether so many calls are in progress that it matters whose they are."""
+        return self._calls.used >= self._calls.limit // 8
 
     async def serve(
         self, request: web.Request, name: str, body_bytes_max: int, answer: Callable[[bytes], Awaitable[web.Response]]
@@ -57,6 +63,7 @@ class Admission:
         with ExitStack() as held:
             held.callback(self._calls.give_back, name)
             held.callback(setattr, connection, "in_call", False)
+            await self._turns.wait(name)
             response = await answer(await self._read(request, name, body_bytes_max, held))
             if (size := response.content_length or 0) > UNCOUNTED_BYTES:
                 # The call has taken effect, so its response is sent even if the budget is full.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
 from functools import partial
 
 import aiohttp
@@ -14,10 +15,12 @@ from yarl import URL
 from tallymq.service.config.settings import Address
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.retries import Repeat
-from tallymq.service.fronts.http.admission import Admission
+from tallymq.service.core.shares.pools import Pools
+from tallymq.service.fronts.http.admission import Admission, is_large
 from tallymq.service.fronts.http.api import ROUTES, path_pattern
-from tallymq.service.fronts.http.console.mount import CONSOLE_PATHS, is_console
+from tallymq.service.fronts.http.console.mount import CONSOLE_PATHS, FORM_BYTES_MAX, is_console
 from tallymq.service.fronts.http.guard import CALLER, SUPERVISOR_HEADER, supervisor_claim
+from tallymq.service.fronts.http.proxy_callers import ProxyCallers
 from tallymq.service.fronts.http.routes import MESSAGES_BODY_BYTES_MAX, Route, checked_text
 from tallymq.service.fronts.http.server import NO_CONTENT_TYPE
 
@@ -38,7 +41,9 @@ class Proxy:
     def __init__(self, nodes: Iterable[Address], secret: str, calls_max: int) -> None:
         self._nodes = deque(nodes)
         self._secret = secret
+        self._callers = ProxyCallers(partial(self._ask_nodes, body=b"", instead="/v1/auth"))
         self._admission = Admission(calls_max)
+        self._admission.use(Pools(self._callers.is_administrator))
         self._session: aiohttp.ClientSession
         self._routes: dict[web.AbstractRoute, Route] = {}
 
@@ -66,7 +71,15 @@ class Proxy:
             yield
 
     async def _serve(self, request: web.Request) -> web.Response:
-        return await self._admission.serve(request, "", MESSAGES_BODY_BYTES_MAX, partial(self._pass_on, request))
+        name: str | web.Response = ""
+        if not is_console(request) and (is_large(request) or self._admission.is_busy):
+            # If no node answers, the request itself gets the more exact error.
+            with suppress(Refused):
+                name = await self._callers.name_of(request)
+        if not isinstance(name, str):
+            return name
+        bytes_max = FORM_BYTES_MAX if is_console(request) else MESSAGES_BODY_BYTES_MAX
+        return await self._admission.serve(request, name, bytes_max, partial(self._pass_on, request))
 
     async def _pass_on(self, request: web.Request, body: bytes) -> web.Response:
         try:
@@ -77,9 +90,12 @@ class Proxy:
                 raise route.reported(refused, route.bind_parameters(request), route.bind_body(request, body)) from None
             raise (Repeat.ACTS_AGAIN if request.method == "POST" else Repeat.HARMLESS).applied_to(refused) from None
 
-    async def _ask_nodes(self, request: web.Request, body: bytes) -> web.Response:
+    async def _ask_nodes(self, request: web.Request, body: bytes, instead: str = "") -> web.Response:
+        """Pass a request on, or with its headers GET the path `instead`."""
         # aiohttp's client would drop invalid bytes silently.
-        target = checked_text(request.rel_url.raw_path_qs, "the URL")
+        method, target = (
+            ("GET", instead) if instead else (request.method, checked_text(request.rel_url.raw_path_qs, "the URL"))
+        )
         headers = _end_to_end(request.headers)
         for name, value in headers.items():
             checked_text(value, name)
@@ -90,7 +106,7 @@ class Proxy:
             url = URL(f"http://{node}{target}", encoded=True)
             try:
                 async with self._session.request(
-                    request.method, url, headers=headers, data=body or None, allow_redirects=False
+                    method, url, headers=headers, data=body or None, allow_redirects=False
                 ) as reply:
                     content = await reply.read()
             except aiohttp.ClientConnectorError:

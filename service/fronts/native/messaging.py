@@ -10,6 +10,7 @@ from tallymq.proto.broker_logic import broadcast, decoding, encoding
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker, Core
+from tallymq.service.core.policy import tenant_of
 from tallymq.service.core.routing import ROUTE_TOPICS_MAX
 from tallymq.service.core.shares.byte_window import ByteWindow
 from tallymq.service.fronts.grpc.calls import Calls, GenericHandler
@@ -89,9 +90,12 @@ class Messaging:
     async def produce(self, context: Context, principal: Principal) -> None:
         """Serve one stream of frames."""
         frames_max, bytes_max = self._settings.produce_frames_max, self._settings.produce_bytes_max
+        turns = self._core.pools.turns if tenant_of(principal.name) else None
         window = ByteWindow(self._core.pools.request_bytes, principal.name, bytes_max)
         with self._core.connections.stream(principal, context.peer()) as connection, closing(window):
-            await ProduceStream(self._broker, principal, connection, window, frames_max=frames_max).run(context)
+            await ProduceStream(self._broker, principal, connection, window, frames_max=frames_max, turns=turns).run(
+                context
+            )
 
     async def subscribe(self, context: Context, principal: Principal) -> None:
         """Serve one subscription until its client leaves, its topic is deleted or the node drains."""

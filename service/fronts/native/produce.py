@@ -23,6 +23,7 @@ from tallymq.service.core.quotas.connections import Connection
 from tallymq.service.core.retries import Repeat
 from tallymq.service.core.revocation import until_denied
 from tallymq.service.core.shares.byte_window import ByteWindow
+from tallymq.service.core.shares.turns import Turns
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.fronts.grpc.calls import log
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode, singles_of_produce
@@ -40,12 +41,20 @@ class ProduceStream:
     """
 
     def __init__(
-        self, broker: AnyBroker, principal: Principal, connection: Connection, window: ByteWindow, *, frames_max: int
+        self,
+        broker: AnyBroker,
+        principal: Principal,
+        connection: Connection,
+        window: ByteWindow,
+        *,
+        frames_max: int,
+        turns: Turns | None = None,
     ) -> None:
         self._connection = connection
         self._broker = broker
         self._principal = principal
         self._frames_max = frames_max
+        self._turns = turns
         self._window = window
         window.in_flight = lambda: self._bytes_in_flight
         self._frames_in_flight = 0
@@ -86,6 +95,8 @@ class ProduceStream:
                 return
             if not self._connection.is_admitted:
                 await self._connection.try_admit()
+            if self._turns is not None:
+                await self._turns.wait(self._principal.name)
             await self._broker.pace.wait(len(raw))
             self._take(raw)
 

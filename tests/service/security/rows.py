@@ -283,6 +283,8 @@ ACCESS = (
         tenant("administer"),
         lambda n: {"permission": "describe", "kind": "cluster", "name": n.user},
     ),
+    Row("Admin.ListConnections", tenant("administer"), lambda _: {"tenant": "acme"}),
+    Row("Admin.CloseConnections", tenant("administer"), lambda _: {"tenant": "acme", "client_id": "none"}),
     Row("Admin.ListAuditRecords", tenant("administer"), lambda _: {"tenant": "acme"}),
 )
 

@@ -182,6 +182,7 @@ class Connection:
             if not data:
                 raise EOFError
             buffer += data
+            await self._hub.core.pools.turns.wait(self._name)
             if len(data) == READ_BYTES:
                 # More is buffered, so the next read would not let other connections run.
                 await asyncio.sleep(0)

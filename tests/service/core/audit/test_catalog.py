@@ -15,6 +15,7 @@ CHANGES = {
     *("resize_cluster", "drain_node", "undrain_node"),
     *("begin_backup", "confirm_backup", "end_backup"),
     *("add_node", "remove_node", "replace_node", "transfer_shard", "cancel_operation", "join"),
+    "close_connections",
     *("create_mirror", "delete_mirror"),
     *("create_webhook", "update_webhook", "delete_webhook"),
     *("create_tenant", "update_tenant", "delete_tenant", "update_user_quotas", "update_default_quotas"),
@@ -23,6 +24,7 @@ CHANGES = {
     *("recover_administrator", "claim_filter", "hold_filter"),
 }
 OMITTED = {
+    "spared",
     *("source", "tls_ca", "tls_certificate", "tls_key", "credential", "sealed_secrets", "session", "pause_ms"),
     *("token", "certificate_request", "format_version", "format_version_max", "has_joined", "machine_version"),
     *("topic_id", "offsets"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tallymq.service.fronts.http.console.pages import (
     audit,
     cluster,
+    connections,
     dead_letters,
     dependency_map,
     groups,
@@ -28,6 +29,7 @@ ROUTES: tuple[Page | Action, ...] = (
     *groups.ROUTES,
     *dead_letters.ROUTES,
     *cluster.ROUTES,
+    *connections.ROUTES,
     *users.ROUTES,
     *quotas.ROUTES,
     *audit.ROUTES,
@@ -41,6 +43,7 @@ NAVIGATION = {
     "groups": "Groups",
     "dead-letters": "Dead letters",
     "cluster": "Cluster",
+    "connections": "Connections",
     "users": "Users",
     "quotas": "Quotas",
     "audit": "Audit log",

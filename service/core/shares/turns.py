@@ -1,0 +1,60 @@
+"""Shares the event loop among tenants.
+
+A call takes several iterations of the loop, so its latency follows their length. While more than one tenant is active,
+each starts only a few calls in an iteration. The loop then iterates faster, and a quiet tenant's call does not wait
+behind all those of a busy one. The loop never idles while a call waits for its turn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from time import monotonic
+
+from tallymq.service.core.shares.pool import holder_of
+
+CALLS_PER_TURN = 2
+CONTENDED_S = 1.0
+"""Turns are taken for this long after one tenant's call has followed another's."""
+
+
+class Turns:
+    """The turns of one server. Principals without a tenant never wait."""
+
+    def __init__(self) -> None:
+        self._latest = ""
+        self._contended_until_s = 0.0
+        self._started: dict[str, int] = {}
+        self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
+
+    async def wait(self, name: str) -> None:
+        """Return when the principal may start a call: at once, or in a later iteration."""
+        tenant = holder_of(name)
+        if not tenant.endswith("/"):
+            return
+        if tenant != self._latest:
+            self._contended_until_s = monotonic() + CONTENDED_S if self._latest else 0.0
+            self._latest = tenant
+        if tenant not in self._waiting and monotonic() >= self._contended_until_s:
+            return
+        if tenant not in self._waiting and self._started.get(tenant, 0) < CALLS_PER_TURN:
+            self._start(tenant)
+            return
+        turn = asyncio.get_running_loop().create_future()
+        self._waiting.setdefault(tenant, deque()).append(turn)
+        await turn
+
+    def _start(self, tenant: str) -> None:
+        if not self._started:
+            asyncio.get_running_loop().call_soon(self._next_iteration)
+        self._started[tenant] = self._started.get(tenant, 0) + 1
+
+    def _next_iteration(self) -> None:
+        self._started.clear()
+        for tenant, waiting in list(self._waiting.items()):
+            while waiting and self._started.get(tenant, 0) < CALLS_PER_TURN:
+                if not (turn := waiting.popleft()).done():
+                    self._start(tenant)
+                    turn.set_result(None)
+            if not waiting:
+                del self._waiting[tenant]

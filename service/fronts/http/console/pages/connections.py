@@ -1,0 +1,32 @@
+"""The connections of clients, and closing them."""
+
+from __future__ import annotations
+
+from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
+from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Page, Prompt, View, Visit, url
+
+_FILTERS = ("server", "address", "protocol", "user", "tenant", "client_id")
+
+
+async def _list(visit: Visit) -> View:
+    filters = visit.kept(*_FILTERS)
+    request = pb.ListConnectionsRequest(after=visit.parsed("after", parsing.place, b""), limit=ROWS, **filters)
+    reply = await visit.admin.list_connections(request, visit.principal)
+    return View("connections.html", {"reply": reply, "filters": filters})
+
+
+async def _ask(visit: Visit) -> Prompt:
+    filters = visit.kept(*_FILTERS)
+    chosen = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in filters.items() if value)
+    plan = [f"Close the connections with {chosen or 'no filter'}.", "Their calls fail. The clients may connect again."]
+    return Prompt("Close connections", "Close", url("connections"), plan, hidden=filters, is_destructive=True)
+
+
+async def _close(visit: Visit) -> Done:
+    reply = await visit.admin.close_connections(pb.CloseConnectionsRequest(**visit.kept(*_FILTERS)), visit.principal)
+    missing = f" No answer from {', '.join(reply.missing_servers)}." if reply.missing_servers else ""
+    return Done(url("connections"), f"Connections closed: {reply.count:,}.{missing}")
+
+
+ROUTES = (Page("connections", "connections", _list), Action("connections/close", "connections", _ask, _close))

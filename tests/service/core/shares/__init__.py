@@ -1,0 +1,1 @@
+"""Tests of service/core/shares and service/core/clients."""
