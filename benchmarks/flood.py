@@ -65,7 +65,7 @@ class Callers:
     async def rocketmq(self) -> Send:
         call = (await self._channel()).unary_unary("/apache.rocketmq.v2.MessagingService/SendMessage")
         tenant, _, topic = self._topic.partition("/")
-        metadata = (*signed(self._key), ("x-mq-client-id", "flood"), ("x-mq-namespace", tenant))
+        metadata = (*signed(self._key).items(), ("x-mq-client-id", "flood"), ("x-mq-namespace", tenant))
 
         async def send() -> bool:
             system = {"message_id": f"{os.getpid()}-{next(self._numbers)}"}

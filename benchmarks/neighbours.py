@@ -16,6 +16,7 @@ from pathlib import Path
 from benchmarks.flood import Callers
 from benchmarks.measure import limit_s, module
 from tallymq import Tally
+from tallymq.admin import AccessKey, Grant
 from tests.support.nodes import Cluster, Node
 from tests.support.ports import free_port
 
@@ -38,7 +39,7 @@ def measure(folder: Path, seconds: float, warm_up_s: float) -> dict[str, float]:
             keys = {topic: add_tenant(tally, topic) for topic in (QUIET, NOISY)}
             cpu_us(leader, "simple", "", max(warm_up_s, 0.1))
             without = {front: cpu_us(leader, front, "", seconds) for front in FRONTS[:2]}
-            tally.admin.set_auth_mode("enforcing", administrator="admin")
+            tally.admin.set_auth_mode("enforcing", administrator="admin", key=AccessKey.generate())
         facts = {}
         for front, before in without.items():
             facts[f"{front}, leader's CPU us/request without authorization"] = round(before)
@@ -57,8 +58,9 @@ def add_tenant(tally: Tally, topic: str) -> str:
     tenant = topic.partition("/")[0]
     tally.admin.create_tenant(tenant)
     tally.admin.create_topic(topic, queues=1)
-    key = tally.admin.create_user(f"{tenant}/app", signing=True)
-    tally.admin.grant(f"{tenant}/app", "administer", tenant=tenant)
+    key = AccessKey.generate()
+    tally.admin.create_user(f"{tenant}/app", key, signing=True)
+    tally.admin.add_grants(f"{tenant}/app", [Grant("administer", "tenant", tenant)])
     return key.credential
 
 

@@ -93,6 +93,16 @@ groups:
           description: >-
             That is less than twice `free_bytes_min`, below which the node rejects writes. Free disk space, or give it
             a larger disk.
+      - alert: TallyMQMemoryAlarm
+        expr: tallymq_memory_alarm > 0
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.instance }} is short of memory and sheds load."
+          description: >-
+            It has reached `memory_alarm_bytes`. Give it more memory, or lower `request_bytes_max`. `tallymq connection
+            list` shows its clients, and the metric of the shared pools what they hold.
       - alert: TallyMQProducerGroupSilent
         expr: max by (job, group) (tallymq_producer_group_unanswered_seconds) > 300
         for: 1m

@@ -31,6 +31,7 @@ COMMANDS = {
     "auth": {"enable", "disable", "status", "whoami", "can-i", "recover"},
     "audit": {"list"},
     "inbox": {"prune"},
+    "connection": {"list", "close"},
     "relay": {"run", "status", "retry"},
     "mirror": {"create", "list", "show", "delete"},
     "tenant": {"create", "update", "list", "show", "usage", "delete", "defaults"},

@@ -36,7 +36,7 @@ from tallymq.service.core import errors
 from tallymq.service.core.admin.access import users as access
 from tallymq.service.core.admin.cluster import connections, joining, monitoring
 from tallymq.service.core.admin.transactions import handlers as transactions
-from tallymq.service.core.clients.registry import Selection
+from tallymq.service.core.clients.registry import ConnectionFilter
 from tallymq.service.core.consume import subscription
 from tallymq.service.core.transactions.sessions import CHECKS_MAX, CLIENT_BYTES_MAX
 from tallymq.service.features.backups import admin as backups
@@ -185,7 +185,7 @@ def test_a_field_states_its_unit_and_its_limits(name: str) -> None:
     else:
         assert 0 <= each.low <= each.high <= FRAME_BYTES_MAX
     promised = unit_by_name(field.descriptor.name)
-    assert promised in (None, each.unit) or name.endswith((".request_id", ".key_id", ".topic_id")), (
+    assert promised in (None, each.unit) or name.endswith((".request_id", ".key_id", ".topic_id", ".client_id")), (
         f"{name} is called as {promised} and says {each.unit}"
     )
 
@@ -256,7 +256,7 @@ LENGTH_MAX = {
     "ResetGroupRequest.operator": resets.TEXT_BYTES_MAX, "ResetGroupRequest.request_id": resets.TEXT_BYTES_MAX,
     **{f"ListAuditRecordsRequest.{name}": validation.NAME_BYTES_MAX for name in AUDIT_FILTERS},
     **{f"{rpc}ConnectionsRequest.{name}": connections.TEXT_BYTES_MAX
-       for rpc in ("List", "Close") for name in Selection.__struct_fields__},
+       for rpc in ("List", "Close") for name in ConnectionFilter.__struct_fields__},
     "ListConnectionsRequest.after": connections.TEXT_BYTES_MAX,
     "ListAuditRecordsRequest.after": PLACE_BYTES,
     **{f"CreateMirrorRequest.tls_{name}": mirror_limits.PEM_BYTES_MAX for name in ("ca", "certificate", "key")},

@@ -41,7 +41,7 @@ class ClientConnection(Struct, frozen=True):
     since_time_ms: int
 
 
-class Selection(Struct, frozen=True):
+class ConnectionFilter(Struct, frozen=True):
     """Connections with all of these values. An empty one matches any."""
 
     server: str = ""
@@ -113,13 +113,13 @@ class Clients:
             if (known := self._open.get(address)) and known.close is close:
                 self.remove(address)
 
-    async def find(self, selection: Selection, after: str, limit: int) -> list[ClientConnection]:
+    async def find(self, selection: ConnectionFilter, after: str, limit: int) -> list[ClientConnection]:
         """Return the first selected connections whose address follows `after`."""
         await self._scan()
         found = [each for each in self._selected(selection) if each.address > after]
         return sorted(found, key=lambda each: each.address)[:limit]
 
-    async def close(self, selection: Selection, spared: tuple[str, ...] = ()) -> int:
+    async def close(self, selection: ConnectionFilter, spared: tuple[str, ...] = ()) -> int:
         """Close the selected connections, except those with the addresses `spared`, and return how many."""
         await self._scan()
         addresses = {each.address for each in self._selected(selection)}.difference(spared)
@@ -164,7 +164,7 @@ class Clients:
         ranked = [(rank, each) for own in by_tenant.values() for rank, each in enumerate(own) if rank]
         return {address for _, address in sorted(ranked, reverse=True)[: max(count, 0)]}
 
-    def _selected(self, selection: Selection) -> Iterator[ClientConnection]:
+    def _selected(self, selection: ConnectionFilter) -> Iterator[ClientConnection]:
         for address, client in self._open.items():
             who = client.principal
             found = ClientConnection(

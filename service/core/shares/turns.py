@@ -14,6 +14,8 @@ from time import monotonic
 from tallymq.service.core.shares.pool import holder_of
 
 CALLS_PER_TURN = 2
+CALLS_PER_S_MIN = 1_000
+"""After a long iteration a turn is longer, so that the loop's other work cannot hold a tenant below this rate."""
 CONTENDED_S = 1.0
 """Turns are taken for this long after one tenant's call has followed another's."""
 
@@ -24,6 +26,7 @@ class Turns:
     def __init__(self) -> None:
         self._latest = ""
         self._contended_until_s = 0.0
+        self._began_s = 0.0
         self._started: dict[str, int] = {}
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
@@ -46,13 +49,15 @@ class Turns:
 
     def _start(self, tenant: str) -> None:
         if not self._started:
+            self._began_s = monotonic()
             asyncio.get_running_loop().call_soon(self._next_iteration)
         self._started[tenant] = self._started.get(tenant, 0) + 1
 
     def _next_iteration(self) -> None:
         self._started.clear()
+        calls_max = max(CALLS_PER_TURN, (monotonic() - self._began_s) * CALLS_PER_S_MIN)
         for tenant, waiting in list(self._waiting.items()):
-            while waiting and self._started.get(tenant, 0) < CALLS_PER_TURN:
+            while waiting and self._started.get(tenant, 0) < calls_max:
                 if not (turn := waiting.popleft()).done():
                     self._start(tenant)
                     turn.set_result(None)

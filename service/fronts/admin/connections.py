@@ -6,12 +6,12 @@ from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.admin.cluster.connections import ConnectionPage
-from tallymq.service.core.clients.registry import Selection
+from tallymq.service.core.clients.registry import ConnectionFilter
 
 
-def selection_of(request: pb.ListConnectionsRequest | pb.CloseConnectionsRequest) -> Selection:
+def selection_of(request: pb.ListConnectionsRequest | pb.CloseConnectionsRequest) -> ConnectionFilter:
     """Decode the filters of a request."""
-    return Selection(*(getattr(request, name) for name in Selection.__struct_fields__))
+    return ConnectionFilter(*(getattr(request, name) for name in ConnectionFilter.__struct_fields__))
 
 
 def page_message(page: ConnectionPage) -> pb.ListConnectionsReply:

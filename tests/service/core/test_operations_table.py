@@ -28,6 +28,7 @@ from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
+from tallymq.service.core.clients.registry import ConnectionFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.operations.model import Also, Servers
@@ -54,6 +55,7 @@ ARGUMENTS = {
     "Will | None": None,
     "AccessKey": AccessKey("", b""),
     "AuditFilter": AuditFilter(),
+    "ConnectionFilter": ConnectionFilter(),
     "ConsumerOptions": ConsumerOptions("", "", 1),
     "Filter": Filter(),
     "Frame": Frame([EncodedBatch("", b"", [])]),

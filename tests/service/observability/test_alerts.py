@@ -217,6 +217,7 @@ OUTAGES = {
         {"TallyMQCertificateExpires": 1, "TallyMQCertificateReloadFailed": 1},
     ),
     "one process of a supervisor": (SUPERVISED, {NODE_DOWN: 1}),
+    "short of memory": only(memory_alarm="0x10 1x30", fires=["MemoryAlarm"]),
     "silent producers": only(producer_group_unanswered_seconds="0+15x40", fires=["ProducerGroupSilent"]),
     "producers that came back": only(producer_group_unanswered_seconds="0+60x20 stale"),
     "unanswered checks": only(

@@ -12,7 +12,7 @@ from msgspec.structs import astuple, replace
 
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_range, check_text
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
-from tallymq.service.core.clients.registry import ClientConnection, Clients, Selection
+from tallymq.service.core.clients.registry import ClientConnection, Clients, ConnectionFilter
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import current
 from tallymq.service.core.errors import Error, Refused
@@ -53,13 +53,15 @@ def serve_clients(rpc: Rpc, clients: Clients) -> None:
         rpc.register(name, signature_of(method), partial(answer, method))
 
 
-def may_manage_connections(authorizer: Authorizer, principal: Principal, selection: Selection, **_: object) -> None:
+def may_manage_connections(
+    authorizer: Authorizer, principal: Principal, selection: ConnectionFilter, **_: object
+) -> None:
     """Require the right to manage access to the cluster, or to the tenant whose connections are selected."""
     tenant = _scoped(selection, principal).tenant
     authorizer.authorize(principal, Action.MANAGE_ACCESS, Resource("tenant", tenant) if tenant else CLUSTER)
 
 
-def _scoped(selection: Selection, principal: Principal) -> Selection:
+def _scoped(selection: ConnectionFilter, principal: Principal) -> ConnectionFilter:
     return replace(selection, tenant=selection.tenant or tenant_of(principal.name))
 
 
@@ -75,7 +77,7 @@ class ConnectionAdmin:
         serve_clients(peers, clients)
 
     async def list_connections(
-        self, principal: Principal, selection: Selection, after: bytes = b"", limit: int = 0
+        self, principal: Principal, selection: ConnectionFilter, after: bytes = b"", limit: int = 0
     ) -> ConnectionPage:
         """Return a page of the selected connections."""
         _check(selection)
@@ -91,10 +93,10 @@ class ConnectionAdmin:
         place = f"{found[limit - 1].server} {found[limit - 1].address}" if len(found) > limit else ""
         return ConnectionPage(found[:limit], place.encode(), _missing(servers, answers))
 
-    async def close_connections(self, principal: Principal, selection: Selection, spared: str = "") -> Closed:
+    async def close_connections(self, principal: Principal, selection: ConnectionFilter, spared: str = "") -> Closed:
         """Close the selected connections. `spared` is the address of the caller's own, which the reply needs."""
         _check(selection)
-        if selection == Selection():
+        if selection == ConnectionFilter():
             raise Refused(Error.MISSING_FIELD, "one of server, address, protocol, user, tenant and client_id")
         if (change := current.get()) is not None:
             # No command is proposed, so the audit log has to be told.
@@ -104,7 +106,7 @@ class ConnectionAdmin:
         counts = await asyncio.gather(*(self._ask(each, Clients.close, selection, (spared,)) for each in servers))
         return Closed(sum(filter(None, counts)), _missing(servers, counts))
 
-    def _servers(self, selection: Selection) -> list[str]:
+    def _servers(self, selection: ConnectionFilter) -> list[str]:
         known = {self._cluster.node, *(each.node for each in self._cluster.nodes), *self.gateways()}
         return [selection.server] if selection.server else sorted(known)
 
@@ -120,8 +122,8 @@ class ConnectionAdmin:
             return None
 
 
-def _check(selection: Selection) -> None:
-    for name, text in zip(Selection.__struct_fields__, astuple(selection), strict=True):
+def _check(selection: ConnectionFilter) -> None:
+    for name, text in zip(ConnectionFilter.__struct_fields__, astuple(selection), strict=True):
         check_text(text, 0, TEXT_BYTES_MAX, name)
 
 

@@ -9,12 +9,17 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from tallymq.proto import broker_pb2, messaging_pb2, rocketmq_pb2
 from tallymq.proto.broker_pb2_grpc import BrokerStub
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
+from tallymq.service.config.loading import load
+from tallymq.service.config.settings import Address
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.features.mqtt.front.reasons import Reason
 from tallymq.service.fronts.grpc import intake
+from tallymq.service.fronts.http.front import HttpFront
+from tallymq.service.fronts.http.pages import Pages
+from tallymq.service.fronts.http.proxy import Proxy
 from tallymq.txn.model.commands import LeasedRange
 from tests.service.features.mqtt.raw import Raw, publish_packet
 from tests.service.running import SECONDS, batch, error_info
@@ -178,3 +183,18 @@ async def test_the_memory_alarm_sheds_new_messages_and_lets_consumers_go_on(node
     alarm.threshold_bytes = threshold
     await until(lambda: not alarm.is_raised)
     assert (await publish(server, "acme")).status == 200
+
+
+async def test_the_supervisor_asks_a_node_who_its_callers_are(node_server):
+    proxy = Proxy([Address("127.0.0.1", node_server.http.port)], "secret", 8)
+    settings = load(None, {}, {"listen_metrics": "127.0.0.1:0"})
+    front = HttpFront(settings, Pages(bytes, lambda: (True, {})), 8, proxy=proxy)
+    await front.bind()
+    node_server.stack.push_async_callback(front.stop, 0)
+    node_server.http.url, calls = front.api_url, proxy._admission._calls
+    assert (await publish(node_server, "wrong", LARGE)).problem == (401, "UNAUTHENTICATED")
+    with calls.hold("acme/other", 8):
+        assert (await publish(node_server, "acme")).problem == (429, "TOO_MANY_STREAMS")
+        assert (await publish(node_server, "bolt", LARGE)).status == 200
+        calls.charge("core/app", 2)
+        await node_server.http.ok("GET /v1/users", headers=node_server.headers("admin"))

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from itertools import count
 
 import pytest
 
@@ -18,10 +19,10 @@ from tests.support.waiting import until
 
 def greedy(pool, name):
     """Take all that a principal gets."""
-    count = 0
+    taken = 0
     while pool.take(name):
-        count += 1
-    return count
+        taken += 1
+    return taken
 
 
 @pytest.mark.parametrize("name", ["", "alice", "acme/app"])
@@ -96,6 +97,17 @@ async def test_a_quiet_tenant_does_not_wait_behind_all_calls_of_a_busy_one():
     await asyncio.gather(*map(call, ["acme/app"] * 50 + ["bolt/app", "alice"]))
     assert len(order) == 52
     assert order.index("bolt/app") == order.index("alice") - 1 == CALLS_PER_TURN
+
+
+async def test_long_iterations_do_not_starve_tenants(monkeypatch):
+    # Each reading of the clock finds that 50 ms have passed.
+    monkeypatch.setattr("tallymq.service.core.shares.turns.monotonic", count(0, 0.05).__next__)
+    turns = Turns()
+    await turns.wait("bolt/app")
+    calls = [asyncio.create_task(turns.wait("acme/app")) for _ in range(40)]
+    for _ in range(4):
+        await asyncio.sleep(0)
+    assert all(each.done() for each in calls)
 
 
 async def test_a_stream_takes_the_budget_as_it_grows_and_gives_it_back_when_idle(monkeypatch):
