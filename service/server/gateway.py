@@ -17,10 +17,10 @@ from tallymq.service.config.addresses import announced
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.admin.access.users import AccessAdmin
-from tallymq.service.core.admin.cluster.connections import serve_clients
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.broker import ForwardingBroker
+from tallymq.service.core.forwarding.clients import serve_clients
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.identity.authenticator import Authenticator

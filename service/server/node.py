@@ -176,7 +176,7 @@ class Node:
         """Return the components that need the host."""
         gateways = GatewayAcceptor(self.settings, parts.cluster, parts.broker, self.reloader)
         parts.admin.nodes.gateways = gateways.statuses
-        parts.connections.gateways = gateways.links
+        parts.remote_clients.links = gateways.links
         parts.core.clients.links = gateways.addresses
         self._serving.grpc.add_unlisted(gateways.handler())
         return Components(

@@ -43,6 +43,7 @@ from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.dispatch import Dispatcher
 from tallymq.service.core.forwarding.broker import ForwardingBroker
+from tallymq.service.core.forwarding.clients import RemoteClients, serve_clients
 from tallymq.service.core.forwarding.directory import NodeDirectory
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc
@@ -214,7 +215,9 @@ class Parts:
         broker.use_filter_holds(forwarding.filter_holds)
         authenticator = Authenticator(self.verifier.verify, settings.login_failures_per_second)
         self.core = Core(forwarding, authenticator, self._standing, admin_handlers, broker)
-        self.connections = broker.dispatcher.add(ConnectionAdmin(cluster, self.core.clients, self.rpc))
+        self.remote_clients = RemoteClients(self.rpc)
+        serve_clients(self.rpc, self.core.clients)
+        broker.dispatcher.add(ConnectionAdmin(cluster, self.core.clients, self.remote_clients))
 
     def _build_controllers(self, settings: ServerSettings, random: Random) -> None:
         cluster, admin, lags, traffic = self.cluster, self.admin, self.group_lags, self._traffic

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from msgspec.structs import astuple, replace
 
@@ -16,14 +15,11 @@ from tallymq.service.core.clients.registry import ClientConnection, Clients, Con
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import current
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.forwarding.codec import signature_of
-from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.policy import tenant_of
 
 LIMIT_DEFAULT = 100
 TEXT_BYTES_MAX = 512
 ANSWER_S_MAX = 5.0
-_METHODS: dict[Callable[..., Awaitable[Any]], str] = {Clients.find: "clients.find", Clients.close: "clients.close"}
 
 
 @dataclass(frozen=True)
@@ -43,14 +39,14 @@ class Closed:
     missing_servers: list[str]
 
 
-def serve_clients(rpc: Rpc, clients: Clients) -> None:
-    """Answer the nodes' calls about this server's connections."""
+class OtherServers(Protocol):
+    """Reaches the other nodes, and this node's gateways."""
 
-    async def answer(method: Callable[..., Awaitable[object]], _peer: str, /, **arguments: object) -> object:
-        return await method(clients, **arguments)
+    def gateways(self) -> list[str]:
+        """Return the names of the gateways."""
 
-    for method, name in _METHODS.items():
-        rpc.register(name, signature_of(method), partial(answer, method))
+    async def call(self, server: str, method: Callable[..., Awaitable[Any]], *arguments: object) -> object:
+        """Run a method of `Clients` on a server. Raises Refused."""
 
 
 def may_manage_connections(
@@ -66,15 +62,12 @@ def _scoped(selection: ConnectionFilter, principal: Principal) -> ConnectionFilt
 
 
 class ConnectionAdmin:
-    """The use cases. `peers` reaches the other nodes."""
+    """The use cases."""
 
-    def __init__(self, cluster: Cluster, clients: Clients, peers: Rpc) -> None:
-        self.gateways: Callable[[], Mapping[str, Rpc]] = dict
-        """Returns the links to this node's gateways, by name. Set by the server."""
+    def __init__(self, cluster: Cluster, clients: Clients, others: OtherServers) -> None:
         self._cluster = cluster
         self._clients = clients
-        self._peers = peers
-        serve_clients(peers, clients)
+        self._others = others
 
     async def list_connections(
         self, principal: Principal, selection: ConnectionFilter, after: bytes = b"", limit: int = 0
@@ -107,7 +100,7 @@ class ConnectionAdmin:
         return Closed(sum(filter(None, counts)), _missing(servers, counts))
 
     def _servers(self, selection: ConnectionFilter) -> list[str]:
-        known = {self._cluster.node, *(each.node for each in self._cluster.nodes), *self.gateways()}
+        known = {self._cluster.node, *(each.node for each in self._cluster.nodes), *self._others.gateways()}
         return [selection.server] if selection.server else sorted(known)
 
     async def _ask(self, server: str, method: Callable[..., Awaitable[Any]], *arguments: object) -> Any:  # noqa: ANN401
@@ -116,8 +109,7 @@ class ConnectionAdmin:
             async with asyncio.timeout(ANSWER_S_MAX):
                 if server == self._cluster.node:
                     return await method(self._clients, *arguments)
-                link = self.gateways().get(server, self._peers)
-                return await link.call(server, _METHODS[method], signature_of(method), *arguments)
+                return await self._others.call(server, method, *arguments)
         except (Refused, OSError):
             return None
 
