@@ -1,4 +1,4 @@
-"""Deletes the old inbox rows of one group and topic.
+"""Deletes the old inbox rows of one group and topic, and with them finished sagas and old barriers.
 
 The horizon is committed first, and consumers check it (`tallymq._consume.horizon`). So nothing is applied twice even if
 two pruners overlap, or the group is reset meanwhile. The lease only saves work.
@@ -19,6 +19,7 @@ from tallymq.databases.schema import IDS_MAX
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import inbox_id
+from tallymq.sagas import pruning as sagas
 
 SPARED_MAX = 100_000
 """The most dead letters and redriven messages whose rows a pass can spare."""
@@ -60,6 +61,7 @@ class Pruner:
         """Count what `prune` would delete. It writes nothing."""
         await self._plan()
         await self._walk(dry_run=True)
+        await self._prune_sagas(dry_run=True)
 
     async def prune(self, every_ms: int = 0) -> None:
         """Delete the rows, unless a pass has finished within `every_ms`."""
@@ -70,6 +72,7 @@ class Pruner:
             for queue, bound in self.bounds.items():
                 await self._advance(queue, bound)
             await self._walk(dry_run=False)
+            await self._prune_sagas(dry_run=False)
             is_finished = True
         finally:
             end = partial(pruning.end_lease, group=self._group, topic=self._topic, owner=self._owner)
@@ -161,3 +164,33 @@ class Pruner:
         began_s = time.monotonic()
         self.deleted += await self._database.run(lambda dialect: pruning.delete(dialect, self._group, rows))
         return 2 * time.monotonic() - began_s
+
+    async def _prune_sagas(self, *, dry_run: bool) -> None:
+        before_ms = min(bound.before_ms for bound in self.bounds.values())
+        finished = sagas.finished_sagas(self._group, self._topic, before_ms)
+        if finished is not None and await self._database.run(finished.exist):
+            await self._remove(finished, dry_run=dry_run)
+        if not await self._database.run(sagas.barriers(self._group, self._topic, before_ms).exist):
+            return
+        # A step's commands arrive on several topics, so a backlog on any of them needs the barriers of its time.
+        reply = await self._call(pb.GetGroupRequest(name=self._group), pb.GetGroupReply)
+        if reply.missing_shards:
+            raise Skipped("a shard has no leader")
+        backlog_ms = max((lag.age_ms for lag in reply.group.lags), default=0)
+        before_ms = min(before_ms, reply.time_ms - backlog_ms - self._keep_ms)
+        if not dry_run:
+            await self._database.run(lambda dialect: sagas.advance_watermark(dialect, self._group, before_ms))
+            # A handler's transaction may still see the earlier watermark.
+            await asyncio.sleep(pruning.GRACE_S)
+        await self._remove(sagas.barriers(self._group, self._topic, before_ms), dry_run=dry_run)
+
+    async def _remove(self, rows: sagas.OldRows, *, dry_run: bool) -> None:
+        if dry_run:
+            self.deleted += await self._database.run(rows.count)
+            return
+        began_s = time.monotonic()
+        while deleted := await self._database.run(rows.delete_page):
+            self.deleted += deleted
+            await asyncio.sleep(time.monotonic() - began_s)
+            if (began_s := time.monotonic()) >= self._renewed_s + RENEW_S:
+                await self._take_lease(0)

@@ -24,12 +24,10 @@ WALKED_MAX = 5_000
 """The rows that one query examines."""
 
 _IS_READABLE = {
-    "sqlite": "SELECT 1 FROM sqlite_master WHERE name = 'tallymq_pruned'",
-    "postgresql": "SELECT 1 WHERE has_table_privilege(to_regclass('tallymq_pruned'), 'SELECT')",
-    "mysql": "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() "
-    "AND table_name = 'tallymq_pruned'",
+    "sqlite": "SELECT 1 FROM sqlite_master WHERE name = '{}'",
+    "postgresql": "SELECT 1 WHERE has_table_privilege(to_regclass('{}'), 'SELECT')",
+    "mysql": "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = '{}'",
 }
-"""Asked first, because the table is optional, and an error would abort a handler's transaction."""
 _HAS_ROWS = {
     "sqlite": "SELECT 1 FROM tallymq_inbox LIMIT 1 OFFSET ?",
     "postgresql": "SELECT 1 FROM pg_class WHERE oid = to_regclass('tallymq_inbox') AND reltuples > CAST(? AS BIGINT)",
@@ -63,9 +61,14 @@ def probe() -> Plain:
     yield Statement("SELECT 1 FROM tallymq_pruned, tallymq_pruner WHERE 1 = 0")
 
 
+def is_readable(dialect: str, table: str) -> Generator[Statement, Rows, bool]:
+    """Return whether an optional table is there. Trying to read it instead would abort a handler's transaction."""
+    return bool((yield Statement(_IS_READABLE[dialect].format(table))).rows)
+
+
 def horizons(dialect: str, group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
     """Return the horizon of each queue that was pruned, in Unix milliseconds."""
-    if not (yield Statement(_IS_READABLE[dialect])).rows:
+    if not (yield from is_readable(dialect, "tallymq_pruned")):
         return {}
     found = yield Statement(f"SELECT queue, before_ms FROM tallymq_pruned WHERE {_OF_TOPIC}", [group, topic])  # noqa: S608 - a constant
     return {number(queue): number(before_ms) for queue, before_ms in found.rows}

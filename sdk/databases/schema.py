@@ -85,7 +85,8 @@ _SAGA = (
 """Only those who start sagas need it. Its constraint is there for the index, too."""
 _BARRIER = (
     "CREATE TABLE IF NOT EXISTS tallymq_barrier (step_id {name} NOT NULL PRIMARY KEY, "
-    "consumer_group {name} NOT NULL DEFAULT '', state {turn} NOT NULL, detail {text}){end}"
+    "consumer_group {name} NOT NULL DEFAULT '', topic {name} NOT NULL DEFAULT '', state {turn} NOT NULL, "
+    "detail {text}){end}"
 )
 """Only the participants of sagas need it."""
 _PRUNED = (

@@ -10,6 +10,7 @@ They are built on transactional messages, the inbox and delays, and the broker k
     metrics       counts them for Prometheus
     participant   the participant's side: wraps the handler of a command, and replies
     barrier       its rows in `tallymq_barrier`
+    pruning       deletes the old rows of both tables
 """
 
 from __future__ import annotations

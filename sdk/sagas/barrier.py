@@ -43,10 +43,10 @@ def decline(dialect: str, command: Command, reason: str) -> Generator[Statement,
 
 def _insert(dialect: str, command: Command, state: Outcome, detail: str | None) -> Generator[Statement, Rows, bool]:
     verb, ending = INSERT_OR_IGNORE[dialect]
-    sql = f"{verb} tallymq_barrier (step_id, consumer_group, state, detail) VALUES (?, ?, ?, ?){ending}"
-    inserted = yield Statement(sql, [command.step, command.group, state.value, detail])
+    sql = f"{verb} tallymq_barrier (step_id, consumer_group, topic, state, detail) VALUES (?, ?, ?, ?, ?){ending}"
+    inserted = yield Statement(sql, [command.step, command.group, command.topic, state.value, detail])
     if inserted.count and command.step < (yield from _watermark(command.group)):
-        raise Reject("The step is older than the barriers that were pruned, so it is unknown whether it has run.")
+        raise Reject(f"barrier pruned: it is unknown whether the step {command.step} has run")
     return inserted.count == 1
 
 
@@ -68,11 +68,11 @@ def recorded_reply(dialect: str, command: Command) -> Generator[Statement, Rows,
     )
 
 
-def _watermark_id(group: str) -> str:
+def watermark_id(group: str) -> str:
     """Return the key of the row that says how far a group's barriers were pruned. It sorts after every step."""
     return "pruned-" + hashlib.sha256(group.encode()).hexdigest()[:32]
 
 
 def _watermark(group: str) -> Generator[Statement, Rows, str]:
-    found = yield Statement("SELECT state FROM tallymq_barrier WHERE step_id = ?", [_watermark_id(group)])
+    found = yield Statement("SELECT state FROM tallymq_barrier WHERE step_id = ?", [watermark_id(group)])
     return text(found.rows[0][0]) if found.rows else ""

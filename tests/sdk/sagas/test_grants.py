@@ -54,7 +54,7 @@ def test_a_participant_needs_the_grant_to_reply(cluster, bank):
 
         shop.start()
         stock.start()
-        wait_for("the group", lambda: "stock" in [group.name for group in admin.list_groups()])
+        wait_for("the group", lambda: "stock" in admin.list_groups())
         # The participant's client learns from the service that this attempt is the last.
         admin.update_group("stock", retry=Retry(1, "1s"))
         start("works")

@@ -1,0 +1,88 @@
+"""Pruning the inbox deletes finished sagas and old barriers, and no step runs twice or stays undone because of that."""
+
+import contextlib
+import re
+import sqlite3
+
+import pytest
+
+from tallymq import Decline, Tally
+from tallymq.databases.steps import now_ms
+from tests.sdk.adapters import SUBTRACT
+from tests.sdk.conftest import ask
+from tests.sdk.databases.test_adapters import ONE_EACH, bank_of
+from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
+from tests.sdk.sagas.conftest import WAIT_S, step
+from tests.support.waiting import wait_for
+
+pytestmark = pytest.mark.usefixtures("no_waiting")
+BARRIERS = "SELECT state FROM tallymq_barrier WHERE topic <> ''"
+
+
+def prune(tally, place, url, **options):
+    """Prune all that has happened so far. Both the broker's and the database's clock must have passed it."""
+    place.advance(0.01)
+    broker_ms = place.now_ms()
+    wait_for("the database's clock", lambda: now_ms() > broker_ms)
+    return sum(each.deleted for each in tally.admin.prune_inbox(url, keep="1ms", **options))
+
+
+def prune_both(world):
+    for path in (world.shop_path, world.stock_path):
+        prune(world.shop, world.place, f"sqlite:///{path}")
+
+
+@pytest.mark.parametrize("driver", ONE_EACH)
+def test_finished_sagas_and_old_barriers_go_and_a_replay_still_does_nothing(request, tmp_path, place, driver):
+    bank = bank_of(request, tmp_path, driver)
+    with Tally(place.url, group="shop", checker=bank.url(), inbox=bank.url()) as tally:
+        order, waiting = (
+            tally.saga("order", [step("a")], concurrency=1),
+            tally.saga("other", [step("b")], concurrency=1),
+        )
+
+        @tally.consumer("a", group="stock", concurrency=1)
+        def take(_message, db):
+            db.cursor().execute(SUBTRACT)
+
+        tally.start()
+        with contextlib.closing(bank.connect()) as db, tally.transaction(db) as tx:
+            order.start(tx, 1, id="finished")
+            waiting.start(tx, 1, id="running")
+        place.wait_until_idle(WAIT_S)
+        assert prune(tally, place, bank.url(), dry_run=True) == prune(tally, place, bank.url()) == 4
+        assert (bank.ask("SELECT saga_id FROM tallymq_saga"), bank.ask(BARRIERS)) == ([("running",)], [])
+        tally.admin.reset_group("stock", "a", to="earliest", reapply=True)
+        place.wait_until_idle(WAIT_S)
+    assert (bank.balance(), bank.ask(BARRIERS)) == (900, [])
+    assert [letter.reason[:14] for letter in place.dead_letters("a", "stock")] == ["barrier pruned"]
+
+
+def test_a_saga_that_outlives_its_barrier_gets_stuck_until_the_barrier_is_back(world):
+    world.errors = {"b": Decline()}
+    world.declare(step("a"), step("b", group="other"))
+    world.serve("a", "a.undo")
+    world.start()
+    prune_both(world)
+    world.stock.consumer("b", group="other")(lambda _message, db: world.act(db, "b"))
+    world.stock.start()
+    world.settle()
+    assert (world.progress.state, world.effects, world.ends) == ("stuck", ["a"], [])
+    (name,) = re.findall(r"[0-9a-f]{46}", world.progress.stuck_reason)
+    with contextlib.closing(sqlite3.connect(world.stock_path)) as db, db:
+        db.execute("INSERT INTO tallymq_barrier (step_id, state) VALUES (?, 'done')", [name])
+    world.retry()
+    assert (world.effects, world.ends) == (["a", "a.undo"], ["failed"])
+
+
+def test_a_backlog_on_another_topic_keeps_the_barriers(world):
+    world.errors = {"b": Decline()}
+    world.declare(step("a"), step("b"))
+    world.serve("a", "a.undo", "b")
+    world.stock.admin.update_group("stock", topic="a.undo", paused=True)
+    world.start()
+    prune_both(world)
+    assert sorted(ask(world.stock_path, BARRIERS)) == [("declined",), ("done",)]
+    world.stock.admin.update_group("stock", topic="a.undo", paused=False)
+    world.settle()
+    assert (world.effects, world.ends) == (["a", "a.undo"], ["failed"])
