@@ -860,6 +860,102 @@ class GetMessageReply(_message.Message):
     record: _messaging_pb2.Record
     def __init__(self, transaction: _Optional[_Union[Transaction, _Mapping]] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., record: _Optional[_Union[_messaging_pb2.Record, _Mapping]] = ...) -> None: ...
 
+class ListMqttSessionsRequest(_message.Message):
+    __slots__ = ("tenant", "after", "limit")
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    tenant: str
+    after: bytes
+    limit: int
+    def __init__(self, tenant: _Optional[str] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ListMqttSessionsReply(_message.Message):
+    __slots__ = ("sessions", "next")
+    SESSIONS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    sessions: _containers.RepeatedCompositeFieldContainer[MqttSession]
+    next: bytes
+    def __init__(self, sessions: _Optional[_Iterable[_Union[MqttSession, _Mapping]]] = ..., next: _Optional[bytes] = ...) -> None: ...
+
+class MqttSession(_message.Message):
+    __slots__ = ("session_id", "tenant", "user", "client_id", "connected", "expiry_time_ms", "counted_bytes")
+    SESSION_ID_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
+    CONNECTED_FIELD_NUMBER: _ClassVar[int]
+    EXPIRY_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    COUNTED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    session_id: bytes
+    tenant: str
+    user: str
+    client_id: str
+    connected: bool
+    expiry_time_ms: int
+    counted_bytes: int
+    def __init__(self, session_id: _Optional[bytes] = ..., tenant: _Optional[str] = ..., user: _Optional[str] = ..., client_id: _Optional[str] = ..., connected: bool = ..., expiry_time_ms: _Optional[int] = ..., counted_bytes: _Optional[int] = ...) -> None: ...
+
+class DeleteMqttSessionRequest(_message.Message):
+    __slots__ = ("session_id", "tenant")
+    SESSION_ID_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    session_id: bytes
+    tenant: str
+    def __init__(self, session_id: _Optional[bytes] = ..., tenant: _Optional[str] = ...) -> None: ...
+
+class DeleteMqttSessionReply(_message.Message):
+    __slots__ = ("deleted",)
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    deleted: bool
+    def __init__(self, deleted: bool = ...) -> None: ...
+
+class ListRetainedMessagesRequest(_message.Message):
+    __slots__ = ("topic", "prefix", "after", "limit")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    prefix: str
+    after: str
+    limit: int
+    def __init__(self, topic: _Optional[str] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ListRetainedMessagesReply(_message.Message):
+    __slots__ = ("messages", "next")
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    messages: _containers.RepeatedCompositeFieldContainer[RetainedMessage]
+    next: str
+    def __init__(self, messages: _Optional[_Iterable[_Union[RetainedMessage, _Mapping]]] = ..., next: _Optional[str] = ...) -> None: ...
+
+class RetainedMessage(_message.Message):
+    __slots__ = ("name", "counted_bytes", "time_ms", "expiry_time_ms")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    COUNTED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRY_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    counted_bytes: int
+    time_ms: int
+    expiry_time_ms: int
+    def __init__(self, name: _Optional[str] = ..., counted_bytes: _Optional[int] = ..., time_ms: _Optional[int] = ..., expiry_time_ms: _Optional[int] = ...) -> None: ...
+
+class DeleteRetainedMessageRequest(_message.Message):
+    __slots__ = ("topic", "name")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    name: str
+    def __init__(self, topic: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+
+class DeleteRetainedMessageReply(_message.Message):
+    __slots__ = ("deleted",)
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    deleted: bool
+    def __init__(self, deleted: bool = ...) -> None: ...
+
 class ListDelayedMessagesRequest(_message.Message):
     __slots__ = ("topic", "after", "limit")
     TOPIC_FIELD_NUMBER: _ClassVar[int]

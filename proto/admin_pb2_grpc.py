@@ -164,6 +164,26 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.DecideTransactionRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.DecideTransactionReply.FromString,
                 )
+        self.ListMqttSessions = channel.unary_unary(
+                '/tallymq.v1.Admin/ListMqttSessions',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.ListMqttSessionsRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.ListMqttSessionsReply.FromString,
+                )
+        self.DeleteMqttSession = channel.unary_unary(
+                '/tallymq.v1.Admin/DeleteMqttSession',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteMqttSessionRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteMqttSessionReply.FromString,
+                )
+        self.ListRetainedMessages = channel.unary_unary(
+                '/tallymq.v1.Admin/ListRetainedMessages',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.ListRetainedMessagesRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.ListRetainedMessagesReply.FromString,
+                )
+        self.DeleteRetainedMessage = channel.unary_unary(
+                '/tallymq.v1.Admin/DeleteRetainedMessage',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteRetainedMessageRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteRetainedMessageReply.FromString,
+                )
         self.CreateMirror = channel.unary_unary(
                 '/tallymq.v1.Admin/CreateMirror',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.CreateMirrorRequest.SerializeToString,
@@ -663,6 +683,34 @@ class AdminServicer(object):
 
     def DecideTransaction(self, request, context):
         """Commits or rolls back a transaction as an operator.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListMqttSessions(self, request, context):
+        """Lists MQTT sessions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteMqttSession(self, request, context):
+        """Deletes an MQTT session.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRetainedMessages(self, request, context):
+        """Lists a topic's retained MQTT messages.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteRetainedMessage(self, request, context):
+        """Deletes a retained MQTT message.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1218,6 +1266,26 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DecideTransaction,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.DecideTransactionRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.DecideTransactionReply.SerializeToString,
+            ),
+            'ListMqttSessions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListMqttSessions,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.ListMqttSessionsRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.ListMqttSessionsReply.SerializeToString,
+            ),
+            'DeleteMqttSession': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteMqttSession,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteMqttSessionRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteMqttSessionReply.SerializeToString,
+            ),
+            'ListRetainedMessages': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRetainedMessages,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.ListRetainedMessagesRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.ListRetainedMessagesReply.SerializeToString,
+            ),
+            'DeleteRetainedMessage': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteRetainedMessage,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteRetainedMessageRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteRetainedMessageReply.SerializeToString,
             ),
             'CreateMirror': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateMirror,
@@ -1995,6 +2063,74 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/DecideTransaction',
             tallymq_dot_proto_dot_admin__pb2.DecideTransactionRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.DecideTransactionReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListMqttSessions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/ListMqttSessions',
+            tallymq_dot_proto_dot_admin__pb2.ListMqttSessionsRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.ListMqttSessionsReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DeleteMqttSession(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/DeleteMqttSession',
+            tallymq_dot_proto_dot_admin__pb2.DeleteMqttSessionRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.DeleteMqttSessionReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListRetainedMessages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/ListRetainedMessages',
+            tallymq_dot_proto_dot_admin__pb2.ListRetainedMessagesRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.ListRetainedMessagesReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DeleteRetainedMessage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/DeleteRetainedMessage',
+            tallymq_dot_proto_dot_admin__pb2.DeleteRetainedMessageRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.DeleteRetainedMessageReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -102,6 +102,14 @@ class AdminStub:
     """Checks a transaction with its producer group now."""
     DecideTransaction: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DecideTransactionRequest, _admin_pb2.DecideTransactionReply]
     """Commits or rolls back a transaction as an operator."""
+    ListMqttSessions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListMqttSessionsRequest, _admin_pb2.ListMqttSessionsReply]
+    """Lists MQTT sessions."""
+    DeleteMqttSession: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteMqttSessionRequest, _admin_pb2.DeleteMqttSessionReply]
+    """Deletes an MQTT session."""
+    ListRetainedMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRetainedMessagesRequest, _admin_pb2.ListRetainedMessagesReply]
+    """Lists a topic's retained MQTT messages."""
+    DeleteRetainedMessage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteRetainedMessageRequest, _admin_pb2.DeleteRetainedMessageReply]
+    """Deletes a retained MQTT message."""
     CreateMirror: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateMirrorRequest, _admin_pb2.MirrorReply]
     """Creates or extends a mirror."""
     ListMirrors: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListMirrorsRequest, _admin_pb2.ListMirrorsReply]
@@ -295,6 +303,14 @@ class AdminAsyncStub(AdminStub):
     """Checks a transaction with its producer group now."""
     DecideTransaction: _aio.UnaryUnaryMultiCallable[_admin_pb2.DecideTransactionRequest, _admin_pb2.DecideTransactionReply]  # type: ignore[assignment]
     """Commits or rolls back a transaction as an operator."""
+    ListMqttSessions: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListMqttSessionsRequest, _admin_pb2.ListMqttSessionsReply]  # type: ignore[assignment]
+    """Lists MQTT sessions."""
+    DeleteMqttSession: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteMqttSessionRequest, _admin_pb2.DeleteMqttSessionReply]  # type: ignore[assignment]
+    """Deletes an MQTT session."""
+    ListRetainedMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRetainedMessagesRequest, _admin_pb2.ListRetainedMessagesReply]  # type: ignore[assignment]
+    """Lists a topic's retained MQTT messages."""
+    DeleteRetainedMessage: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteRetainedMessageRequest, _admin_pb2.DeleteRetainedMessageReply]  # type: ignore[assignment]
+    """Deletes a retained MQTT message."""
     CreateMirror: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateMirrorRequest, _admin_pb2.MirrorReply]  # type: ignore[assignment]
     """Creates or extends a mirror."""
     ListMirrors: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListMirrorsRequest, _admin_pb2.ListMirrorsReply]  # type: ignore[assignment]
@@ -647,6 +663,38 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DecideTransactionReply, _abc.Awaitable[_admin_pb2.DecideTransactionReply]]:
         """Commits or rolls back a transaction as an operator."""
+
+    @_abc_1.abstractmethod
+    def ListMqttSessions(
+        self,
+        request: _admin_pb2.ListMqttSessionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListMqttSessionsReply, _abc.Awaitable[_admin_pb2.ListMqttSessionsReply]]:
+        """Lists MQTT sessions."""
+
+    @_abc_1.abstractmethod
+    def DeleteMqttSession(
+        self,
+        request: _admin_pb2.DeleteMqttSessionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DeleteMqttSessionReply, _abc.Awaitable[_admin_pb2.DeleteMqttSessionReply]]:
+        """Deletes an MQTT session."""
+
+    @_abc_1.abstractmethod
+    def ListRetainedMessages(
+        self,
+        request: _admin_pb2.ListRetainedMessagesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListRetainedMessagesReply, _abc.Awaitable[_admin_pb2.ListRetainedMessagesReply]]:
+        """Lists a topic's retained MQTT messages."""
+
+    @_abc_1.abstractmethod
+    def DeleteRetainedMessage(
+        self,
+        request: _admin_pb2.DeleteRetainedMessageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DeleteRetainedMessageReply, _abc.Awaitable[_admin_pb2.DeleteRetainedMessageReply]]:
+        """Deletes a retained MQTT message."""
 
     @_abc_1.abstractmethod
     def CreateMirror(

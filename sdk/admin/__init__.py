@@ -39,6 +39,7 @@ from tallymq.admin.messages import (
     Page,
 )
 from tallymq.admin.mirrors import Mirror, MirrorBacklog, MirroredTopic, MirrorSource
+from tallymq.admin.mqtt import MqttSession, RetainedMessage
 from tallymq.admin.operations import Admin, AsyncAdmin
 from tallymq.admin.results import (
     Group,
@@ -105,6 +106,8 @@ __all__ = [
     "GroupStatus",
     "HistorySample",
     "Mirror",
+    "MqttSession",
+    "RetainedMessage",
     "MirrorBacklog",
     "MirrorSource",
     "MirroredTopic",

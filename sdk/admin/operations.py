@@ -29,6 +29,7 @@ from tallymq.admin.inboxes import InboxOperations
 from tallymq.admin.membership import MembershipOperations
 from tallymq.admin.messages import MessageOperations
 from tallymq.admin.mirrors import MirrorOperations
+from tallymq.admin.mqtt import MqttOperations
 from tallymq.admin.results import Group, GroupReset, GroupStatus, Topic, TopicClass, TopicStatus
 from tallymq.admin.tenants import TenantOperations
 from tallymq.admin.transactions import TransactionOperations
@@ -59,6 +60,7 @@ class Operations(
     InboxOperations,
     MembershipOperations,
     MirrorOperations,
+    MqttOperations,
     TenantOperations,
     TransactionOperations,
     WebhookOperations,

@@ -35,6 +35,7 @@ from tallymq.cli.interruption import given_back, ignored_at_the_end
 from tallymq.cli.message import message
 from tallymq.cli.migrate import migrate
 from tallymq.cli.mirror import mirror
+from tallymq.cli.mqtt import mqtt
 from tallymq.cli.node import node
 from tallymq.cli.node_changes import CHANGES
 from tallymq.cli.operation import operation
@@ -85,7 +86,7 @@ root.params.append(
 NOUNS = (
     topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
     completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay,
-    inbox, reconcile, saga, connection,
+    inbox, reconcile, saga, connection, mqtt,
 )  # fmt: skip
 for noun in NOUNS:
     root.add_command(noun)

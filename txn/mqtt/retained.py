@@ -24,8 +24,7 @@ def retain(draft: Draft, command: RetainMqttMessage) -> Done | Rejection:
         return Rejection.TOPIC_PAUSED
     place = key(layout.RETAINED, topic.topic_id) + command.name.encode()
     usage_key, size = key(layout.RETAINED_USAGE, topic.topic_id), len(command.message)
-    known = draft.get(place, Retained)
-    if layout.used(draft, usage_key) + size - (len(known.message) if known else 0) > TOPIC_BYTES_MAX:
+    if not fits(draft, topic.topic_id, command.name, size):
         return Rejection.MQTT_LIMIT_REACHED
     remove(draft, place)
     if size:
@@ -35,6 +34,17 @@ def retain(draft: Draft, command: RetainMqttMessage) -> Done | Rejection:
         if ends_ms:
             draft.put(key(layout.EXPIRIES, ends_ms) + place, MARK)
     return Done()
+
+
+def fits(draft: Draft, topic_id: int, name: str, size: int) -> bool:
+    """Return whether a topic stays within its limit if so many bytes replace the message of a name."""
+    known, used = find(draft, topic_id, name), layout.used(draft, key(layout.RETAINED_USAGE, topic_id))
+    return used + size - (len(known.message) if known else 0) <= TOPIC_BYTES_MAX
+
+
+def find(draft: Draft, topic_id: int, name: str) -> Retained | None:
+    """Return the retained message of a name."""
+    return draft.get(key(layout.RETAINED, topic_id) + name.encode(), Retained)
 
 
 def remove(draft: Draft, place: bytes) -> None:

@@ -5,7 +5,8 @@ session sends through the `publisher`. Its `subscriptions` fill its `outbox` fro
 messages, or from a consumer group if they are `shared`, and it saves `checkpoints`. `names` and `catalog` map MQTT
 topics to topics, and `epochs` adapts a session after a recovery.
 
-The leader of shard 0 holds the `store`, which the sessions reach through `calls`, and runs the `keeper`.
+The leader of shard 0 holds the `store`, which the sessions reach through `calls`, and the `reservations` of retained
+messages. It runs the `keeper`, and serves operators through `admin`.
 """
 
 from tallymq.service.config.settings import Address
@@ -24,7 +25,8 @@ CONNECTIONS_MAX = FeatureSetting[int](
 
 FEATURE = Feature(
     __name__,
-    subjects=("mqtt",),
+    subjects=("mqtt", "admin.mqtt"),
+    admin_methods=("ListMqttSessions", "DeleteMqttSession", "ListRetainedMessages", "DeleteRetainedMessage"),
     key_prefix=keys.MQTT,
     settings=(LISTEN, CATCH_ALL, CONNECTIONS_MAX),
     front_setting=LISTEN,

@@ -1,13 +1,14 @@
 """Stores clients' messages in topics, and their retained copies in the metadata shard.
 
-The retained copy comes first. A new subscriber fixes its position and then reads the retained messages, so in this
-order it cannot miss both.
+The retained copy comes last, so that a refused publish changes nothing. A reservation covers the time between the two.
 """
 
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from time import monotonic
 
@@ -30,6 +31,7 @@ SHARED_MESSAGES_MAX, SHARED_SIZE_MAX = MESSAGES_MAX // BATCH_CALLS_MAX, 4 << 10
 THROTTLED_S_MAX = 10.0
 """How long a message waits for a quota or an overload to pass. MQTT cannot ask a client to retry later."""
 _BOUNDED_HEADERS = frozenset((QOS, RETAIN, CLIENT_ID))
+_Call = Callable[[], Awaitable[object]]
 
 
 def check_publication(message: Publication) -> None:
@@ -51,39 +53,80 @@ class Publisher:
         self._sends = Coalescer(self._send)
 
     async def publish(self, principal: Principal, topic: str, messages: Sequence[Publication]) -> None:
-        """Store messages in order."""
-        for message in messages:
-            if RETAIN in message.headers:
-                await self._retain(principal, topic, message)
-        if len(messages) <= SHARED_MESSAGES_MAX and sum([each.size for each in messages]) <= SHARED_SIZE_MAX:
+        """Store messages in order. A retained one must be alone."""
+        if RETAIN in messages[0].headers:
+            (message,) = messages
+            send = partial(self._core.simple.send, principal, [_record(topic, message)])
+            await self._send_and_retain(principal, topic, message, send)
+        elif len(messages) <= SHARED_MESSAGES_MAX and sum([each.size for each in messages]) <= SHARED_SIZE_MAX:
             await self._sends.submit((from_any_host(principal), topic), messages)
         else:
             await self._send((principal, topic), [messages])
 
     async def publish_once(self, principal: Principal, topic: str, message: Publication, request_id: str) -> None:
         """Store a message unless one was stored under this request id."""
-        if RETAIN in message.headers:
-            await self._retain(principal, topic, message)
-        record = _record(topic, message)
-        send = partial(self._core.simple.send_one, from_any_host(principal), record, request_id=request_id)
-        try:
-            await self._throttled(send)
-        except Refused as refused:
-            # A client's retry may differ from the original, as in its remaining lifetime.
-            if refused.name != Error.REQUEST_ID_REUSED:
-                raise
 
-    async def _retain(self, principal: Principal, topic: str, message: Publication) -> None:
-        encoded = msgpack.encode(message) if message.payload else b""
+        async def send() -> None:
+            try:
+                await self._core.simple.send_one(
+                    from_any_host(principal), _record(topic, message), request_id=request_id
+                )
+            except Refused as refused:
+                # A client's retry may differ from the original, as in its remaining lifetime.
+                if refused.name != Error.REQUEST_ID_REUSED:
+                    raise
+
+        if RETAIN in message.headers:
+            await self._send_and_retain(principal, topic, message, send)
+        else:
+            await self._throttled(send)
+
+    async def _send_and_retain(self, principal: Principal, topic: str, message: Publication, send: _Call) -> None:
+        encoded, token = msgpack.encode(message) if message.payload else b"", secrets.randbits(63)
         command = RetainMqttMessage(topic, message.name, encoded, 1_000 * (message.expiry_s or 0))
-        await self._throttled(partial(on_store, self._core, MqttStore.retain, principal, command))
+        await self._throttled(partial(self._reserve_and_send, principal, command, token, send))
+        try:
+            await self._throttled(partial(self._confirm, principal, command, token))
+        except Refused as refused:
+            # The topic has the message, so the client must not be told that nothing happened.
+            raise Refused(Error.OUTCOME_UNKNOWN, f"the message was not retained: {refused.name}") from refused
+
+    async def _reserve_and_send(
+        self, principal: Principal, command: RetainMqttMessage, token: int, send: _Call
+    ) -> None:
+        topic, size, is_full = command.topic, len(command.message), False
+        try:
+            is_full = await on_store(
+                self._core, MqttStore.reserve_retained, principal, topic, command.name, size, token
+            )
+        except Refused as refused:
+            if refused.name != Error.UPGRADE_UNFINISHED:
+                raise
+            # A leader of the second release has no reservations, so the retained copy must come first.
+            await on_store(self._core, MqttStore.retain, principal, command)
+        try:
+            # A deletion always passes. Beyond the quota, it goes without its empty message.
+            if size or not is_full:
+                await send()
+        except Refused:
+            with suppress(Refused):
+                await on_store(self._core, MqttStore.cancel_retained, principal, topic, token)
+            raise
+
+    async def _confirm(self, principal: Principal, command: RetainMqttMessage, token: int) -> None:
+        try:
+            await on_store(self._core, MqttStore.confirm_retained, principal, command, token)
+        except Refused as refused:
+            if refused.name != Error.UPGRADE_UNFINISHED:
+                raise
+            await on_store(self._core, MqttStore.retain, principal, command)
 
     async def _send(self, target: tuple[Principal, str], calls: list[Sequence[Publication]]) -> None:
         principal, topic = target
         records = [_record(topic, message) for messages in calls for message in messages]
         await self._throttled(partial(self._core.simple.send, principal, records))
 
-    async def _throttled(self, send: Callable[[], Awaitable[object]]) -> None:
+    async def _throttled(self, send: _Call) -> None:
         until_s = monotonic() + (THROTTLED_S_MAX if self._waits else 0)
         while True:
             try:

@@ -11,17 +11,19 @@ from weakref import WeakValueDictionary
 
 import xxhash
 from msgspec import Struct, msgpack
+from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_present, check_range, check_text
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.mqtt_grants import Filters
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.upgrade import require_version
+from tallymq.service.core.upgrade import enable_version, require_version
+from tallymq.service.features.mqtt.reservations import Reservations
 from tallymq.txn.consumption.group_options import options_of
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model import keys
@@ -35,9 +37,9 @@ from tallymq.txn.model.commands import (
     UpdateGroup,
 )
 from tallymq.txn.model.draft import Draft, reading
-from tallymq.txn.model.outcomes import MqttSessionOpened, Result
+from tallymq.txn.model.outcomes import MqttSessionOpened, Rejection, Result
 from tallymq.txn.model.state import Mark
-from tallymq.txn.model.types import GroupOptions
+from tallymq.txn.model.types import MACHINE_VERSION_12, GroupOptions
 from tallymq.txn.mqtt import layout, retained, sessions
 from tallymq.txn.queries import lookup
 
@@ -109,9 +111,15 @@ class MqttStore:
         self._groups_lock = asyncio.Lock()
         self._polls = WeakValueDictionary[int, asyncio.Event]()
         self._wills_published = asyncio.Event()
+        self._reservations = Reservations()
+        self._has_followed = False
 
     def metadata_changed(self) -> None:
         """Answer the polls, because topics or grants may have changed."""
+        metadata = self._cluster.metadata
+        if metadata.is_leader and self._has_followed:
+            self._reservations.took_over()
+        self._has_followed = not metadata.is_leader and len(metadata.voters) > 1
         self._revision = 0
         for news in self._polls.values():
             news.set()
@@ -185,13 +193,13 @@ class MqttStore:
         check_value(stored, "the will", expiry_ms)
         session = session_id(principal.name, user_id, client_id)
         tenant = tenant_subject(principal.name)
-        opened = await self._propose(
-            OpenMqttSession(session, tenant, server, connection, clean_start, expiry_ms, stored, delay_ms)
-        )
+        command = OpenMqttSession(session, tenant, server, connection, clean_start, expiry_ms, stored, delay_ms)
+        if await enable_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_12):
+            command = replace(command, principal=principal.name, client_id=client_id)
+        opened = await self._propose(command)
         assert isinstance(opened, MqttSessionOpened), "the result type of OpenMqttSession"
         self.seen_s[server] = monotonic()
-        if news := self._polls.get(opened.evicted_server):
-            news.set()
+        self.evicted(opened.evicted_server)
         with suppress(TimeoutError):
             async with asyncio.timeout(WILL_WAIT_S):
                 while sessions.pending_wills(reading(self._cluster.metadata.view), session):
@@ -236,20 +244,56 @@ class MqttStore:
             if group is None or not group.options_version or 0 < options_of(group).expires_after_ms < wanted_ms:
                 await self._propose(UpdateGroup(name, GroupOptions(expires_after_ms=wanted_ms), ("expires_after_ms",)))
 
-    async def retain(self, principal: Principal, command: RetainMqttMessage) -> None:
-        """Replace or delete a retained message."""
-        check_name(command.topic, "topic")
-        check_text(command.name, 1, KEY_BYTES_MAX, "name")
-        check_value(command.message, "the retained message", command.expiry_ms)
+    async def check_space(self, principal: Principal) -> None:
+        """Raise Refused MQTT_LIMIT_REACHED if the storage quota keeps the caller's stored sessions from growing."""
+        if self._is_full(principal.name, principal):
+            raise Refused(Error.MQTT_LIMIT_REACHED, "the tenant's storage quota is used up")
+
+    async def reserve_retained(self, principal: Principal, topic: str, name: str, size: int, token: int) -> bool:
+        """Before a publish: raise Refused if it could not be retained. Return whether the storage quota is used up."""
+        _check_retained(topic, name, size)
+        await require_version(self._cluster, self._cluster.metadata)
+        if not self._cluster.metadata.is_leader:
+            raise self._cluster.not_leader(self._cluster.metadata)
+        self._reservations.end(topic, token)
+        draft, reserved = reading(self._cluster.metadata.view), self._reservations.reserved_bytes[topic]
+        if size and not retained.fits(draft, self._cluster.topic(topic).topic_id, name, size + reserved):
+            raise from_outcome(Rejection.MQTT_LIMIT_REACHED)
+        self._reservations.begin(topic, token, name, size)
+        return self._is_full(topic, principal)
+
+    async def confirm_retained(self, principal: Principal, command: RetainMqttMessage, token: int) -> None:
+        """After a publish: retain its message, whatever the quota says by now."""
+        _check_retained(command.topic, command.name, len(command.message), command.expiry_ms)
         await self._propose(command)
+        self._reservations.end(command.topic, token)
+
+    async def cancel_retained(self, principal: Principal, topic: str, token: int) -> None:
+        """End the reservation of a publish that failed."""
+        self._reservations.end(topic, token)
+
+    async def retain(self, principal: Principal, command: RetainMqttMessage) -> None:
+        """Replace or delete a retained message. Servers of the second release call this before they publish."""
+        if command.message and self._cluster.charges is not None:
+            self._cluster.charges.require_space(command.topic, principal.name)
+        await self.confirm_retained(principal, command, 0)
 
     async def read_retained(
         self, principal: Principal, topic: str, prefix: str, start: str, limit: int
     ) -> list[tuple[str, layout.Retained]]:
         """Return retained messages whose names begin with `prefix`, from the name `start` on."""
         check_range(limit, 1, PAGE_MESSAGES_MAX, "limit")
+        await self._reservations.wait(topic, prefix)
         draft, found = await self._read(), self._cluster.find_topic(topic)
         return retained.page(draft, found.topic_id, prefix, start, limit) if found else []
+
+    def evicted(self, server: int) -> None:
+        """Answer the poll of a server, because one of its connections has lost its session."""
+        if news := self._polls.get(server):
+            news.set()
+
+    def _is_full(self, name: str, principal: Principal) -> bool:
+        return self._cluster.charges is not None and bool(self._cluster.charges.full(name, principal.name))
 
     async def _read(self) -> Draft:
         await self._cluster.catch_up(self._cluster.metadata)
@@ -282,9 +326,14 @@ class MqttStore:
         return News(self._revision, evicted, known.valid_from if known else shard.applied_index + 1)
 
 
-def may_open_session(authorizer: Authorizer, principal: Principal, will: Will | None, **_: object) -> None:
-    """Require an identity, and the right to publish the will."""
+def may_open_session(
+    authorizer: Authorizer, principal: Principal, expiry_ms: int, will: Will | None, **_: object
+) -> None:
+    """Require an identity, the right to publish the will, and some topic to use if the session will be kept."""
     authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
+    some_topic = Resource("topic", UNRESOLVED)
+    if expiry_ms and not authorizer.allows(principal, Action.PUBLISH, some_topic):
+        authorizer.authorize(principal, Action.CONSUME, some_topic)
     if will is not None:
         authorizer.authorize(principal, Action.PUBLISH, Resource("topic", will.topic))
 
@@ -307,7 +356,16 @@ def shared_group(principal: Principal, share: str, pattern: str) -> str:
 def check_value(value: bytes, what: str, expiry_ms: int = 0) -> None:
     """Raise Refused unless a value may be stored, and for so long."""
     check_range(expiry_ms, 0, TIME_MS_MAX, "expiry_ms")
-    if len(value) > VALUE_BYTES_MAX:
-        raise Refused(
-            Error.MQTT_LIMIT_REACHED, f"{what} has {len(value):,} bytes, and the limit is {VALUE_BYTES_MAX:,}"
-        )
+    _check_size(len(value), what)
+
+
+def _check_retained(topic: str, name: str, size: int, expiry_ms: int = 0) -> None:
+    check_name(topic, "topic")
+    check_text(name, 1, KEY_BYTES_MAX, "name")
+    check_range(expiry_ms, 0, TIME_MS_MAX, "expiry_ms")
+    _check_size(size, "the retained message")
+
+
+def _check_size(size: int, what: str) -> None:
+    if size > VALUE_BYTES_MAX:
+        raise Refused(Error.MQTT_LIMIT_REACHED, f"{what} has {size:,} bytes, and the limit is {VALUE_BYTES_MAX:,}")

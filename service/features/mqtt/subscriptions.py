@@ -140,6 +140,8 @@ class Subscriptions:
         known = self.by_filter.get(options.filter)
         if known is None and len(self.by_filter) >= SUBSCRIPTIONS_MAX:
             raise Refused(Error.MQTT_LIMIT_REACHED, f"a session has at most {SUBSCRIPTIONS_MAX} subscriptions")
+        if known is None and self._login.expiry_s and tenant_subject(self.principal.name):
+            await self._check_space()
         if share:
             # A lease may pass to another member, so a group cannot deliver exactly once.
             options = replace(options, qos=min(options.qos, 1))
@@ -202,6 +204,14 @@ class Subscriptions:
         if self._levels or first_level(pattern) in WILDCARDS:
             self._levels = await catalog.levels(self._access.principal)
         return topics
+
+    async def _check_space(self) -> None:
+        try:
+            await on_store(self._services.core, MqttStore.check_space, self.principal)
+        except Refused as refused:
+            # A leader of the second release does not count sessions.
+            if refused.name != Error.UPGRADE_UNFINISHED:
+                raise
 
     async def _bound(self, subscription: Subscription) -> Subscription:
         """Return a subscription with a start on each topic that it now covers."""

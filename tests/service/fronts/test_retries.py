@@ -32,6 +32,7 @@ HARMLESS = """
     JoinGroup Nack NegativeAcknowledge PutGroup Release RemoveGrants RemoveNode ResizeCluster RollBack Rollback
     SetAuthMode TransferShard UndrainNode UpdateGroup UpdateTenant UpdateTopic UpdateUserQuotas UpdateWebhook
     ResumeUser SuspendUser UpdateDefaultQuotas
+    DeleteMqttSession DeleteRetainedMessage
 """
 """The changes whose repeat has no further effect."""
 

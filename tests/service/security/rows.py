@@ -245,6 +245,10 @@ ACCESS = (
         "ILLEGAL_MIRROR",
     ),
     Row("Admin.DeleteMirror", cluster("administer"), lambda _: {"name": "none"}, "UNKNOWN_MIRROR"),
+    Row("Admin.ListMqttSessions", tenant("administer"), lambda _: {"tenant": "acme"}),
+    Row("Admin.DeleteMqttSession", tenant("administer"), lambda _: {"tenant": "acme", "session_id": bytes(32)}),
+    Row("Admin.ListRetainedMessages", topic("consume"), lambda n: {"topic": n.topic}),
+    Row("Admin.DeleteRetainedMessage", topic("administer"), lambda n: {"topic": n.topic, "name": "none"}),
     Row("Admin.ListMirrors", cluster("describe")),
     Row("Admin.GetMirror", cluster("describe"), lambda _: {"name": "none"}, "UNKNOWN_MIRROR"),
     *(

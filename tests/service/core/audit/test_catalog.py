@@ -17,6 +17,7 @@ CHANGES = {
     *("add_node", "remove_node", "replace_node", "transfer_shard", "cancel_operation", "join"),
     "close_connections",
     *("create_mirror", "delete_mirror"),
+    *("delete_mqtt_session", "delete_retained_message"),
     *("create_webhook", "update_webhook", "delete_webhook"),
     *("create_tenant", "update_tenant", "delete_tenant", "update_user_quotas", "update_default_quotas"),
     *("suspend_user", "resume_user"),
