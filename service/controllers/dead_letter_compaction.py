@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from time import monotonic
 
 import google_crc32c
 
@@ -58,11 +57,11 @@ async def compact(cluster: Cluster, shard: Shard, position: GroupPosition, state
 
 async def _store(cluster: Cluster, shard: Shard, position: GroupPosition, runs: Sequence[Run]) -> None:
     """Propose one command, then pause for as long as that took."""
-    topic, queue, began_s = position.topic, position.queue, monotonic()
+    topic, queue, began_s = position.topic, position.queue, asyncio.get_running_loop().time()
     batches = [
         Batch(topic, queue, 0, count, 0, len(records), google_crc32c.value(records)) for _, count, records in runs
     ]
     offsets = tuple([offset for offset, _, _ in runs])
     command = CompactDeadLetters(position.group, topic, position.topic_id, queue, offsets, tuple(batches))
     await outcome_of(cluster.propose(shard, command, [records for _, _, records in runs]))
-    await asyncio.sleep(monotonic() - began_s)
+    await asyncio.sleep(asyncio.get_running_loop().time() - began_s)

@@ -10,7 +10,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from time import monotonic
 
 import structlog
 
@@ -133,14 +132,14 @@ class ShardDeadLetters:
             return
         group, topic, queue = position.group, position.topic, position.queue
         for start in range(0, len(offsets), DROPPED_AT_ONCE):
-            began_s, part = monotonic(), tuple(offsets[start : start + DROPPED_AT_ONCE])
+            began_s, part = asyncio.get_running_loop().time(), tuple(offsets[start : start + DROPPED_AT_ONCE])
             result = await self._cluster.ask(
                 self._shard, DiscardDeadLetters(group, topic, position.topic_id, queue, part)
             )
             # The command is rejected if the group or topic is being deleted, which also deletes its dead letters.
             if isinstance(result, DeadLettersRemoved):
                 self._expiry.note(result.count, group, topic=topic, queue=queue, offsets=f"{part[0]}-{part[-1]}")
-            await asyncio.sleep(monotonic() - began_s)
+            await asyncio.sleep(asyncio.get_running_loop().time() - began_s)
 
     async def _compact(self, position: GroupPosition, kept: Sequence[DeadState]) -> None:
         """A full disk or a damaged body must not stop the expiry of other dead letters. The next scan tries again."""

@@ -3,7 +3,23 @@
 from tallymq.cli.exits import Exit
 from tallymq.cli.program import root as CLI_ROOT  # noqa: N812 - a constant here
 from tallymq.django.client import KNOWN as DJANGO_SETTINGS
+from tallymq.raftlog.offline.merging import open_source
 from tallymq.service.config.loading import SETTINGS
 from tallymq.service.core.forwarding.rpc import Rpc
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import CountUsage
+from tallymq.txn.model.types import Put
+from tallymq.txn.queries.quotas import is_counted
 
-__all__ = ["CLI_ROOT", "DJANGO_SETTINGS", "SETTINGS", "Exit", "Rpc"]
+__all__ = [
+    "CLI_ROOT",
+    "DJANGO_SETTINGS",
+    "SETTINGS",
+    "CountUsage",
+    "Exit",
+    "Put",
+    "Rpc",
+    "is_counted",
+    "keys",
+    "open_source",
+]

@@ -42,6 +42,7 @@ from tallymq.service.core.transactions.sessions import CHECKS_MAX, CLIENT_BYTES_
 from tallymq.service.features.backups import admin as backups
 from tallymq.service.features.mirrors import model as mirroring
 from tallymq.service.features.mirrors import validation as mirror_limits
+from tallymq.service.features.mqtt.admin import SESSION_ID_BYTES
 from tallymq.service.features.webhooks import admin as webhooks
 from tallymq.service.features.webhooks import values as webhook_values
 from tallymq.txn.consumption import lease
@@ -268,6 +269,10 @@ LENGTH_MAX = {
     "JoinRequest.token": joining.TOKEN_BYTES_MAX,
     **{f"{name}.after": dead_letters.PLACE.size for name in SELECTIONS},
     **{f"{name}.reason": validation.REASON_BYTES_MAX for name in SELECTIONS},
+    **{f"{name}Request.tenant": quotas.TENANT_BYTES_MAX for name in ("ListMqttSessions", "DeleteMqttSession")},
+    "ListMqttSessionsRequest.after": SESSION_ID_BYTES, "DeleteMqttSessionRequest.session_id": SESSION_ID_BYTES,
+    **{f"ListRetainedMessagesRequest.{name}": batches.KEY_BYTES_MAX for name in ("prefix", "after")},
+    "DeleteRetainedMessageRequest.name": batches.KEY_BYTES_MAX,
     "ListDelayedMessagesRequest.after": delayed.PLACE.size,
     "IdempotentBatch.request_id": request_ids.REQUEST_ID_BYTES_MAX,
     "JoinRequest.certificate_request": joining.REQUEST_BYTES_MAX,
@@ -361,6 +366,8 @@ RANGES = {
     "ListDeadLettersRequest.limit": (0, validation.LIMIT_MAX),
     **{f"{name}.limit": (0, validation.LIMIT_MAX) for name in SELECTIONS},
     **{f"{name}.until_time_ms": (0, validation.TIME_MS_MAX) for name in SELECTIONS},
+    "ListMqttSessionsRequest.limit": (0, validation.LIMIT_MAX),
+    "ListRetainedMessagesRequest.limit": (0, validation.LIMIT_MAX),
     "ListDelayedMessagesRequest.limit": (0, validation.LIMIT_MAX),
     "DeleteDeadLettersRequest.until_time_ms": (0, validation.TIME_MS_MAX),
     "BrowseRequest.records_max": (0, validation.LIMIT_MAX),

@@ -2,12 +2,14 @@
 
 The group "giving-up" turns many deliveries into dead letters, and an operator redrives them run after run, repeating
 every call whose outcome is unknown. In the end that group must have acknowledged every stored message. The group
-"bystander" must notice nothing. Between the runs, the operator trims the queues, has the leaders compact the dead
-letters, counts the shards' usage, and opens and deletes MQTT sessions, which count too.
+"bystander" must notice nothing. With `compacts`, a maintainer meanwhile trims the queues, compacts the dead letters,
+has the shards count their usage, and opens and deletes MQTT sessions, which count too.
 """
 
 from collections import defaultdict
 from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
 from typing import TYPE_CHECKING
 
 from tallymq._base.dead_letters import Walk
@@ -15,7 +17,9 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.dead_letters import PLACE, Place
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.raftlog.settings import METADATA_SHARD
+from tallymq.service.controllers.dead_letter_compaction import compact
 from tallymq.service.core.errors import Refused
+from tallymq.txn.model.answers import GroupPosition
 from tallymq.txn.model.commands import (
     Acknowledge,
     CountUsage,
@@ -26,12 +30,14 @@ from tallymq.txn.model.commands import (
     TrimQueue,
 )
 from tallymq.txn.model.outcomes import RangesDone
+from tallymq.txn.queries import dead_letters
 from tests.simulator.calls import Script
 from tests.simulator.growth import WHO, GrowthClient, Ledger, Steps
 from tests.simulator.watch import Violation
 from tests.workloads.history import Outcome
 
 if TYPE_CHECKING:
+    from tests.simulator.service import Service
     from tests.simulator.world import World
 
 WORKER, BYSTANDER = "giving-up", "bystander"
@@ -97,19 +103,8 @@ class RedriveClient(GrowthClient):
         while not ledger.is_finished(WORKER):
             for _ in range(8):
                 yield self._think()
-            yield from self._maintain(made.topic.topic_id)
             ledger.runs += 1
             yield from self._redrive()
-
-    def _maintain(self, topic_id: int) -> Steps:
-        chance, name = self.chance, self.ledger.name
-        for queue, shard in enumerate(self.ledger.layouts[0]):
-            yield from self.submit(shard, TrimQueue(name, topic_id, queue, 1 << 40, 100))
-            yield from self._ask(shard, lambda service, shard=shard: service.dead_letters[shard]._scan())
-            yield from self.submit(shard, CountUsage(chance.choice((1, 3, 1_000))))
-        opened = OpenMqttSession(bytes([chance.randrange(3)]), "acme/", 1, self.ledger.runs, False, 1, b"will", 1)
-        for command in (opened, CountUsage(3), DeleteMqttSession(bytes([chance.randrange(3)]))):
-            yield from self.submit(METADATA_SHARD, command)
 
     def _redrive(self) -> Steps:
         # The service would choose a random run id, and a seed must repeat exactly.
@@ -125,6 +120,26 @@ class RedriveClient(GrowthClient):
                 return
             walk.answered(reply)
             yield self._think()
+
+    def maintain(self) -> Script:
+        """Propose the commands of storage accounting until the world winds down."""
+        ledger, chance, connections = self.ledger, self.chance, count(1)
+        while not self.world.winding_down:
+            yield self._think()
+            if not ledger.layouts:
+                continue
+            queue = chance.randrange(QUEUES)
+            shard = ledger.layouts[0][queue]
+            # A group holds back trimming only once it has a position on the queue.
+            if {group for group, message in ledger.offsets if ledger.places[message][0] == queue} == {
+                WORKER,
+                BYSTANDER,
+            }:
+                yield from self._ask(shard, partial(trim_and_compact, ledger.name, queue))
+            yield from self.submit(shard, CountUsage(chance.choice((1, 3, 100))))
+            kept, deleted = (bytes([chance.randrange(3)]) for _ in range(2))
+            opened = OpenMqttSession(kept, "acme/", 1, next(connections), False, 60_000, b"will", 1)
+            yield from self.submit(METADATA_SHARD, chance.choice((opened, CountUsage(3), DeleteMqttSession(deleted))))
 
     def produce(self) -> Script:
         """Store messages, some in transactions, until the world winds down."""
@@ -164,6 +179,14 @@ class RedriveClient(GrowthClient):
                 ledger.finished[group].add(message)
 
 
+async def trim_and_compact(name: str, queue: int, service: "Service") -> None:
+    """Do what the controllers of retention and of dead letters would."""
+    cluster, topic = service.cluster, service.cluster.topic(name)
+    shard, position = cluster.shard_of_queue(topic, queue), GroupPosition(WORKER, name, topic.topic_id, queue)
+    await cluster.require(shard, TrimQueue(name, topic.topic_id, queue, 1 << 40, 100))
+    await compact(cluster, shard, position, dead_letters.stored(shard.view, position, 0, 100))
+
+
 def start_redrive(world: "World") -> list[RedriveClient]:
     """Start the clients. They finish once both groups have acknowledged everything."""
     ledger, roles = RedriveLedger("redriven", is_ordered=True), ("operator", "producer", WORKER, BYSTANDER)
@@ -171,4 +194,7 @@ def start_redrive(world: "World") -> list[RedriveClient]:
     scripts = (clients[0].operate(), clients[1].produce(), clients[2].consume(WORKER), clients[3].consume(BYSTANDER))
     for client, script in zip(clients, scripts, strict=True):
         client.start(script)
+    if world.shape.compacts:
+        clients.append(RedriveClient(world, ledger, "maintainer", 6_110))
+        clients[-1].start(clients[-1].maintain())
     return clients

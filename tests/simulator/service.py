@@ -82,7 +82,7 @@ class Service:
     def _build_parts(self) -> None:
         parts = self._parts = Parts(self._cluster, SETTINGS, Metrics(), self._chance)
         self.admin, self.consumers = Admin(parts.core, parts.broker.call), parts.consumers
-        self.broker, self.dead_letters = parts.broker, parts.dead_letters
+        self.broker, self.cluster = parts.broker, self._cluster
         self._reconcile = parts.reconcile
 
     def metadata_changed(self) -> None:

@@ -48,6 +48,8 @@ class Shape:
     topics: int = 2
     redrives: bool = False
     """Whether a further topic has a group whose dead letters are redriven."""
+    compacts: bool = False
+    """With `redrives`: whether that topic is trimmed, its dead letters are compacted, and shards count their usage."""
     gives_up: bool = False
     """Whether the clerks dead-letter the messages they fetch, and sometimes delete the dead letters."""
     grows: bool = False
@@ -168,6 +170,7 @@ def draw_shape(seed: int) -> Shape:
     # Use a separate random stream, so that the other draws are unaffected.
     shape = replace(shape, filters=Random(f"filters {seed}").random() < 0.2)
     shape = replace(shape, redrives=Random(f"redrive {seed}").random() < 0.2)
+    shape = replace(shape, compacts=Random(f"compaction {seed}").random() < 0.5)
     gives_up = Random(f"dead letters {seed}").random() < 0.25
     shape = replace(shape, grows=Random(f"growth {seed}").random() < 0.2)
     shape = replace(shape, resets=Random(f"resets {seed}").random() < 0.25)

@@ -1,5 +1,7 @@
 """Redrives hold in the simulator, and the checker notices when they do not."""
 
+from dataclasses import replace
+
 import pytest
 
 from tallymq.txn.consumption import dead_letter, redrive, skipping
@@ -11,12 +13,17 @@ pytestmark = pytest.mark.long
 SHAPE = Shape(chaos_us=20 * SECOND_US, producers=1, consumers=2, think_us=600_000, topics=1, redrives=True)
 
 
-def test_dead_letters_are_requeued_once_while_nodes_fail(monkeypatch):
-    compacted, runs_of = [], dead_letter.runs_of
-    monkeypatch.setattr(dead_letter, "runs_of", lambda dead: compacted.append(dead) or runs_of(dead))
+def test_dead_letters_are_requeued_once_while_nodes_fail():
     world = World(3, SHAPE, draw_faults(3, SHAPE))
     world.run()
     assert world.redrivers[0].ledger.redriven >= 5
+
+
+@pytest.mark.soak
+def test_compacted_dead_letters_are_requeued_intact_while_nodes_fail(monkeypatch):
+    compacted, runs_of, shape = [], dead_letter.runs_of, replace(SHAPE, compacts=True)
+    monkeypatch.setattr(dead_letter, "runs_of", lambda dead: compacted.append(dead) or runs_of(dead))
+    World(3, shape, draw_faults(3, shape)).run()
     assert compacted
 
 

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.proto.broker_logic.quotas import subject_of_tenant
-from tallymq.proto.broker_logic.validation import check_name, check_range, check_text
+from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_name, check_range, check_text
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
@@ -19,7 +19,7 @@ from tallymq.txn.model.keys import end_of
 from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.mqtt import layout, retained, sessions
 
-LIMIT_DEFAULT, LIMIT_MAX = 100, 1_000
+LIMIT_DEFAULT = 100
 SESSION_ID_BYTES = 32
 READ_AT_ONCE = 64
 """Each value may have 128 KiB."""

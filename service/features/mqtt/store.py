@@ -332,7 +332,10 @@ def may_open_session(
     """Require an identity, the right to publish the will, and some topic to use if the session will be kept."""
     authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
     some_topic = Resource("topic", UNRESOLVED)
-    if expiry_ms and not authorizer.allows(principal, Action.PUBLISH, some_topic):
+    is_granted = authorizer.policy.mqtt_grants(principal.name) or authorizer.allows(
+        principal, Action.PUBLISH, some_topic
+    )
+    if expiry_ms and not is_granted:
         authorizer.authorize(principal, Action.CONSUME, some_topic)
     if will is not None:
         authorizer.authorize(principal, Action.PUBLISH, Resource("topic", will.topic))
