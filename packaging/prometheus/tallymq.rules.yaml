@@ -183,8 +183,8 @@ groups:
           description: >-
             Its consumers gave up on these messages, and they count as stored. `tallymq dead-letter list GROUP TOPIC`
             shows the reasons. Fix the cause and `redrive` them, or `delete` them.
+      # Leaders scan every five minutes, so a new leader reports late.
       - alert: TallyMQDeadLettersExpiring
-        # Leaders scan every five minutes, so a new leader reports late.
         expr: sum by (job, group, topic) (max_over_time(tallymq_dead_letters_expiring[10m])) > 0
         labels:
           severity: ticket
