@@ -255,7 +255,7 @@ groups:
           description: >-
             `tallymq relay status` shows the reasons. Correct the rows and run `tallymq relay retry`, or delete them.
       - alert: TallyMQSagaStuck
-        expr: max by (group, saga) (tallymq_sagas{state="stuck"}) > 0
+        expr: max by (job, group, saga) (tallymq_sagas{state="stuck"}) > 0
         for: 1m
         labels:
           severity: page
