@@ -48,11 +48,12 @@ def reconcile(cluster: Cluster, url: str, count: int, batch: int) -> None:
         tally.consumer(TOPIC, group=GROUP, batch=1_000, concurrency=2)(lambda _messages, _db: None)
         tally.start()
         wait_for("the consumer", lambda: not tally.admin.describe_group(GROUP).lag, timeout_s=3_600, pause_s=0.5)
-    before = os.times()
+    before, node_before_s = os.times(), cluster.nodes[0].cpu_s()
     output, seconds, peak, _ = measured(command(cluster, "reconcile", GROUP, TOPIC, "--inbox", url), cluster)
     cpu_s, checked = sum(os.times()[2:4]) - sum(before[2:4]), json.loads(output)["checked"]
+    node_s = cluster.nodes[0].cpu_s() - node_before_s
     print(f"reconcile: {checked:,} messages in {seconds:.1f} s, {checked / seconds:,.0f}/s")
-    print(f"the command used {cpu_s:.1f} s of CPU and {peak} MiB")
+    print(f"the command used {cpu_s:.1f} s of CPU and {peak} MiB; the node {node_s:.1f} s of CPU")
 
 
 def prune(cluster: Cluster, url: str, count: int, execute: Callable[[str], None]) -> None:

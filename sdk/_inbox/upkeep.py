@@ -37,14 +37,16 @@ class Upkeep:
         """One inbox at a time, so that the client needs one more connection."""
         self._has_warned = False
 
-    async def add(self, source: Source, group: str, topic: str) -> None:
-        """Look after the inbox of a consumer. Raises ConfigurationError if a table for pruning is missing."""
-        if (source, group, topic) in self._tasks:
-            return
-        if self._engine.settings.inbox_keep_ms:
+    async def probe(self, source: Source | None) -> None:
+        """Raise ConfigurationError if a consumer's inbox is to be pruned and lacks a table for that."""
+        if source is not None and self._engine.settings.inbox_keep_ms:
             await _probe(source)
-        work = self._keep_pruning if self._engine.settings.inbox_keep_ms else self._watch_size
-        self._tasks[source, group, topic] = asyncio.create_task(work(source, group, topic))
+
+    def add(self, source: Source, group: str, topic: str) -> None:
+        """Look after the inbox of a consumer that has joined its group."""
+        if (source, group, topic) not in self._tasks:
+            work = self._keep_pruning if self._engine.settings.inbox_keep_ms else self._watch_size
+            self._tasks[source, group, topic] = asyncio.create_task(work(source, group, topic))
 
     async def close(self) -> None:
         """Stop. The next pass of any client does what is left."""
@@ -56,7 +58,7 @@ class Upkeep:
 
         keep_ms = self._engine.settings.inbox_keep_ms
         every_ms = min(max(keep_ms // PASSES_PER_KEEP, PASS_MS_MIN), PASS_MS_MAX)
-        while True:
+        while not self._engine.closed:
             try:
                 async with self._lock, opened(source) as database:
                     pruner = Pruner(self._call, database, group, topic, keep_ms)

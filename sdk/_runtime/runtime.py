@@ -152,13 +152,14 @@ class Runtime:
             if number not in self._started:
                 spec = await _with_inbox_kind(registered)
                 await self._probe_inbox(spec)
-                if spec.source is not None:
-                    await self._upkeep.add(spec.source, spec.group, spec.topic)
+                await self._upkeep.probe(spec.source)
                 sender = self._registry._sender(self, spec.source)
                 spec = replace(spec, sender=sender, interceptor=self._registry._interceptor(spec))
                 consumer = Consumer(self.engine, spec, self._isolation)
                 await consumer.start(deadline)
                 self._started[number] = consumer
+                if spec.source is not None and self._closing is None:
+                    self._upkeep.add(spec.source, spec.group, spec.topic)
 
     async def pull(self, spec: PullSpec) -> Puller:
         """Start the engine's side of one receive(). Raises TallyError."""

@@ -457,7 +457,7 @@ def test_the_key_lock_table_is_added_to_an_existing_project(world: World) -> Non
     assert set(table_names()) - set(inspection.table_names()) == {"tallymq_turn"}
     plan = io.StringIO()
     call_command("migrate", "tallymq", database=world.alias, plan=True, stdout=plan)
-    assert plan.getvalue().count("TallyMQ's missing tables and indexes") == 3
+    assert plan.getvalue().count("TallyMQ's missing tables and indexes") == 5
     call_command("migrate", "tallymq", database=world.alias, verbosity=0)
     assert set(table_names()) <= set(inspection.table_names())
 
