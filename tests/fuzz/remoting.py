@@ -10,7 +10,7 @@ from tallymq.service.features.remoting.front import incoming
 from tallymq.service.features.remoting.front.codes import Code, Rejected
 from tallymq.service.features.remoting.front.frames import BINARY, JSON, Decoder, Frame, Violation, encode
 from tallymq.service.features.remoting.front.names import topic_name
-from tallymq.service.features.remoting.front.outgoing import Where, encode_message
+from tallymq.service.features.remoting.front.outgoing import Where, encode_half
 from tallymq.service.features.remoting.front.signatures import signed_content
 from tallymq.txn.model.answers import TopicInfo
 from tests.service.features.remoting.raw import batch_of, properties_text, stored_in
@@ -39,7 +39,7 @@ def _deliver(sent: incoming.Sent, name: str) -> None:
     topic = TopicInfo(name, 1, (0, 0), 0, 0, False, 0, False, ordered_by_key=True)
     (record,) = encode_records([incoming.message_of(sent, incoming.Origin(topic, 1, "::1", 0, NOW_MS))], NOW_MS)
     stored = stored_message("id", name, messaging_pb2.Record.FromString(record))
-    (found,) = stored_in(encode_message(stored, Where(name.encode(), bytes(8)), NOW_MS, {}))
+    (found,) = stored_in(encode_half(stored, Where(name.encode(), bytes(8)), NOW_MS, {}))
     assert (found.body, found.flag) == (sent.body, sent.flag)
 
 

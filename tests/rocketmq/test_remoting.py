@@ -74,13 +74,20 @@ def deployment(tmp_path_factory):
         yield found
 
 
-@pytest.fixture(params=REMOTING)
-def world(request, deployment, tmp_path):
-    cluster, endpoints = deployment
-    with Tally(cluster.url, compression="zstd") as tally, Driver(request.param, tmp_path, endpoints=endpoints) as java:
+@pytest.fixture(scope="module", params=REMOTING)
+def java(request, deployment, tmp_path_factory):
+    with Driver(request.param, tmp_path_factory.mktemp(request.param), endpoints=deployment[1]) as driver:
+        yield driver
+
+
+@pytest.fixture
+def world(deployment, java):
+    with Tally(deployment[0].url, compression="zstd") as tally:
         world = World(java, tally, queues=2)
         world.start("producer")
         yield world
+        java("shutdown")
+        java.printed("checked")
 
 
 @pytest.mark.long
@@ -250,7 +257,7 @@ def test_a_tenant_signs_its_requests_over_tls_to_a_gateway(tmp_path, language):
         assert sorted(java.next("pushed", "orders")["body"] for _ in range(4)) == sorted([*bodies, "flaky"])
         forger = stack.enter_context(Driver(language, tmp_path, secret=key["secret"][::-1], **signed))
         forger("producer", name="producer", group="shop")
-        with pytest.raises(ClientError):
+        with pytest.raises(ClientError, match="No route info"):
             forger("send", name="producer", topic="orders", body="forged")
 
 

@@ -17,7 +17,8 @@ from tallymq.service.features.remoting.front.call import Call
 from tallymq.service.features.remoting.front.client import Client
 from tallymq.service.features.remoting.front.codes import Code
 from tallymq.service.features.remoting.front.names import beside
-from tallymq.service.features.remoting.front.outgoing import Where, client_id_of, encode_message, offset_id
+from tallymq.service.features.remoting.front.outgoing import Where, encode_half, offset_id
+from tallymq.service.fronts.rocketmq.messages import ID
 
 GROUPS_MAX = 256
 """The producer groups of one connection."""
@@ -106,10 +107,10 @@ def _ask(client: Client, group: str, check: TransactionCheck) -> None:
         "topic": topic,
         "tranStateTableOffset": "0",
         "commitLogOffset": "0",
-        "msgId": client_id_of(stored),
+        "msgId": stored.headers.get(ID, stored.id),
         "transactionId": check.transaction_id,
         "offsetMsgId": offset_id(client.host, 0),
     }
     own = {"PGROUP": group, "TRAN_MSG": "true", "TRANSACTION_CHECK_TIMES": str(check.attempt)}
-    body = encode_message(stored, Where(topic.encode(), client.host), check.prepare_time_ms, own)
+    body = encode_half(stored, Where(topic.encode(), client.host), check.prepare_time_ms, own)
     client.wire.tell(Code.CHECK_TRANSACTION, fields, body)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from itertools import chain
 from typing import TypeVar
 
 import msgspec
@@ -241,7 +242,8 @@ def _answer(call: Call, asked: int, found: Pulled) -> Answer:
     where = Where(call.fields["topic"].encode(), call.client.host, call.number("queueId"))
     encoded: list[bytes] = []
     size, next_offset = 0, found.next_offset
-    for offset, message in (each for delivered in found.deliveries for each in encode_delivery(delivered, where)):
+    numbered = (enumerate(encode_delivery(each, where), each.first_offset) for each in found.deliveries)
+    for offset, message in chain.from_iterable(numbered):
         if (size := size + len(message)) > REPLY_BYTES_MAX and encoded:
             next_offset = offset
             break

@@ -9,23 +9,14 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.headers import RESERVED_HEADERS
+from tallymq.proto.messaging_pb2 import Header, Record, RecordBatch
 from tallymq.service.core.simple import compression
 from tallymq.service.core.simple.model import StoredMessage
 from tallymq.service.core.simple.records import message_id, stored_message
-from tallymq.service.features.remoting.front.incoming import (
-    FLAG,
-    GZIP,
-    NAME_END,
-    POSITION,
-    PRIORITY,
-    SHARDING_KEY,
-    VALUE_END,
-    decompressed,
-)
-from tallymq.service.fronts.rocketmq.messages import BORN_HOST, COMPRESSION, ENCODING, ID, OWN_HEADERS, TRACE
+from tallymq.service.features.remoting.front.incoming import FLAG, GZIP, POSITION, PRIORITY, SHARDING_KEY, decompressed
+from tallymq.service.fronts.rocketmq.messages import BORN_HOST, COMPRESSION, ENCODING, ID, OWN_HEADERS, TRACE, TYPE
 
 MAGIC = 0xDAA320A7
 OFFSET_BITS = 52
@@ -33,7 +24,7 @@ PROPERTIES_BYTES_MAX = (1 << 15) - 1
 OMITTED = "TALLYMQ_OMITTED_PROPERTIES"
 """Counts the properties that the protocol cannot carry: they contain its separators, or exceed its limit."""
 
-_HIDDEN = OWN_HEADERS | {FLAG}
+_RARE = frozenset((*OWN_HEADERS, *RESERVED_HEADERS, FLAG))
 _FIXED = struct.Struct(">IIIIiQQIq8sq8sIQI")
 _SHORT = struct.Struct(">H")
 
@@ -61,7 +52,6 @@ def offset_id(host: bytes, number: int) -> str:
     return f"{host.hex().upper()}{number:016X}"
 
 
-@lru_cache(4_096)
 def packed_host(host: str, port: int = 0) -> bytes:
     """Return an IPv4 address and a port in eight bytes. Any other host becomes 0.0.0.0."""
     try:
@@ -71,43 +61,59 @@ def packed_host(host: str, port: int = 0) -> bytes:
     return address + port.to_bytes(4)
 
 
-def encode_delivery(delivered: Delivered, where: Where) -> Iterator[tuple[int, bytes]]:
-    """Yield the offset and the encoding of each message."""
-    for number, record in enumerate(messaging_pb2.RecordBatch.FromString(delivered.records).records):
+def encode_delivery(delivered: Delivered, where: Where) -> Iterator[bytes]:
+    """Yield each message. Their offsets are consecutive."""
+    for number, record in enumerate(RecordBatch.FromString(delivered.records).records):
         position = delivered.positions[number] if delivered.positions else delivered.first_position + number
-        identifier = message_id(delivered.instance, delivered.sequence, position)
-        stored, offset = stored_message(identifier, "", record, RESERVED_HEADERS), delivered.first_offset + number
-        own = {POSITION: str(log_offset(where.queue, offset)), PRIORITY: str(record.priority or "")}
-        yield offset, encode_message(stored, where, delivered.visible_time_ms, own, offset, delivered.attempt - 1)
+        identifier, offset = (
+            message_id(delivered.instance, delivered.sequence, position),
+            delivered.first_offset + number,
+        )
+        own = {POSITION: b"%d" % log_offset(where.queue, offset)}
+        yield _encode(record, identifier, where, delivered.visible_time_ms, own, offset, delivered.attempt - 1)
 
 
-def encode_message(
-    stored: StoredMessage, where: Where, stored_ms: int, own: dict[str, str], offset: int = 0, retries: int = 0
+def encode_half(stored: StoredMessage, where: Where, stored_ms: int, own: dict[str, str]) -> bytes:
+    """Return a remoting producer's half message, with `own` among its properties."""
+    record = Record(
+        key=stored.key.encode(),
+        tag=stored.tag,
+        keys=stored.extras.keys,
+        headers=[Header(name=name, value=value.encode()) for name, value in stored.headers.items()],
+        body=stored.body,
+        born_time_ms=stored.extras.born_time_ms,
+    )
+    return _encode(record, stored.id, where, stored_ms, {name: value.encode() for name, value in own.items()}, 0, 0)
+
+
+def _encode(
+    record: Record, identifier: str, where: Where, stored_ms: int, own: dict[str, bytes], offset: int, retries: int
 ) -> bytes:
-    """Return a message in the format of RocketMQ's log, with `own` among its properties."""
-    headers, (body, algorithm) = stored.headers, _plain_body(stored)
-    system = {
-        "UNIQ_KEY": client_id_of(stored),
-        "TAGS": stored.tag,
-        "KEYS": " ".join(stored.extras.keys),
-        SHARDING_KEY: stored.key,
-        "TRACE_CONTEXT": headers.get(TRACE, ""),
-        COMPRESSION: algorithm,
-        **own,
-    }
-    user = [pair for pair in headers.items() if pair[0] not in _HIDDEN and not system.get(pair[0])]
-    properties, topic = _encode_properties([pair for pair in (*system.items(), *user) if pair[1]]), where.topic
+    """Return a message in the format of RocketMQ's log. This runs for every delivery, so it works on bytes."""
+    headers, body = {each.name: each.value for each in record.headers}, record.body
+    own["UNIQ_KEY"] = headers.pop(ID, b"") or identifier.encode()
+    born_host, flag = _packed_born_host(headers.pop(BORN_HOST, b"")[:64]), 0
+    headers.pop(TYPE, None)
+    if tag := record.tag:
+        own["TAGS"] = tag.encode()
+    if keys := record.keys:
+        own["KEYS"] = " ".join(keys).encode()
+    if key := record.key:
+        own[SHARDING_KEY] = key
+    if record.compression or record.priority or not _RARE.isdisjoint(headers):
+        body, flag = _take_rare(record, headers, own)
+    properties, topic = _encode_properties(own, headers), where.topic
     fixed = _FIXED.pack(
         _FIXED.size + len(body) + 1 + len(topic) + _SHORT.size + len(properties),
         MAGIC,
         zlib.crc32(body) & 0x7FFFFFFF,
         where.queue,
-        _flag(headers[FLAG]) if FLAG in headers else 0,
+        flag,
         offset,
-        log_offset(where.queue, offset),
+        where.queue << OFFSET_BITS | offset,
         0,
-        stored.extras.born_time_ms or stored_ms,
-        packed_host(headers.get(BORN_HOST, "")[:64]),
+        record.born_time_ms or stored_ms,
+        born_host,
         stored_ms,
         where.host,
         retries,
@@ -117,36 +123,47 @@ def encode_message(
     return b"".join((fixed, body, len(topic).to_bytes(1), topic, _SHORT.pack(len(properties)), properties))
 
 
-def client_id_of(stored: StoredMessage) -> str:
-    """Return the id that applications see."""
-    return stored.headers.get(ID) or stored.id
-
-
-def _plain_body(stored: StoredMessage) -> tuple[bytes, str]:
-    """Return the body, and the name of its compression if that cannot be removed."""
-    if stored.compression:
+def _take_rare(record: Record, headers: dict[str, bytes], own: dict[str, bytes]) -> tuple[bytes, int]:
+    """Move what few messages have from `headers` to `own`, and return the plain body and the user flag."""
+    rare = {name: headers.pop(name) for name in _RARE.intersection(headers)}
+    if TRACE in rare:
+        own["TRACE_CONTEXT"] = rare[TRACE]
+    if record.priority:
+        own[PRIORITY] = b"%d" % record.priority
+    body: bytes | None = record.body
+    algorithm = "gzip" if rare.get(ENCODING) == b"gzip" else ""
+    if record.compression:
+        stored = stored_message("", "", record)
         body, algorithm = compression.decompressed(stored), stored.compression
-    elif stored.headers.get(ENCODING) == "gzip":
-        body, algorithm = decompressed(stored.body, GZIP), "gzip"
-    else:
-        return stored.body, ""
-    return (stored.body, algorithm) if body is None else (body, "")
+    elif algorithm:
+        body = decompressed(record.body, GZIP)
+    if body is None:
+        body, own[COMPRESSION] = record.body, algorithm.encode()
+    return body, _flag(rare.get(FLAG, b"0"))
 
 
-def _encode_properties(pairs: list[tuple[str, str]]) -> bytes:
-    texts = [f"{name}{NAME_END}{value}{VALUE_END}" for name, value in pairs]
-    whole = "".join(texts).encode()
-    if len(whole) <= PROPERTIES_BYTES_MAX and whole.count(1) == whole.count(2) == len(pairs):
+@lru_cache(4_096)
+def _packed_born_host(host: bytes) -> bytes:
+    return packed_host(host.decode(errors="replace"))
+
+
+def _encode_properties(own: dict[str, bytes], headers: dict[str, bytes]) -> bytes:
+    """The server's own come first, so that they fit, and replace headers of the same name."""
+    parts = [
+        b"%b\1%b\2" % (name.encode(), value) for name, value in ({**own, **headers, **own} if headers else own).items()
+    ]
+    whole = b"".join(parts)
+    if len(whole) <= PROPERTIES_BYTES_MAX and whole.count(1) == whole.count(2) == len(parts):
         return whole
     kept, left = [], PROPERTIES_BYTES_MAX - len(OMITTED) - 8
-    for encoded in map(str.encode, texts):
-        if len(encoded) <= left and encoded.count(1) == encoded.count(2) == 1:
-            kept.append(encoded)
-            left -= len(encoded)
-    return b"".join(kept) + f"{OMITTED}{NAME_END}{len(pairs) - len(kept)}{VALUE_END}".encode()
+    for part in parts:
+        if len(part) <= left and part.count(1) == part.count(2) == 1:
+            kept.append(part)
+            left -= len(part)
+    return b"%b%b\1%d\2" % (b"".join(kept), OMITTED.encode(), len(parts) - len(kept))
 
 
-def _flag(text: str) -> int:
+def _flag(text: bytes) -> int:
     """Any client can set the header, to any text."""
     try:
         flag = int(text[:12])

@@ -72,25 +72,25 @@ class Producing:
     async def end_transaction(self, call: Call) -> Answer:
         """Commit or roll back. The client waits for no reply, so a check repairs a decision that is lost."""
         identifier, decision = call.fields.get("transactionId", ""), call.number("commitOrRollback")
-        group = self._simple.group_of_transaction(identifier)
-        if not group.endswith(REMOTING_SUFFIX) or decision not in (UNKNOWN, COMMIT, ROLLBACK):
-            raise Rejected(Reply.ERROR, "The transaction is not a remoting producer's, or the decision is unknown.")
+        if decision not in (UNKNOWN, COMMIT, ROLLBACK):
+            raise Rejected(Reply.ERROR, f"The decision {decision} is unknown.")
         try:
             if decision != UNKNOWN:
                 await (self._simple.commit if decision == COMMIT else self._simple.rollback)(call.principal, identifier)
         except Refused as error:
             if error.name in (Error.ALREADY_COMMITTED, Error.ALREADY_ROLLED_BACK):
+                group = self._simple.group_of_transaction(identifier)
                 log.warning("a producer contradicted a decision", group=group, error=error.name, detail=error.detail)
             raise
         return Answer()
 
     async def _store(self, call: Call, sent: Sent, origin: Origin) -> Answer:
         is_batch = call.code == Code.SEND_BATCH or call.fields.get("batch") == "true"
-        parts = list(unbatched(sent.body)) if is_batch else [sent]
-        if any(_is_half(each) for each in (sent, *parts)):
-            if is_batch:
-                raise Rejected(Reply.ILLEGAL_MESSAGE, "A batch cannot be transactional.")
+        if not is_batch and _is_half(sent):
             return await self._prepare(call, sent, origin)
+        parts = list(unbatched(sent.body)) if is_batch else [sent]
+        if is_batch and any(map(_is_half, (sent, *parts))):
+            raise Rejected(Reply.ILLEGAL_MESSAGE, "A batch cannot be transactional.")
         messages = [message_of(each, origin) for each in parts]
         return _stored(call, *await self._simple.send_to_queue(call.principal, messages, origin.queue), len(parts))
 

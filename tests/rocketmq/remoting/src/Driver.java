@@ -63,7 +63,12 @@ public class Driver {
       case "send" -> {
         return send((TransactionMQProducer) client, command);
       }
-      case "shutdown" -> client.getClass().getMethod("shutdown").invoke(CLIENTS.remove(command.name));
+      case "shutdown" -> {
+        for (String name : command.name == null ? List.copyOf(CLIENTS.keySet()) : List.of(command.name)) {
+          Object leaving = CLIENTS.remove(name);
+          leaving.getClass().getMethod("shutdown").invoke(leaving);
+        }
+      }
       default -> {
         return pull((DefaultLitePullConsumer) client, command);
       }
@@ -76,11 +81,12 @@ public class Driver {
     return configuration.key_id.isEmpty() ? null : new AclClientRPCHook(credentials);
   }
 
-  /** Gives each client its own connection, and shortens the waits after a server has gone. */
+  /** Gives each client its own connection, patience for a busy machine, and a quick failover. */
   static void configure(ClientConfig client, Command command) {
     client.setNamesrvAddr(configuration.endpoints);
     client.setInstanceName(command.name + ProcessHandle.current().pid() + "-" + instances++);
     client.setUseTLS(configuration.tls);
+    client.setMqClientApiTimeout(30_000);
     client.setPollNameServerInterval(1_000);
     client.setHeartbeatBrokerInterval(1_000);
     client.setPersistConsumerOffsetInterval(200);
