@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Unpack
 
+import django
+from django.apps import apps
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -21,6 +23,9 @@ class Django:
 
     def client(self) -> Tally:
         """Return the client of settings.TALLYMQ. Raises ConfigurationError."""
+        if not apps.loading:
+            # Commands such as `celery inspect` load only the settings, but the client uses the database.
+            django.setup()
         client = tally()
         if not client.settings.group:
             raise ConfigurationError(

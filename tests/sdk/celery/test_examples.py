@@ -131,3 +131,10 @@ def test_each_order_is_charged_once_whatever_is_killed(postgres, processes, tmp_
         wait_for("every charge", is_done, 2 * WAIT_S, 0.5)
         assert column("SELECT order_id FROM shop_charge ORDER BY 1") == column("SELECT id FROM shop_order ORDER BY 1")
         assert tally.admin.describe_group(name).dead_letters == 0
+
+
+@pytest.mark.soak
+def test_a_command_that_loads_only_the_settings_of_django_warns_of_nothing(cluster, processes):
+    configure(processes, cluster.url, "half")
+    processes.python(MANAGE, "migrate").finish()
+    assert processes.celery("shop", "purge", "-f").finish() == "No messages purged from 1 queue.\n"

@@ -12,10 +12,11 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from tallymq import Tally
-from tallymq.celery import InboxTask
+from tallymq.celery import InboxTask, topics
 from tallymq.celery.sqlalchemy import Sessions
 from tests.sdk.celery.test_transport import consume
-from tests.sdk.conftest import balance
+from tests.sdk.conftest import ask, balance
+from tests.support.ports import free_port
 
 DEBIT = text("UPDATE account SET balance = balance - 1")
 
@@ -121,3 +122,16 @@ def test_an_inbox_task_takes_effect_once_and_its_retry_survives_the_rollback(sho
     shop.run(retried)
     shop.run(retried)
     assert (balance(path), shop.sent()) == (999, ["receipt"])
+
+
+def test_with_an_outbox_a_task_is_committed_during_an_outage(path, monkeypatch):
+    monkeypatch.setattr(topics, "OUTBOX_WAIT_S", 0.05)
+    url, engine = f"tally://127.0.0.1:{free_port()}", create_engine(f"sqlite:///{path}")
+    sessions = sessionmaker(engine)
+    tally = Tally(url, group="shop", checker=engine, mode="outbox", timeout_s=0.2, shutdown_timeout_s=0)
+    with tally, Celery(broker=url, set_as_current=False) as app:
+        app.conf.broker_transport_options = {"transactional": Sessions(tally, sessions)}
+        with sessions.begin():
+            app.send_task("add")
+    engine.dispose()
+    assert ask(path, "SELECT topic FROM tallymq_outbox") == [("celery.celery",)]
