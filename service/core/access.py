@@ -191,7 +191,7 @@ class Authorizer:
         """
         if found := self.policy.find_key(principal.credential.removeprefix(MQTT_PREFIX)):
             return self.policy.users[found[0]].id
-        return deletions.last(reading(view), tenant_subject(principal.name), principal.name).index
+        return deletions.id_of_name(reading(view), tenant_subject(principal.name), principal.name)
 
     def shows(self, principal: Principal, kind: Kind, name: str = "") -> bool:
         """Return whether a list or a status may tell the principal of a resource."""

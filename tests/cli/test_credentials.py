@@ -5,8 +5,10 @@ from functools import partial
 
 import pytest
 
+from tallymq.admin import AccessKey
 from tallymq.cli.context_file import contexts_path
 from tallymq.cli.exits import Exit
+from tallymq.proto import admin_pb2
 from tests.cli.canned import Refuse, canned_server
 from tests.service.core.identity.support import Users
 from tests.service.running import running
@@ -71,3 +73,12 @@ def test_a_secret_in_place_of_its_file_is_not_repeated(bare):
     for words in (("topic", "list"), ("context", "add", "own")):
         outcome = bare(*words, "--server", "127.0.0.1:1", "--credential-file", KEY)
         assert (outcome.code, KEY[20:] in outcome.err) == (Exit.USAGE, False)
+
+
+def test_a_key_whose_expiry_an_older_server_ignores_is_deleted_again(tallymq, server, monkeypatch):
+    monkeypatch.setattr(AccessKey, "generate", lambda: AccessKey("TMQ" + "A" * 16, "secret"))
+    for call in ("AddUserKey", "DeleteUserKey"):
+        server.will(call, admin_pb2.UserReply(user={"name": "ann", "keys": [{"key_id": "TMQ" + "A" * 16}]}))
+    done = tallymq("user", "add-key", "ann", "--expires-after", "1d")
+    assert (done.code != 0, done.out, "without its expiry" in done.err) == (True, "", True)
+    assert [each.key_id for each in server.asked["DeleteUserKey"]] == ["TMQ" + "A" * 16]

@@ -21,10 +21,21 @@ def last(draft: Draft, scope: str, name: str) -> Deletion:
     return draft.get(_prefix(scope) + name.encode(), Deletion) or Deletion()
 
 
+def newest(draft: Draft) -> Deletion:
+    """Return the last deletion of any name."""
+    return draft.get(keys.DELETIONS, Deletion) or Deletion()
+
+
+def id_of_name(draft: Draft, tenant: str, name: str) -> int:
+    """Return the ID of a principal without a key. It changes when the principal or its tenant is deleted."""
+    return max(last(draft, tenant, name).index, last(draft, TENANTS, tenant).index)
+
+
 def record(draft: Draft, scope: str, name: str) -> None:
     """Note a deletion. Beyond `NAMES_MAX`, forget the oldest whose name is unused."""
     prefix = _prefix(scope)
-    draft.put(prefix + name.encode(), Deletion(draft.index, draft.stamped_ms))
+    for key in (keys.DELETIONS, prefix + name.encode()):
+        draft.put(key, Deletion(draft.index, draft.stamped_ms))
     known = draft.range(prefix, keys.end_of(prefix), NAMES_MAX + 1, Deletion)
     if len(known) > NAMES_MAX:
         oldest_first = (key for key, _ in sorted(known, key=lambda pair: pair[1].index))

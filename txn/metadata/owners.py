@@ -20,12 +20,12 @@ _ALL = 1 << 20
 """More than a cluster can have of either."""
 
 
-def stop_reason(draft: Draft, owned: Webhook | Mirror) -> str:
-    """Return why its owner keeps a webhook or a mirror from running, or ""."""
-    if owned.is_orphaned:
-        return f"its owner {owned.owner} was deleted"
-    user = draft.get(keys.user_key(owned.owner), UserState)
-    return f"its owner {owned.owner} is suspended" if user is not None and user.suspended_ms else ""
+def stop_reason(draft: Draft, mirror: Mirror) -> str:
+    """Return why its owner keeps a mirror from running, or "". Unlike a webhook, a mirror makes no authorized calls."""
+    if mirror.is_orphaned:
+        return f"its owner {mirror.owner} was deleted"
+    user = draft.get(keys.user_key(mirror.owner), UserState)
+    return f"its owner {mirror.owner} is suspended" if user is not None and user.suspended_ms else ""
 
 
 def is_gone(draft: Draft, owner: str) -> bool:

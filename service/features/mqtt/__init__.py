@@ -6,7 +6,7 @@ messages, or from a consumer group if they are `shared`, and it saves `checkpoin
 topics to topics, and `epochs` adapts a session after a recovery.
 
 The leader of shard 0 holds the `store`, which the sessions reach through `calls`, and the `reservations` of retained
-messages. It runs the `keeper`, and serves operators through `admin`.
+messages. It runs the `keeper`, deletes the `leftovers` of deleted users, and serves operators through `admin`.
 """
 
 from tallymq.service.config.settings import Address

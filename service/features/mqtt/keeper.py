@@ -14,6 +14,7 @@ from tallymq.service.core.api import Core
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.mqtt.leftovers import Leftovers
 from tallymq.service.features.mqtt.model import Publication
 from tallymq.service.features.mqtt.publisher import Publisher
 from tallymq.service.features.mqtt.store import MqttStore, StoredWill
@@ -44,6 +45,7 @@ class MqttKeeper:
         self._store = store
         self._publisher = Publisher(core, waits=False)
         self._alarm = Alarm(lambda: cluster.metadata.clock_ms, self._work, log)
+        self._leftovers = Alarm(lambda: cluster.metadata.clock_ms, Leftovers(cluster).delete, log)
         self._tasks = Tasks(lambda error: log.error("publishing a will failed", exc_info=error))
         self._term = 0
         self._may_have_deleted_topic = True
@@ -55,10 +57,12 @@ class MqttKeeper:
     def start(self) -> None:
         """Start the background work."""
         self._alarm.start()
+        self._leftovers.start()
 
     def stop(self) -> None:
         """Stop the background work."""
         self._alarm.stop()
+        self._leftovers.stop()
         self._tasks.cancel()
 
     def wake(self, shard: int, /) -> None:
@@ -67,6 +71,7 @@ class MqttKeeper:
             self._store.metadata_changed()
             self._may_have_deleted_topic = True
             self._alarm.ring()
+            self._leftovers.ring()
 
     async def _work(self) -> None:
         shard = self._cluster.metadata

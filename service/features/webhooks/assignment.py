@@ -21,9 +21,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.upgrade import enable_version
 from tallymq.service.features.webhooks.values import signing_key, target_of
-from tallymq.txn.metadata import access
 from tallymq.txn.metadata import webhook as stored
-from tallymq.txn.metadata.owners import stop_reason
 from tallymq.txn.model.commands import DisableWebhook
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import MACHINE_VERSION_12
@@ -52,6 +50,9 @@ class Status(Struct):
 
 def first_status(webhook: Webhook, server: str = "") -> Status:
     """Return the status of a webhook that has made no request yet."""
+    if webhook.is_orphaned:
+        error = f"its owner {webhook.owner} was deleted; `tallymq webhook update --url` takes it over"
+        return Status(webhook.revision, server, "blocked", last_error=error)
     if webhook.disabled_ms:
         error = "HTTP 410; `tallymq webhook update --resume` enables it again"
         return Status(webhook.revision, server, DISABLED, last_error=error, last_error_time_ms=webhook.disabled_ms)
@@ -89,9 +90,12 @@ class Assigner:
         self._plan_inputs: object = None
 
     async def heartbeat(
-        self, worker: str, targets: tuple[str, ...], running: dict[str, Status]
+        self, worker: str, targets: tuple[str, ...], running: dict[str, Status], holds_orphans: bool = False
     ) -> dict[str, Job | None]:
-        """Return what a worker is to run, by ID; None for what it already runs. Only servers can call this."""
+        """Return what a worker is to run, by ID; None for what it already runs. Only servers can call this.
+
+        A worker that `holds_orphans` only reports their status and metrics. One of the second release would run them.
+        """
         await self._catch_up()
         await self._record_disabled(running)
         self._workers[worker] = own = _Worker(targets, dict(running), time.monotonic())
@@ -99,7 +103,7 @@ class Assigner:
         is_settled = time.monotonic() >= self._settled_s
         jobs: dict[str, Job | None] = {}
         for webhook, chosen in self._planned():
-            if chosen != worker:
+            if chosen != worker or (webhook.is_orphaned and not holds_orphans):
                 continue
             status = running.get(webhook.id)
             is_free = webhook.id not in elsewhere and (is_settled or webhook.revision > self._inherited_revision)
@@ -140,9 +144,7 @@ class Assigner:
         return [reported.get((each.id, each.revision)) or self._unreported(each) for each in webhooks]
 
     def _unreported(self, webhook: Webhook) -> Status:
-        if reason := stop_reason(reading(self._cluster.metadata.view), webhook):
-            return Status(state="blocked", last_error=reason)
-        if webhook.disabled_ms:
+        if webhook.disabled_ms or webhook.is_orphaned:
             return first_status(webhook)
         if not self._job(webhook).key:
             return Status(
@@ -166,13 +168,12 @@ class Assigner:
             self._inherited_revision = stored.revision(reading(metadata.view))
 
     def _planned(self) -> list[tuple[Webhook, str]]:
-        """Return each webhook whose owner is active, with the worker that should run it, or ""."""
+        """Return each webhook with the worker that should run it, or ""."""
         draft = reading(self._cluster.metadata.view)
         targets = {name: each.targets for name, each in self._workers.items()}
-        if (inputs := (stored.revision(draft), access.state(draft).revision, targets)) != self._plan_inputs:
+        if (inputs := (stored.revision(draft), targets)) != self._plan_inputs:
             lists = {name: AllowList(each) for name, each in targets.items()}
-            active = [each for each in stored.listed(draft) if not stop_reason(draft, each)]
-            self._plan, self._plan_inputs = [(each, _choose(each, lists)) for each in active], inputs
+            self._plan, self._plan_inputs = [(each, _choose(each, lists)) for each in stored.listed(draft)], inputs
         return self._plan
 
     def _job(self, webhook: Webhook) -> Job:

@@ -75,7 +75,8 @@ class Worker:
         jobs: dict[str, Job | None] | None = None
         with suppress(Refused, TimeoutError):
             async with asyncio.timeout(HEARTBEAT_TIMEOUT_S):
-                jobs = await self._core.forwarding.call.using(OPERATIONS)(Assigner.heartbeat, *arguments)
+                call = self._core.forwarding.call.using(OPERATIONS)
+                jobs = await call(Assigner.heartbeat, *arguments, holds_orphans=True)
         return jobs
 
     def _assign(self, jobs: dict[str, Job | None]) -> None:
@@ -91,7 +92,7 @@ class Worker:
 
     async def _run(self, run: Run) -> None:
         try:
-            if not run.webhook.disabled_ms:
+            if not run.webhook.disabled_ms and not run.webhook.is_orphaned:
                 await self._send_until_stopped(run)
             await run.ending.wait()
         finally:

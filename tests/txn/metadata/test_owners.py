@@ -30,7 +30,8 @@ def started(version=12):
 
 def reasons(shard):
     draft = reading(shard.view)
-    return [owners.stop_reason(draft, each) for each in (*webhook.listed(draft), *mirror.mirrors(draft))]
+    of_webhooks = ["orphaned" if each.is_orphaned else "" for each in webhook.listed(draft)]
+    return of_webhooks + [owners.stop_reason(draft, each) for each in mirror.mirrors(draft)]
 
 
 def user(shard, name="ann"):
@@ -47,7 +48,7 @@ def test_a_user_that_is_created_again_inherits_no_id_quota_webhook_or_mirror():
     shard.apply(c.DeleteUser("ann"), c.CreateUser("ann", A))
     assert (user(shard).id > first_id > 0, all_quotas(shard.view)) == (True, {})
     shard.do(c.UpdateWebhook("g", "", "ann", 2, 0, NO_SECRET, 0))
-    assert reasons(shard) == ["its owner ann was deleted", "", "its owner ann was deleted"]
+    assert reasons(shard) == ["orphaned", "", "its owner ann was deleted"]
 
 
 @pytest.mark.parametrize("adopt", [c.CreateWebhook(HOOK), c.UpdateWebhook("g", "url", "ann", 0, 0, NO_SECRET, 0)])
@@ -71,7 +72,7 @@ def test_the_rules_of_version_11_hold_until_the_upgrade_which_orphans_the_webhoo
     assert deletions.last(reading(shard.view), "", "ann").index == 0
     shard.do(c.RaiseVersion(12))
     shard.do(c.AddKey("root", B))
-    assert (reasons(shard), user(shard, "root").id) == (["its owner ann was deleted", "", ""], 0)
+    assert (reasons(shard), user(shard, "root").id) == (["orphaned", "", ""], 0)
 
 
 def test_a_user_of_the_second_release_is_active_and_its_keys_never_expire():
@@ -79,10 +80,10 @@ def test_a_user_of_the_second_release_is_active_and_its_keys_never_expire():
     assert decode(stored, UserState) == UserState((replace(A, created_ms=7),), (), 7, id=0, suspended_ms=0)
 
 
-def test_a_suspension_stops_what_a_user_owns_and_outlasts_its_grants():
+def test_a_suspension_stops_a_users_mirrors_and_outlasts_its_grants():
     shard = started()
     shard.apply(c.CreateWebhook(HOOK), c.PutMirror(MIRROR), c.SuspendUser("ann", True))
-    assert reasons(shard) == ["its owner ann is suspended"] * 2
+    assert reasons(shard) == ["", "its owner ann is suspended"]
     before, shard.now_ms = shard.view.items(), shard.now_ms + 1
     assert (shard.do(c.SuspendUser("ann", True)), shard.view.items()) == (Done(), before)
     shard.do(c.SuspendUser("ann", False))

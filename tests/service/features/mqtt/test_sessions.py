@@ -15,7 +15,7 @@ from tallymq.service.config.settings import Address
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
-from tallymq.service.features.mqtt import FEATURE, hub, keeper, outbox, publisher
+from tallymq.service.features.mqtt import FEATURE, hub, keeper, leftovers, outbox, publisher
 from tallymq.service.features.mqtt.front import connection
 from tallymq.service.features.mqtt.front.front import MqttFront
 from tallymq.service.features.mqtt.front.packets import Kind
@@ -26,6 +26,7 @@ from tallymq.service.features.mqtt.store import StoredWill, Will, shared_group
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant
 from tallymq.txn.model.commands import CloseMqttSession, DropMqttServer, SaveMqttSession, UpdateGroup
+from tallymq.txn.model.draft import decode
 from tallymq.txn.model.keys import GROUPS, MQTT, end_of
 from tallymq.txn.model.types import GroupOptions
 from tallymq.txn.mqtt import layout
@@ -431,6 +432,25 @@ async def test_a_suspended_user_keeps_its_sessions_and_a_successor_gets_none(wor
     await world.admin.access.delete_user(SYSTEM, "ann")
     successor = await world.connect("phone", key=await world.user("ann", "consume topic t"), expiry_s=600)
     assert (successor.reason, successor.is_resumed) == (0, 0)
+
+
+async def test_the_sessions_of_a_deleted_user_or_tenant_are_deleted_and_no_others(world, monkeypatch):
+    monkeypatch.setattr(leftovers, "READ_AT_ONCE", 2)
+    await world.admin.tenants.create_tenant(SYSTEM, "acme", {})
+    principals = [Principal(name, credential="jwt") for name in ("jwt:acme/ann", "jwt:bob")]
+    principals += [
+        Principal(name, credential=(await world.user(name, "consume topic t"))[0]) for name in ("cid", "eve")
+    ]
+    await world.connect("anonymous", expiry_s=600)
+    for number, each in enumerate(principals):
+        await world.store.open_session(each, "phone", 1, number, False, 600_000, None)
+
+    def owners():
+        return sorted(decode(value, layout.Session).principal for _, value in world.stored(layout.SESSIONS))
+
+    await world.admin.access.delete_user(SYSTEM, "eve")
+    await world.admin.tenants.delete_tenant(SYSTEM, "acme")
+    await until(lambda: owners() == ["", "cid", "jwt:bob"])
 
 
 async def test_a_will_is_judged_by_the_user_and_the_grants_of_the_time_when_it_is_due(world):

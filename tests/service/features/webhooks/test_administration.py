@@ -123,17 +123,21 @@ async def test_a_webhook_waits_for_its_suspended_owner_and_does_not_revive_for_a
     await hooks.until_state("active")
     await access.suspend_user(SYSTEM, "ann")
     await hooks.publish(1)
-    await eventually(hooks.status, lambda status: status.last_error == "its owner ann is suspended")
+    await eventually(hooks.status, lambda status: "ann is suspended" in status.last_error)
     assert not receiver.requests
     await access.resume_user(SYSTEM, "ann")
     await hooks.until_settled()
 
     await access.delete_user(SYSTEM, "ann")
     await access.add_grants(SYSTEM, "ann", reading)
-    await eventually(hooks.status, lambda status: status.last_error == "its owner ann was deleted")
+    await hooks.publish(2)
+    # A server still holds it, so that its alert fires.
+    status = await eventually(hooks.status, lambda status: status.server and "ann was deleted" in status.last_error)
+    assert (status.state, len(receiver.requests)) == ("blocked", 1)
     assigner = Assigner(hooks.node.node.parts.cluster, Secrets(), ())
-    assert await assigner.heartbeat("a", (receiver.address,), {}) == {}
+    assert await assigner.heartbeat("a", (receiver.address,), {}) == {}, "a worker of the second release"
     await hooks.update(ANN, url=receiver.url)
+    await until(lambda: len(receiver.requests) == 2)
 
 
 @pytest.mark.long
