@@ -160,6 +160,11 @@ def awaits_reset(cursor: CursorState) -> bool:
     return cursor.offsets is not None and cursor.offsets.reset_ms != cursor.reset_ms
 
 
+def recalled(cursor: CursorState) -> CursorState:
+    """Return a cursor to which a consumer by offsets must return, as after a reset."""
+    return cursor if cursor.offsets is None else replace(cursor, offsets=replace(cursor.offsets, reset_ms=-1))
+
+
 def is_locked_by_other(state: OffsetState, holder: int, now_ms: int) -> bool:
     """Return whether another holder's lock lasts."""
     return state.holder != holder and now_ms < state.locked_until_ms

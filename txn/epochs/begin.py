@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from tallymq.txn.consumption.key_lock import first_token
+from tallymq.txn.consumption.offsets import recalled
 from tallymq.txn.epochs import metadata, nodes, transactions
 from tallymq.txn.epochs.repairs import Repairs
 from tallymq.txn.epochs.shard import PAGE, StoppedShard
@@ -35,10 +36,13 @@ def begin(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None) -> Re
 
 
 def _raise_tokens(shard: StoppedShard) -> None:
-    """Continue above every lease token of the lost history, which consumers' databases and receipts still hold."""
+    """Continue above every lease token of the lost history, which consumers' databases and receipts still hold.
+
+    A running consumer may also hold an offset of that history, which is used again now.
+    """
     for key, cursor in shard.scan(keys.CURSORS, CursorState):
         with shard.edit() as draft:
-            draft.put(key, replace(cursor, lease_last=max(cursor.lease_last, first_token(shard.epoch))))
+            draft.put(key, replace(recalled(cursor), lease_last=max(cursor.lease_last, first_token(shard.epoch))))
 
 
 def _end_mqtt_connections(shard: StoppedShard) -> None:

@@ -186,9 +186,12 @@ class Queues:
 
 
 def _moved_to(standing: Standing, queue: QueueInfo, offset: int) -> int | None:
-    """Return where a consumer must continue if that is not `offset`: after a reset, or a restore that lost messages."""
+    """Return where a consumer must continue if that is not `offset`: after a reset, or if the queue ends before it.
+
+    The topic was then created again or restored, so a consumer without a stored offset begins anew.
+    """
     cursor = standing.cursor
-    stored = queue.next_offset if cursor is None else max(cursor.next_offset, queue.first_offset)
+    stored = max(0 if cursor is None else cursor.next_offset, queue.first_offset)
     is_reset = cursor is not None and awaits_reset(cursor) and max(offset, queue.first_offset) != stored
     return stored if is_reset or offset > queue.next_offset else None
 

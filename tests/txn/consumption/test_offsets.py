@@ -12,6 +12,7 @@ from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.types import Batch, Identity
 from tallymq.txn.queries import lookup, offsets
 from tests.support.view import Shard
+from tests.txn.epochs.test_begin import begin_epoch
 
 AT = ("g", "t", 1, 0)
 CONFLICT = Rejection.CONSUMER_KIND_CONFLICT
@@ -129,6 +130,17 @@ def test_after_a_reset_stale_commits_and_send_backs_are_ignored_until_the_consum
     queue.commit(1, is_read=True)
     queue.commit(2)
     assert queue.position().next_offset == 2
+
+
+def test_in_a_new_epoch_an_offset_of_the_lost_history_commits_nothing():
+    queue = Queue()
+    queue.commit(2)
+    begin_epoch(queue, survivor=None)
+    queue.commit(6)
+    assert queue.position().next_offset == 2
+    queue.commit(2, is_read=True)
+    queue.commit(3)
+    assert queue.position().next_offset == 3
 
 
 def test_a_lock_excludes_other_holders_until_it_ends_and_gives_the_group_no_offset():

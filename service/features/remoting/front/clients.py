@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import msgspec
 
 from tallymq.proto.broker_logic.validation import check_items, check_text
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.shares.byte_window import FREE_BYTES
 from tallymq.service.features.remoting.front.call import Answer, Call
 from tallymq.service.features.remoting.front.checks import GROUPS_MAX, Checks
 from tallymq.service.features.remoting.front.client import PROTOCOL, Consumer
@@ -75,6 +78,7 @@ class Clients:
         producers, consumers = beat.producer_data_set or (), beat.consumer_data_set or ()
         check_text(beat.client_id, 1, CLIENT_ID_LENGTH_MAX, "client id")
         check_items(max(len(producers), len(consumers)), 0, GROUPS_MAX, "groups")
+        self._charge(call)
         before, client.consumers = client.consumers, {}
         errors: list[Rejected | Refused] = []
         for each in (*producers, *consumers):
@@ -123,6 +127,17 @@ class Clients:
             self._groups.leave(call.client, group)
         else:
             self._groups.join(call.principal, call.client, group, client_id, given.group_name)
+
+    def _charge(self, call: Call) -> None:
+        """Count a large heartbeat against the budget for as long as its subscriptions are kept. Raises Refused."""
+        budget, name, size = self._core.pools.request_bytes, call.principal.name, len(call.body)
+        is_counted = size > FREE_BYTES and not call.client.is_closed
+        if is_counted:
+            budget.require(name, size)
+        if (give_back := call.client.on_close.pop("heartbeat", None)) is not None:
+            give_back()
+        if is_counted:
+            call.client.on_close["heartbeat"] = partial(budget.give_back, name, size)
 
     def _identify(self, call: Call, client_id: str) -> None:
         """Show the client's id to operators."""

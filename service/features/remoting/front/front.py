@@ -10,6 +10,7 @@ import structlog
 from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
 from tallymq.raftlog.transport.tls import why
 from tallymq.service.auth.reloading import FileGroup
+from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error
@@ -19,6 +20,7 @@ from tallymq.service.features.remoting.front.connection import Connection
 from tallymq.service.features.remoting.front.requests import Requests
 from tallymq.service.fronts.listening import listen_failure, tls_context
 
+ANY_HOST = ("0.0.0.0", "::")  # noqa: S104 - compared, not listened on
 HANDSHAKE_S = 10.0
 UNIDENTIFIED_MAX = 1_024
 """For each of TLS handshakes and connections before their first admitted request. The busiest host loses its oldest."""
@@ -43,6 +45,9 @@ class RemotingFront:
     async def bind(self) -> None:
         """Take the port. Raises StartFailedError or SettingsError."""
         listen = self._settings.feature_listeners[LISTEN.key]
+        advertised = ADVERTISE.of(self._settings)
+        if advertised and (not advertised.port or advertised.host in ANY_HOST):
+            raise SettingsError(f"{ADVERTISE.key} is {advertised}, which no client can dial")
         self._use_tls(self._tls_context())
         try:
             await self._acceptor.start(listen.host, listen.port)

@@ -7,8 +7,9 @@ import struct
 import pytest
 
 from tallymq.service.auth.certificates import self_signed
+from tallymq.service.config.loading import SettingsError
 from tallymq.service.core.access import SYSTEM
-from tallymq.service.core.clients.registry import Selection
+from tallymq.service.core.clients.registry import ConnectionFilter
 from tallymq.service.features.remoting.front import connection
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.service.features.remoting.front.frames import BINARY, GO, JSON, encode
@@ -100,12 +101,32 @@ async def test_a_client_that_reads_nothing_gets_few_messages_buffered(node, clie
 async def test_an_operator_sees_and_closes_a_connection_and_its_pulls_end(node, client):
     parts = node.node.parts
     await client.beat()
-    pull = asyncio.create_task(client.pull(0, 20_000))
+    await client.ok(Code.HEARTBEAT, {"clientID": client.id, "unknown": "x" * 20_000})
+    assert parts.core.pools.request_bytes.used > 20_000
+    pull = asyncio.create_task(client.pull(0, 20_000, where=""))
     await until(lambda: parts.consumers.count("readers"))
-    assert await parts.core.clients.close(Selection(protocol="remoting", client_id=client.id)) == 1
+    assert await parts.core.clients.close(ConnectionFilter(protocol="remoting", client_id=client.id)) == 1
     with pytest.raises(EOFError):
         await pull
     await until(lambda: not any(each.used for each in parts.core.pools.by_name.values()))
+
+
+async def test_a_server_that_stops_does_not_wait_for_pulls(tmp_path, port):
+    async with running(tmp_path, instant=True, listen_rocketmq_remoting=f"127.0.0.1:{port}") as node:
+        client = await Raw.open(port)
+        pull = asyncio.create_task(client.pull(0, 20_000, topic="%RETRY%readers"))
+        await until(lambda: node.node.parts.core.pools.request_bytes.used)
+    with pytest.raises(EOFError):
+        await pull
+    client.close()
+    assert node.node.parts.core.draining.idle.is_set()
+
+
+async def test_an_address_that_cannot_be_dialled_is_not_advertised(tmp_path):
+    addresses = {"listen_rocketmq_remoting": "127.0.0.1:0", "advertise_rocketmq_remoting": "0.0.0.0:9876"}
+    with pytest.raises(SettingsError, match="no client can dial"):
+        async with running(tmp_path, instant=True, **addresses):
+            pass
 
 
 async def test_every_request_needs_its_own_valid_signature(node, admin, connect):
