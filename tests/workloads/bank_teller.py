@@ -100,7 +100,8 @@ def main() -> None:
         return
     with Tally(url, group=f"teller-{kind}", checker=books.connect, timeout_s=10.0, mode=mode) as tally:
         saga = declare_saga(tally, topic) if "BANK_SAGAS" in os.environ else None
-        tally.start()
+        # Starting the consumer of the replies must outlast an election.
+        tally.start(timeout_s=60.0)
         transfers.serve(lambda bank, number: see_to(tally, bank, topic, number, saga), int(workers), done)
 
 
