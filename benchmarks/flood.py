@@ -18,6 +18,7 @@ import grpc
 from benchmarks.frames import FrameMaker
 from tallymq.proto import broker_pb2, messaging_pb2, rocketmq_pb2
 from tests.service.features.mqtt.raw import Raw
+from tests.service.features.remoting import raw as remoting
 from tests.service.fronts.rocketmq.support import signed
 
 CALLERS, FRAME_RECORDS, BODY = 32, 16, bytes(256)
@@ -84,6 +85,15 @@ class Callers:
 
         async def send() -> bool:
             return not await device.publish(self._topic.partition("/")[2], BODY)
+
+        return send
+
+    async def remoting(self) -> Send:
+        client = await remoting.Raw.open(int(self._address.rpartition(":")[2]), self._key)
+        self._stack.callback(client.close)
+
+        async def send() -> bool:
+            return not (await client.send(BODY, self._topic.replace("/", "%"), group="noisy%flood")).code
 
         return send
 

@@ -20,7 +20,8 @@ from tallymq.admin import AccessKey, Grant
 from tests.support.nodes import Cluster, Node
 from tests.support.ports import free_port
 
-FRONTS = ("native", "simple", "http", "rocketmq", "mqtt")
+FRONTS = ("native", "simple", "http", "rocketmq", "mqtt", "remoting")
+LISTENERS = {"mqtt": "TALLYMQ_LISTEN_MQTT", "remoting": "TALLYMQ_LISTEN_ROCKETMQ_REMOTING"}
 QUIET_PER_S = 100
 QUIET, NOISY = "quiet/events", "noisy/events"
 
@@ -32,7 +33,7 @@ def measure(folder: Path, seconds: float, warm_up_s: float) -> dict[str, float]:
     (folder / "secrets.key").write_text(secrets.token_hex(32))
     with Cluster.create(folder, 3, {"shards": 1, "secrets_key": str(folder / "secrets.key")}) as cluster:
         for node in cluster.nodes:
-            node.environment = {"TALLYMQ_LISTEN_MQTT": f"127.0.0.1:{free_port()}"}
+            node.environment = {name: f"127.0.0.1:{free_port()}" for name in LISTENERS.values()}
         cluster.start()
         leader = cluster.node(cluster.wait_leaders()[0])
         with Tally(cluster.url) as tally:
@@ -67,7 +68,8 @@ def add_tenant(tally: Tally, topic: str) -> str:
 @contextmanager
 def flooding(node: Node, front: str, key: str, seconds: float) -> Iterator[list[int]]:
     """Flood a front from another process. After the block, the list holds the number of requests that succeeded."""
-    others = {"http": f"{node.host}:{node.metrics_port}", "mqtt": node.environment["TALLYMQ_LISTEN_MQTT"]}
+    others = {"http": f"{node.host}:{node.metrics_port}"}
+    others |= {each: node.environment[name] for each, name in LISTENERS.items()}
     command = module("benchmarks.flood", front, others.get(front, node.client_address), NOISY, seconds)
     done: list[int] = []
     with subprocess.Popen(

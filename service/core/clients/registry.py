@@ -18,6 +18,9 @@ from tallymq.service.core.clients import sockets
 from tallymq.service.core.shares.pool import holder_of
 
 SWEEP_S = 1.0
+PAUSE_FACTOR = 50
+"""A sweep is followed by a pause of this many times its duration, if that is longer than `SWEEP_S`."""
+PAUSE_S_MAX = 10.0
 CROWDED = 7 / 8
 """The part of a gRPC port's limit of connections above which some are closed, so that others can still connect."""
 STALE_MAX = 1_000
@@ -128,14 +131,18 @@ class Clients:
 
     async def run(self) -> None:
         """Keep room on the gRPC ports, and forget the connections that gRPC has closed, until cancelled."""
+        took_s = 0.0
         while True:
-            await asyncio.sleep(SWEEP_S)
+            await asyncio.sleep(min(max(SWEEP_S, PAUSE_FACTOR * took_s), PAUSE_S_MAX))
+            began_s = time.monotonic()
             # Without a free file, the directory cannot be read. The next sweep tries again.
             with suppress(OSError):
                 files = sockets.open_file_count()
-                may_be_crowded = any(files > CROWDED * most for most in self.grpc_ports.values())
+                others = sum(client.close is not None for client in self._open.values())
+                may_be_crowded = any(files - others > CROWDED * most for most in self.grpc_ports.values())
                 if may_be_crowded or len(self._open) > files + STALE_MAX:
                     await self.sweep()
+            took_s = time.monotonic() - began_s
 
     async def sweep(self) -> None:
         """On a crowded port, close the connections that have not identified themselves since the last sweep.
@@ -174,10 +181,13 @@ class Clients:
                 yield found
 
     async def _close(self, addresses: set[str]) -> None:
+        of_grpc = set()
         for address in addresses:
             if (client := self._open.pop(address, None)) and client.close:
                 client.close()
-        await self._scan(addresses)
+            else:
+                of_grpc.add(address)
+        await self._scan(of_grpc)
 
     async def _scan(self, closing: Collection[str] = ()) -> dict[str, int]:
         known = [address for address, client in self._open.items() if client.close is None]

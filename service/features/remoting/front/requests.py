@@ -92,6 +92,7 @@ class Requests:
             size = REQUEST_BYTES + sum(map(len, fields.values())) + (len(body) <= SMALL_BODY_BYTES) * len(body)
             (budget.charge if row.finishes_work else budget.require)(principal.name, size)
             try:
+                await self.core.pools.turns.wait(principal.name)
                 answer = await row.handle(Call(principal, client, header.code, fields, body))
             finally:
                 budget.give_back(principal.name, size)

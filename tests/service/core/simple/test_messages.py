@@ -230,4 +230,4 @@ async def test_one_message_wakes_exactly_one_of_a_thousand_long_polls(node, stub
     assert not any(poll.done() for poll in waiting)
     for poll in waiting:
         poll.cancel()
-    await until(lambda: open_calls["tallymq.v1.Broker/Receive"] == 0)
+    await until(lambda: open_calls.used == 0)
