@@ -171,7 +171,7 @@ chaos: .venv/installed ## Real nodes under real faults, as root (MINUTES=10 NEME
 		--nemesis $(or $(NEMESIS),all) --nodes $(or $(NODES),3) $(ARGS)
 
 # TARGETS="message entry" selects; failing inputs are saved in build/fuzz.
-fuzz: .venv/installed ## Fuzz every decoder of peer, client and disk bytes (EXECUTIONS=100000)
+fuzz: .venv/installed ## Fuzz the decoders of peer, client and disk bytes (EXECUTIONS=100000)
 	@$(BIN)/python -c 'import atheris' 2>/dev/null \
 		|| $(BIN)/pip install --quiet --editable '.[dev,fuzz]' --constraint constraints.txt \
 			--config-settings editable_mode=strict

@@ -1,1 +1,1 @@
-"""Fuzzers for all code that decodes bytes from a peer, a client or a disk."""
+"""Fuzzers for code that decodes bytes from a peer, a client or a disk."""
