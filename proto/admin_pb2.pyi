@@ -659,20 +659,22 @@ class RedriveDeadLettersRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
 
 class ScanGroupRequest(_message.Message):
-    __slots__ = ("group", "topic", "queue", "offset", "since_time_ms", "with_keys")
+    __slots__ = ("group", "topic", "queue", "offset", "since_time_ms", "with_keys", "with_outbox_ids")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     SINCE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     WITH_KEYS_FIELD_NUMBER: _ClassVar[int]
+    WITH_OUTBOX_IDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     queue: int
     offset: int
     since_time_ms: int
     with_keys: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., since_time_ms: _Optional[int] = ..., with_keys: bool = ...) -> None: ...
+    with_outbox_ids: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., since_time_ms: _Optional[int] = ..., with_keys: bool = ..., with_outbox_ids: bool = ...) -> None: ...
 
 class ScanGroupReply(_message.Message):
     __slots__ = ("topic_id", "first_offset", "start_offset", "next_offset", "stop_offset", "end_offset", "floor_offset", "floor_time_ms", "time_ms", "redriven_until_offset", "messages")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from msgspec import Struct, structs
@@ -13,7 +13,7 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import Filter, matcher_of
 from tallymq.proto.broker_logic.model import encode_id
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, TIME_MS_MAX, check_name, check_range
-from tallymq.proto.headers import RELAYED_HEADER, outbox_id
+from tallymq.proto.headers import outbox_id
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.txn.model import bits
 from tallymq.txn.model.commands import Redeliver
@@ -32,8 +32,6 @@ STEP, STEP_BYTES = 256, 3 << 20
 """What is read without yielding."""
 OFFSET_MAX = (1 << 63) - 1
 
-_RELAYED = RELAYED_HEADER.encode()
-
 
 class Scan(Struct, frozen=True):
     """The fields of ScanGroupRequest."""
@@ -44,6 +42,7 @@ class Scan(Struct, frozen=True):
     offset: int = 0
     since_time_ms: int = 0
     with_keys: bool = False
+    with_outbox_ids: bool = False
 
 
 class Redelivery(Struct, frozen=True):
@@ -165,15 +164,14 @@ class Scanner:
         """List the messages of some of the offsets [start, end), and return the first one that is left."""
         fates, matcher = now.fates(start, end), matcher_of(Filter(*now.filter))
         with_keys, bytes_end = self._request.with_keys, self._read_bytes + STEP_BYTES
+        topic, with_outbox_ids = self._request.topic, self._request.with_outbox_ids
         for entry in now.entries(start, end):
             first, source, is_redriven = max(entry.first_offset, start), entry.source, entry.redrive is not None
             if self._read_bytes >= bytes_end:
                 return first
             if first >= now.cursor.next_offset and not (is_redriven or with_keys):
                 continue
-            body = self._read(source.reference)
-            self._read_bytes += len(body)
-            records = RecordBatch.FromString(body).records if matcher or with_keys or _RELAYED in body else None
+            records = self._records(source.reference) if matcher or with_keys or with_outbox_ids else None
             for offset, number in _numbers(entry, first, end):
                 record = None if records is None else records[number]
                 is_filtered = not (record is None or matcher is None or is_redriven or matcher(record))
@@ -185,11 +183,15 @@ class Scanner:
                         entry.visible_ms,
                         now.epoch(entry, offset),
                         is_redriven,
-                        b"" if record is None else bytes.fromhex(outbox_id(self._request.topic, record)),
+                        bytes.fromhex(outbox_id(topic, record)) if record is not None and with_outbox_ids else b"",
                         self._keys(record) if record is not None and with_keys else [],
                     )
                 )
         return end
+
+    def _records(self, reference: Reference) -> Sequence[Record]:
+        self._read_bytes += reference.length
+        return RecordBatch.FromString(self._read(reference)).records
 
     def _keys(self, record: Record) -> list[bytes]:
         found = [each for each in (record.key, *(key.encode() for key in record.keys)) if each]

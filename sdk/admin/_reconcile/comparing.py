@@ -128,7 +128,7 @@ class Comparison:
         while page.next_offset < (await self._scan(queue, END)).redriven_until_offset:
             yield (page := await self._scan(queue, page.next_offset))
 
-    async def _scan(self, queue: int, offset: int) -> pb.ScanGroupReply:
+    async def _scan(self, queue: int, offset: int, *, with_outbox_ids: bool = False) -> pb.ScanGroupReply:
         request = pb.ScanGroupRequest(
             group=self._request.group,
             topic=self._request.topic,
@@ -136,6 +136,7 @@ class Comparison:
             offset=offset,
             since_time_ms=self._request.since_ms,
             with_keys=self._request.sent is not None,
+            with_outbox_ids=with_outbox_ids,
         )
         return await self._call(request, pb.ScanGroupReply)
 
@@ -162,10 +163,22 @@ class Comparison:
         self.redelivering += sum(each.redriven and each.fate == pb.MESSAGE_FATE_UNFINISHED for each in latest)
         missing = await self._without_row(missing, "message_id")
         # The second copy of an outbox row was skipped, and only the first has a row under its message id.
+        await self._add_outbox_ids(queue, missing)
         missing = await self._without_row(missing, "outbox_id")
         await self._found.note(queue, [each.message_id for each in latest if each.redriven], missing)
         if self._request.sent is not None:
             await self._found.match(queue, [each for each in messages if not each.redriven])
+
+    async def _add_outbox_ids(self, queue: int, messages: Sequence[pb.ScannedMessage]) -> None:
+        """Ask again for these few, because an outbox id makes the service read the stored record."""
+        wanted = {each.offset: each for each in messages}
+        while wanted:
+            page = await self._scan(queue, min(wanted), with_outbox_ids=True)
+            for each in page.messages:
+                if each.offset in wanted:
+                    wanted[each.offset].outbox_id = each.outbox_id
+            for offset in [offset for offset in wanted if offset < page.next_offset or offset >= page.stop_offset]:
+                del wanted[offset]
 
     async def _without_row(self, messages: list[pb.ScannedMessage], field: str) -> list[pb.ScannedMessage]:
         names = [inbox_id(getattr(each, field).hex(), each.replay_epoch) for each in messages]
