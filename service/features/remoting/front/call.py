@@ -35,6 +35,7 @@ class Call(NamedTuple):
     code: int
     fields: Mapping[str, str]
     body: bytes
+    language: str = ""
 
     def number(self, name: str, default: int | None = None) -> int:
         """Return a field as a number. Only with a default may it be missing or negative."""

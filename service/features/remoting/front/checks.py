@@ -112,5 +112,7 @@ def _ask(client: Client, group: str, check: TransactionCheck) -> None:
         "offsetMsgId": offset_id(client.host, 0),
     }
     own = {"PGROUP": group, "TRAN_MSG": "true", "TRANSACTION_CHECK_TIMES": str(check.attempt)}
+    # Go's client loses the field "transactionId", and answers with this property.
+    own["__transactionId__"] = check.transaction_id
     body = encode_half(stored, Where(topic.encode(), client.host), check.prepare_time_ms, own)
     client.wire.tell(Code.CHECK_TRANSACTION, fields, body)

@@ -15,6 +15,7 @@ from tallymq.service.features.remoting.front.checks import GROUPS_MAX, Checks
 from tallymq.service.features.remoting.front.client import PROTOCOL, Consumer
 from tallymq.service.features.remoting.front.codes import Rejected, Reply
 from tallymq.service.features.remoting.front.consuming import filter_in
+from tallymq.service.features.remoting.front.frames import GO
 from tallymq.service.features.remoting.front.groups import Groups
 from tallymq.service.features.remoting.model import CLIENT_ID_LENGTH_MAX
 
@@ -109,7 +110,11 @@ class Clients:
 
     async def members(self, call: Call) -> Answer:
         """Return a group's members. After an error, the client keeps its queues."""
-        members = await self._groups.members(call.client, call.group(call.fields.get("consumerGroup", "")))
+        group = call.group(call.fields.get("consumerGroup", ""))
+        members = await self._groups.members(call.client, group)
+        if members is None and call.language == GO:
+            # It uses its name servers in turn, so its heartbeats may go to another server than this request.
+            members = await self._groups.members_elsewhere(call.principal, group)
         if members is None:
             raise Rejected(Reply.ERROR, "The client is not a member: it awaits its next heartbeat, or lacks a grant.")
         return Answer(body=msgspec.json.encode({"consumerIdList": members}))

@@ -16,6 +16,7 @@ from tallymq.service.features.remoting.front.call import Answer
 from tallymq.service.features.remoting.front.client import Client
 from tallymq.service.features.remoting.front.codes import Code, Rejected, Reply
 from tallymq.service.features.remoting.front.frames import (
+    GO,
     IS_ONE_WAY,
     IS_REPLY,
     JSON,
@@ -39,6 +40,9 @@ SWEEP_S = 10.0
 UNIDENTIFIED_SWEEPS, STALLED_SWEEPS, SILENT_SWEEPS = 2, 4, 12
 """When a connection is closed: before its first admitted request, while it is stuck within a frame or reads no
 replies, and while it sends nothing. Clients send a request every 30 s."""
+UNCHECKED_BY_GO = frozenset((Code.SEND_BACK, Code.MEMBERS))
+"""Go's client takes any reply to these for a success: it would pass over the failed message, or give up its queues.
+So an error is not sent, and the client's timeout reports it."""
 
 log = structlog.get_logger("tallymq.service.features.remoting.front")
 
@@ -235,6 +239,8 @@ class Connection(asyncio.Protocol):
             self._requests.core.pools.request_bytes.give_back(*reserved)
 
     def _reply(self, frame: Frame, answer: Answer) -> None:
+        if answer.code != Reply.OK and frame.header.language == GO and frame.header.code in UNCHECKED_BY_GO:
+            return
         if not frame.header.flag & (IS_ONE_WAY | IS_REPLY):
             opaque = frame.header.opaque
             self._write(

@@ -83,6 +83,10 @@ class Groups:
             raise report.error
         return report.members if client_id in report.members else None
 
+    async def members_elsewhere(self, principal: Principal, group: str) -> list[str]:
+        """Return the ids of a group's members to a caller that has not joined here. Raises Refused."""
+        return await self._report_members(principal, group, secrets.randbits(63), [], [])
+
     async def _keep(self, report: _Report) -> None:
         """Report until the last client has left, or the leader refuses. The next heartbeats then begin again."""
         reporter = secrets.randbits(63)

@@ -93,7 +93,7 @@ class Requests:
             (budget.charge if row.finishes_work else budget.require)(principal.name, size)
             try:
                 await self.core.pools.turns.wait(principal.name)
-                answer = await row.handle(Call(principal, client, header.code, fields, body))
+                answer = await row.handle(Call(principal, client, header.code, fields, body, header.language))
             finally:
                 budget.give_back(principal.name, size)
         except Exception as error:  # noqa: BLE001 - the reply reports it
