@@ -37,7 +37,9 @@ if TYPE_CHECKING:
         UnknownTopic,
     )
     from tallymq.receiving import AsyncReceivedMessage, AsyncReceiver, ReceivedMessage, Receiver
-    from tallymq.sagas import AsyncSaga, Saga, SagaResult, Step
+    from tallymq.sagas.coordinator import SagaResult
+    from tallymq.sagas.definition import AsyncSaga, Saga
+    from tallymq.sagas.progress import Step
     from tallymq.types import (
         Decision,
         Decline,
@@ -75,7 +77,9 @@ _HOMES = {
         "UnknownTopic",
     ),
     "receiving": ("AsyncReceivedMessage", "AsyncReceiver", "ReceivedMessage", "Receiver"),
-    "sagas": ("AsyncSaga", "Saga", "SagaResult", "Step"),
+    "sagas.coordinator": ("SagaResult",),
+    "sagas.definition": ("AsyncSaga", "Saga"),
+    "sagas.progress": ("Step",),
     "types": (
         "Decision",
         "Decline",

@@ -31,7 +31,8 @@ from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, Subs
 
 if TYPE_CHECKING:
     from tallymq.admin import AsyncAdmin
-    from tallymq.sagas import AsyncSaga, SagaOptions, Step
+    from tallymq.sagas.definition import AsyncSaga, SagaOptions
+    from tallymq.sagas.progress import Step
 
 Result = TypeVar("Result")
 
@@ -284,7 +285,7 @@ class AsyncTally(Registry):
         Example:
             transfer = tally.saga("transfer", [Step("credits", group="bank-b")])
         """
-        from tallymq.sagas import AsyncSaga
+        from tallymq.sagas.definition import AsyncSaga
 
         return self._saga(AsyncSaga, name, steps, stuck_after, options)
 

@@ -28,7 +28,8 @@ from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, Subs
 
 if TYPE_CHECKING:
     from tallymq.admin import Admin
-    from tallymq.sagas import Saga, SagaOptions, Step
+    from tallymq.sagas.definition import Saga, SagaOptions
+    from tallymq.sagas.progress import Step
 
 Result = TypeVar("Result")
 
@@ -319,7 +320,7 @@ class Tally(Registry):
         Example:
             transfer = tally.saga("transfer", [Step("credits", group="bank-b")])
         """
-        from tallymq.sagas import Saga
+        from tallymq.sagas.definition import Saga
 
         return self._saga(Saga, name, steps, stuck_after, options)
 

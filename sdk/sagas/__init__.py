@@ -15,9 +15,7 @@ They are built on transactional messages, the inbox and delays, and the broker k
 
 from __future__ import annotations
 
-from tallymq.sagas.coordinator import SagaResult
-from tallymq.sagas.definition import AsyncSaga, Saga, SagaOptions
-from tallymq.sagas.progress import Step
+from tallymq.sagas.definition import SagaOptions
 from tallymq.sagas.protocol import Command, command_of
 
-__all__ = ["AsyncSaga", "Command", "Saga", "SagaOptions", "SagaResult", "Step", "command_of"]
+__all__ = ["Command", "SagaOptions", "command_of"]

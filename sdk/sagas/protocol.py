@@ -127,7 +127,7 @@ def command_of(message: Message) -> Command | None:
         None if the message is not a command of a saga.
 
     Raises:
-        Reject: Its headers are malformed.
+        tallymq.Reject: Its headers are malformed.
 
     Example:
         reservation = command_of(message).results[0]
