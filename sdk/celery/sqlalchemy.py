@@ -1,25 +1,38 @@
 """`{"transactional": Sessions(tally, sessions)}`: tasks go out with the commit of SQLAlchemy sessions.
 
 `delay()` takes no session, so the sessions that a thread or an asyncio task has used are kept in a context variable.
+
+A session begins a transaction with its first query, and one that only reads is usually closed without a commit. Its
+tasks wait like any others, since it may still write. If it is closed without having changed anything, they are sent.
 """
 
 from __future__ import annotations
 
+import logging
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Unpack
 
-from sqlalchemy import event
+from sqlalchemy import event, inspect
 from sqlalchemy.engine import Connection
-from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin, scoped_session, sessionmaker
+from sqlalchemy.orm import (
+    ORMExecuteState,
+    Session,
+    SessionTransaction,
+    SessionTransactionOrigin,
+    scoped_session,
+    sessionmaker,
+)
 
 from tallymq.client import Tally
 from tallymq.databases.asyncio_kinds import async_scoped_session, async_sessionmaker
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions
+
+log = logging.getLogger("tallymq")
 
 
 @dataclass(slots=True)
@@ -27,9 +40,17 @@ class _Transaction:
     """The outermost transaction of a session."""
 
     session: weakref.ref[Session]
-    carries_tasks: bool
-    """Whether the program began it, or it has written. One that a mere read began is often never committed."""
+    needs_commit: bool = False
+    """Whether the program began it or has called `commit()` or `rollback()`, or it has written."""
+    has_queried: bool = False
+    """Whether it did more than reload attributes, as `order.id` after `commit()` does."""
     has_ended: bool = False
+    tasks: list[tuple[str, bytes, MessageOptions]] = field(default_factory=list)
+    """Those to send if it is closed and needs no commit."""
+
+    def __del__(self) -> None:
+        if self.tasks:
+            log.warning("%d tasks were not sent, because their session was never committed or closed", len(self.tasks))
 
 
 class Sessions:
@@ -58,10 +79,12 @@ class Sessions:
         event.listen(session_class, "after_transaction_create", self._after_create)
         event.listen(session_class, "after_begin", self._after_begin)
         event.listen(session_class, "after_attach", lambda session, _instance: self._use(session))
-        event.listen(session_class, "do_orm_execute", lambda state: self._use(state.session))
+        event.listen(session_class, "do_orm_execute", self._before_query)
+        event.listen(session_class, "after_rollback", self._require_commit)
+        event.listen(session_class, "before_commit", self._require_commit, insert=True)
         # First, so that a task from the application's own listener is sent at once.
         event.listen(session_class, "after_commit", self._after_commit, insert=True)
-        event.listen(session_class, "after_transaction_end", self._after_end, insert=True)
+        event.listen(session_class, "after_transaction_end", self._after_end)
 
     def client(self) -> Tally:
         """Return the client."""
@@ -73,7 +96,16 @@ class Sessions:
 
     def publish(self, topic: str, body: bytes, **options: Unpack[MessageOptions]) -> None:
         """Publish with that transaction."""
-        self._tally.publish(self._current(), topic, body, **options)
+        session = self._current()
+        assert session is not None
+        self._tally.publish(session, topic, body, **options)
+        transaction = self._transaction_of(session)
+        transaction.needs_commit |= _has_changes(session)
+        if not transaction.needs_commit:
+            transaction.tasks.append((topic, body, options))
+            if not event.contains(session, "persistent_to_detached", self._after_detach):
+                event.listen(session, "persistent_to_detached", self._after_detach)
+                event.listen(session, "transient_to_pending", lambda owner, _instance: self._require_commit(owner))
 
     @contextmanager
     def transaction(self) -> Iterator[Session]:
@@ -82,16 +114,28 @@ class Sessions:
             raise ConfigurationError("An InboxTask needs blocking sessions.", hint="Give the worker a sessionmaker.")
         with self._sessions() as session:
             # A scoped session may have a transaction left from an earlier task.
-            session.rollback()
+            session.close()
             with session.begin():
                 yield session
 
     def _current(self) -> Session | None:
+        """Return the latest session that needs a commit, or else the latest that has queried."""
+        reader = None
         for transaction in reversed(self._used.get()):
             session = None if transaction.has_ended else transaction.session()
-            if session is not None and (transaction.carries_tasks or session.new or session.dirty or session.deleted):
+            if session is None or not session.in_transaction():
+                continue
+            if transaction.needs_commit or _has_changes(session):
                 return session
-        return None
+            if transaction.has_queried and reader is None:
+                reader = session
+        return reader
+
+    def _transaction_of(self, session: Session) -> _Transaction:
+        if self not in session.info:
+            session.info[self] = _Transaction(weakref.ref(session))
+        found: _Transaction = session.info[self]
+        return found
 
     def _use(self, session: Session) -> None:
         """Make a session the caller's latest. A framework may have begun it in another thread."""
@@ -101,29 +145,48 @@ class Sessions:
             self._used.set((*others, transaction))
 
     def _after_create(self, session: Session, transaction: SessionTransaction) -> None:
-        if transaction.parent is None:
-            session.info[self] = _Transaction(weakref.ref(session), carries_tasks=False)
-        if transaction.origin is not SessionTransactionOrigin.AUTOBEGIN and self in session.info:
-            session.info[self].carries_tasks = True
+        self._transaction_of(session).needs_commit |= transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
         self._use(session)
+
+    def _before_query(self, state: ORMExecuteState) -> None:
+        is_reload = state.is_column_load or state.is_relationship_load
+        self._transaction_of(state.session).has_queried |= not is_reload
+        self._use(state.session)
+
+    def _after_detach(self, session: Session, instance: Any) -> None:  # noqa: ANN401 - any mapped object
+        """Note a change that `close()` discards before it was flushed."""
+        if inspect(instance).modified:
+            self._require_commit(session)
+
+    def _require_commit(self, session: Session) -> None:
+        if self in session.info:
+            session.info[self].needs_commit = True
 
     def _after_begin(self, session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
         transaction = session.info.get(self)
 
         def note_write(_connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
             if transaction is not None and not _only_reads(statement):
-                transaction.carries_tasks = True
+                transaction.needs_commit = True
 
-        if transaction is not None and not transaction.carries_tasks:
+        if transaction is not None and not transaction.needs_commit:
             event.listen(connection, "before_cursor_execute", note_write)
 
     def _after_commit(self, session: Session) -> None:
         if not session.in_nested_transaction() and self in session.info:
-            session.info.pop(self).has_ended = True
+            committed = session.info.pop(self)
+            committed.has_ended, committed.tasks = True, []
 
     def _after_end(self, session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None and self in session.info:
-            session.info.pop(self).has_ended = True
+            ended = session.info.pop(self)
+            tasks, ended.tasks, ended.has_ended = ended.tasks, [], True
+            for topic, body, options in [] if ended.needs_commit else tasks:
+                self._tally.publish(topic, body, **options)
+
+
+def _has_changes(session: Session) -> bool:
+    return bool(session.new or session.dirty or session.deleted)
 
 
 def _only_reads(statement: str) -> bool:
