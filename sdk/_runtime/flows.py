@@ -164,6 +164,11 @@ def open_runtime() -> Flow[None]:
     yield OPEN
 
 
+def topic_exists(topic: str) -> Flow[None]:
+    """Have the relay, if there is one, ship the rows that were committed before their topic was created."""
+    yield EngineCall(lambda runtime: runtime.retry_topic(topic))
+
+
 @tracing.flow("publish")
 def publish(message: Outgoing, timeout_s: float) -> Flow[Receipt]:
     """Store a message that is visible at once."""

@@ -171,6 +171,17 @@ class Runtime:
         self._pullers.add(puller)
         return puller
 
+    async def retry_topic(self, topic: str) -> None:
+        """Note that a topic which is created on first use exists now. See `Relay.retry_topic`."""
+        if self._relay is not None:
+            self._relay.retry_topic(topic)
+
+    async def keep_inbox(self, group: str, topic: str) -> None:
+        """Look after the inbox rows that a receiver writes to the checker's database. Raises ConfigurationError."""
+        await self._upkeep.probe(source := self._registry.checker)
+        if source is not None and self._closing is None:
+            self._upkeep.add(source, group, topic)
+
     async def _probe_inbox(self, spec: ConsumerSpec) -> None:
         source: Source | None = spec.source
         if source is not None and source.gives_sessions:

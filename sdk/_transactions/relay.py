@@ -19,6 +19,7 @@ import logging
 import secrets
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Protocol
 
 from tallymq._base.records import is_relayed, message_id_bytes, queue_of_key, relayed
@@ -44,6 +45,7 @@ from tallymq.exceptions import (
     UnknownTransaction,
 )
 from tallymq.proto import admin_pb2
+from tallymq.proto.refusals import Error
 from tallymq.types import jitter
 
 log = logging.getLogger("tallymq")
@@ -115,6 +117,8 @@ class Relay:
         """Skipped topics, each with the loop time at which it is tried again."""
         self._left_until: dict[str, float] = {}
         """Topics with transactions that this client may not decide, each with the loop time until which others may."""
+        self._created: set[str] = set()
+        """Topics that exist now, and may have rows that were rejected before they did."""
         self._idle_s = 0.0
         """The current poll interval. It doubles while there is nothing to do."""
         self._is_primary = engine.settings.mode == "outbox"
@@ -137,6 +141,17 @@ class Relay:
         """Poll now: this client has written rows."""
         self._has_written = True
         self._wake.set()
+
+    def retry_topic(self, topic: str) -> None:
+        """Ship the rows that were rejected because this topic did not exist yet."""
+
+        def note() -> None:
+            self._created.add(topic)
+            self._wake.set()
+
+        note()
+        # Another relay may have looked for the topic just before it was created, and reject its rows only now.
+        self._engine.loop.call_later(STORE_S, note)
 
     @property
     def is_woken(self) -> bool:
@@ -228,6 +243,10 @@ class Relay:
 
     async def step(self) -> bool:
         """Do one round of work and return whether to continue at once. Raises TallyError or a driver error."""
+        for topic in list(self._created):
+            retry = partial(rows.retry_topic, group=self._outbox.group, topic=topic, reason=Error.UNKNOWN_TOPIC.name)
+            await self._checker.run_in_time(retry)
+            self._created.discard(topic)
         kept, self._kept, self._is_held_elsewhere = self._kept, None, False
         if kept is not None and self._linger_s and self._engine.loop.time() < kept.until:
             found = await self._checker.run_in_time(lambda dialect: rows.unshipped(dialect, self._outbox.group))

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from tallymq import exceptions
+from tallymq._runtime import flows
 from tallymq.client import Tally
 from tallymq.exceptions import OutcomeUnknown, Refused, TallyError, Unavailable, UnknownTopic
 
@@ -46,10 +47,11 @@ class Topics:
             log.log(
                 logging.DEBUG if error.name == "TOPIC_EXISTS" else logging.INFO, "Not creating %s: %s", topic, error
             )
+        self._client()._drive(flows.topic_exists(topic))
         self._known.add(topic)
 
     def ensure_for_outbox(self, topic: str, *, is_broadcast: bool) -> None:
-        """Like `ensure`, but an outage is no error. The topic exists unless the queue has never been used."""
+        """Like `ensure`, but an outage is no error. The first `ensure` after it has the waiting rows shipped."""
         if topic not in self._known and time.monotonic() >= self._next_try.get(topic, 0):
             self._next_try[topic] = time.monotonic() + OUTBOX_RETRY_S
             with suppress(TallyError):

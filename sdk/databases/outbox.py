@@ -411,6 +411,15 @@ def set_topic_aside(dialect: str, group: str, topic: str, reason: str) -> Genera
         count += len(numbers)
 
 
+def retry_topic(dialect: str, group: str, topic: str, reason: str) -> Plain:
+    """Let a topic's rows that were rejected for this reason be tried again. It takes no lock if there are none."""
+    rejected, parameters = "producer_group = ? AND topic = ? AND refusal = ?", [group, topic, reason]
+    if (yield Statement(f"SELECT 1 FROM tallymq_outbox WHERE {rejected} LIMIT 1", parameters)).rows:  # noqa: S608 - a constant
+        yield from begin(dialect)
+        yield Statement(f"UPDATE tallymq_outbox SET refusal = NULL WHERE {rejected}", parameters)  # noqa: S608 - a constant
+        yield Statement("COMMIT")
+
+
 def probe_outbox(dialect: str, group: str) -> Plain:
     """Query the tables, so that a missing one raises. Also adopt rows that older clients left with a NULL `txn_id`."""
     yield Statement("SELECT token FROM tallymq_relay WHERE producer_group = ?", [""])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 
+from tallymq._runtime import flows
 from tallymq.client import Tally
 from tallymq.exceptions import Refused, TallyError, UnknownTopic
 
@@ -16,6 +17,7 @@ def create_topic(client: Tally, topic: str, timeout_s: float | None = None) -> N
             client.admin.describe_topic(topic, timeout_s=timeout_s)
         except UnknownTopic:
             client.admin.create_topic(topic, priority=True, timeout_s=timeout_s)
+        client._drive(flows.topic_exists(topic))
 
 
 @functools.lru_cache(maxsize=1_024)

@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 from django.core import checks
 from django.core.management import CommandError, call_command
-from django.db import transaction
+from django.db import connections, transaction
 from django.test.utils import modify_settings, override_settings
 from django.utils import timezone
 
@@ -244,3 +244,17 @@ def test_the_worker_rejects_an_unknown_queue_and_the_migration_is_complete(shop:
     with pytest.raises(CommandError, match="has the queue 'male'"):
         call_command("tallymq_worker", queue=["male"])
     call_command("makemigrations", "tallymq_tasks", check=True, dry_run=True, verbosity=0)
+
+
+@pytest.mark.parametrize("mode", ["outbox"])
+def test_a_task_that_was_committed_before_its_topic_existed_runs_when_a_worker_starts(shop: Shop, monkeypatch) -> None:
+    def refusals() -> list[tuple[str]]:
+        with connections[shop.alias].cursor() as cursor:
+            cursor.execute("SELECT refusal FROM tallymq_outbox")
+            return cursor.fetchall()
+
+    monkeypatch.setattr("tallymq.django.tasks.backend.create_on_first_use", lambda _client, _topic: None)
+    early = shop.jobs.echo.enqueue("early")
+    wait_for("the rejection", lambda: refusals() == [("UNKNOWN_TOPIC",)])
+    shop.work()
+    wait_for("the task ran", lambda: shop.advance(0, early) == ["SUCCESSFUL"])
