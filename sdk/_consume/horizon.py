@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from datetime import datetime
+from typing import Protocol
 
 from tallymq._consume.key_locks import SplitBatch
 from tallymq.databases import pruning
 from tallymq.databases.steps import Plain, now_ms
-from tallymq.types import Message, Reject
+from tallymq.types import Reject
 
 log = logging.getLogger("tallymq")
 
@@ -22,6 +24,19 @@ class Pruned(Reject):
     """The inbox cannot tell whether the message was handled. It becomes a dead letter."""
 
 
+class Delivered(Protocol):
+    """What the check reads of a `Message`."""
+
+    @property
+    def id(self) -> str: ...
+    @property
+    def queue(self) -> int: ...
+    @property
+    def visible_time(self) -> datetime: ...
+    @property
+    def replay_epoch(self) -> int: ...
+
+
 class Horizon:
     """One worker's view of how far the inbox of its group and topic was pruned."""
 
@@ -31,7 +46,7 @@ class Horizon:
         self._before_ms: dict[int, int] = {}
         self._read_ms = self._warned_ms = 0
 
-    def check(self, dialect: str, messages: Sequence[Message], claimed_ms: int) -> Plain:
+    def check(self, dialect: str, messages: Sequence[Delivered], claimed_ms: int) -> Plain:
         """Run after a claim that began at `claimed_ms` and found no rows. Raises Pruned, or SplitBatch for a batch."""
         for message in messages:
             # A replay epoch is the time of its reset, and has rows of its own.
@@ -47,7 +62,7 @@ class Horizon:
                 self._warn(message, claimed_ms)
                 raise Pruned(REASON)
 
-    def _warn(self, message: Message, time_ms: int) -> None:
+    def _warn(self, message: Delivered, time_ms: int) -> None:
         if time_ms >= self._warned_ms + WARN_MS:
             self._warned_ms = time_ms
             log.warning(

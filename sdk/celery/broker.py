@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from celery._state import get_current_worker_task
 
+from tallymq._runtime import flows
 from tallymq.celery import payloads
 from tallymq.celery.background import Background
 from tallymq.celery.mailboxes import Mailboxes
@@ -60,9 +61,11 @@ class Broker:
         options, topic = self.options, self.options.topic_of_queue(queue)
         self.topics.forget(topic)
         self.topics.ensure(topic, is_broadcast=False)
-        return self.client().receive(
-            topic, group=options.namespace, retry=options.retry, lease_s=options.lease_s, hold_s=None
-        )
+        client, group = self.client(), options.namespace
+        receiver = client.receive(topic, group=group, retry=options.retry, lease_s=options.lease_s, hold_s=None)
+        if options.transactional is not None:
+            client._drive(flows.on_engine(lambda runtime: runtime.keep_inbox(group, topic)))
+        return receiver
 
     def _read(self, exchange: str, tag: str | None) -> Receiver:
         topic = self.options.topic_of_exchange(exchange)

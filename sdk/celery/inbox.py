@@ -4,20 +4,26 @@ from __future__ import annotations
 
 import hashlib
 import logging
+from collections.abc import Callable
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 from celery import Task, states
 from celery.backends.base import DisabledBackend
-from celery.exceptions import Ignore
+from celery.exceptions import Ignore, Reject, Retry
 
-from tallymq.celery.options import options_of
-from tallymq.celery.subscriptions import PLACE
+from tallymq._consume.horizon import Horizon, Pruned
+from tallymq.celery.options import Database, options_of
+from tallymq.celery.payloads import PLACE, Place
 from tallymq.databases import steps
 from tallymq.databases.adapter import adapter_of, drive
 from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")
+
+SAVED = "SAVED"
+"""The state of a saved result. Backends never overwrite SUCCESS, but the attempt that commits must replace it."""
 
 _db: ContextVar[Any] = ContextVar("tallymq inbox", default=None)
 
@@ -47,50 +53,110 @@ class InboxTask(Task):  # type: ignore[misc]
 
     def __call__(self, *arguments: object, **named: object) -> object:
         """Run the task in a transaction. A task that another calls as a function shares that one's."""
+        call = partial(super().__call__, *arguments, **named)
         if self.db is not None:
-            return super().__call__(*arguments, **named)
+            return call()
         options = options_of(self.app.conf.broker_transport_options)
-        if options.transactional is None:
+        if (database := options.transactional) is None:
             raise ConfigurationError(f'{self.name} is an InboxTask, which needs the transport option "transactional".')
-        with options.transactional.transaction() as db:
-            token = _db.set(db)
-            try:
-                result = self._run_once(db, options.namespace, arguments, named)
-            finally:
-                _db.reset(token)
-        if isinstance(result, _Ignored):
-            raise result.error
-        return result
-
-    def _run_once(self, db: object, group: str, arguments: tuple[object, ...], named: dict[str, object]) -> object:
-        request, adapter, claimed_ms, key = self.request, adapter_of(db), steps.now_ms(), ""
         # A direct call, an eager one and a broadcast have no place, and are never repeated.
-        if (place := (request.properties or {}).get(PLACE)) is not None:
-            topic, queue, offset, replay_epoch = place
-            # Not the message's id: Celery sends the next task of a chain again when it repeats the one before.
-            identity = f"{self.name} {request.id} {request.get('replaced_task_nesting', 0)} {replay_epoch}"
-            key = hashlib.sha256(identity.encode()).hexdigest()[:32]
-            if not drive(adapter, db, steps.claim(adapter.dialect, [(group, key, topic, queue, offset)], claimed_ms)):
-                log.info("Task %s[%s] has been applied before, and does not run again", self.name, request.id)
-                return _Ignored(Ignore()) if self._has_result() else None
+        place = (self.request.properties or {}).get(PLACE)
+        claim = None if place is None else _Claim(self, options.namespace, Place(*place))
         try:
-            result = super().__call__(*arguments, **named)
-        except Ignore as error:
-            # No failure: `replace()` ends this way.
-            result = _Ignored(error)
-        if key and not drive(adapter, db, steps.is_claimed(group, key, claimed_ms)):
-            raise ConfigurationError(f"{self.name} returned, but its transaction was rolled back.")
+            with database.transaction() as db:
+                token = _db.set(db)
+                try:
+                    result = _outcome_of(call) if claim is None else claim.run_once(db, call)
+                finally:
+                    _db.reset(token)
+        except Retry:
+            if claim is not None:
+                claim.note_retry(database)
+            raise
+        if isinstance(result, Ignore):
+            raise result
         return result
 
-    def _has_result(self) -> bool:
-        """Return whether an earlier run stored its result. Celery does that after it has sent the callbacks."""
-        if isinstance(self.backend, DisabledBackend) or not self.backend.persistent:
-            return False
-        return bool(self.backend.get_state(self.request.id) == states.SUCCESS)
+
+def _outcome_of(call: Callable[[], object]) -> object:
+    """Return a task's result, or the `Ignore` to raise after the commit. That is no failure: `replace()` ends so."""
+    try:
+        return call()
+    except Ignore as error:
+        return error
 
 
-class _Ignored:
-    """An `Ignore` to raise after the commit."""
+class _Claim:
+    """The two inbox rows of one delivery.
 
-    def __init__(self, error: Ignore) -> None:
-        self.error = error
+    The task's row decides whether it runs, because Celery sends the next task of a chain again, as a new message, when
+    it repeats the one before. The message's row is the one that reconciliation and pruning look for.
+    """
+
+    def __init__(self, task: Task, group: str, place: Place) -> None:
+        self._task, self._group, self._place = task, group, place
+        request = task.request
+        identity = f"{task.name} {request.id} {request.get('replaced_task_nesting', 0)} {place.replay_epoch}"
+        self._key = hashlib.sha256(identity.encode()).hexdigest()[:32]
+        self._claimed_ms = steps.now_ms()
+
+    def run_once(self, db: object, call: Callable[[], object]) -> object:
+        """Return the outcome of the call, or of the earlier one that has committed."""
+        adapter, task = adapter_of(db), self._task
+        is_new_message, is_new_task = self._insert(db, self._place.inbox_id), self._insert(db, self._key)
+        if not is_new_task:
+            log.info("Task %s[%s] has been applied before, and does not run again", task.name, task.request.id)
+            return self._earlier_outcome()
+        if not is_new_message:
+            # It has sent its retry, which must still run.
+            drive(adapter, db, steps.unclaim(self._group, [self._key], self._claimed_ms))
+            return Ignore()
+        horizon = Horizon(self._group, self._place.topic)
+        try:
+            drive(adapter, db, horizon.check(adapter.dialect, [self._place], self._claimed_ms))
+        except Pruned as error:
+            raise Reject(str(error), requeue=False) from None
+        outcome = _outcome_of(call)
+        if not drive(adapter, db, steps.is_claimed(self._group, self._key, self._claimed_ms)):
+            raise ConfigurationError(f"{task.name} returned, but its transaction was rolled back.")
+        # A result backend in the same SQLite file would wait for this transaction's lock.
+        if not (adapter.dialect == "sqlite" and str(getattr(task.backend, "url", "")).startswith("sqlite")):
+            self._save(outcome)
+        return outcome
+
+    def note_retry(self, database: Database) -> None:
+        """Record that the message is finished, although its transaction was rolled back: the retry replaces it."""
+        try:
+            with database.transaction() as db:
+                self._insert(db, self._place.inbox_id)
+        except Exception as error:  # noqa: BLE001 - the retry is sent, often because the database is down
+            log.info("The retry of message %s is not noted in the inbox: %s", self._place.id, type(error).__name__)
+
+    def _insert(self, db: object, name: str) -> bool:
+        adapter, place = adapter_of(db), self._place
+        row = (self._group, name, place.topic, place.queue, place.offset)
+        return bool(drive(adapter, db, steps.claim(adapter.dialect, [row], self._claimed_ms)))
+
+    @property
+    def _keeps_results(self) -> bool:
+        backend = self._task.backend
+        return not isinstance(backend, DisabledBackend) and bool(backend.persistent)
+
+    def _save(self, outcome: object) -> None:
+        """Keep the outcome before the commit, for the delivery after a crash. The claim keeps other deliveries out."""
+        task, request = self._task, self._task.request
+        is_passed_on = request.chain or request.callbacks or request.chord
+        if outcome is None or not self._keeps_results or (task.ignore_result and not is_passed_on):
+            return
+        value, state = (None, states.IGNORED) if isinstance(outcome, Ignore) else (outcome, SAVED)
+        task.backend.store_result(self._key, value, state)
+
+    def _earlier_outcome(self) -> object:
+        if not self._keeps_results:
+            return None
+        backend = self._task.backend
+        # Celery stores the result after it has sent the callbacks, so nothing is left to do then.
+        if backend.get_state(self._task.request.id) == states.SUCCESS:
+            return Ignore()
+        saved = backend.get_task_meta(self._key)
+        return Ignore() if saved["status"] == states.IGNORED else saved["result"]

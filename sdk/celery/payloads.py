@@ -11,13 +11,15 @@ from celery.utils.time import maybe_iso8601, maybe_make_aware
 from kombu.utils import json
 
 from tallymq.exceptions import DecodeError
-from tallymq.types import MessageOptions
+from tallymq.types import Message, MessageOptions
 
 Payload = dict[str, Any]
 """`body`, `content-type`, `content-encoding`, `headers` and `properties`."""
 
 Outcome = Literal["ack", "requeue", "reject", "release"]
 
+PLACE = "tallymq"
+"""The property of a received message that holds its `Place`, as a list."""
 PRIORITY_MAX = 9
 DELAY_MAX = timedelta(days=365)
 """Within the service's limit. The worker waits for the rest of a longer delay."""
@@ -28,6 +30,29 @@ class Delivery(NamedTuple):
 
     payload: Payload
     settle: Callable[[Outcome], None]
+
+
+class Place(NamedTuple):
+    """What the inbox needs of a stored message, in values that Celery can pass to a pool process."""
+
+    id: str
+    inbox_id: str
+    topic: str
+    queue: int
+    offset: int
+    replay_epoch: int
+    visible_s: float
+
+    @classmethod
+    def of(cls, message: Message) -> Place:
+        """Return a message's place."""
+        position = (message.topic, message.queue, message.offset)
+        return cls(message.id, message.inbox_id, *position, message.replay_epoch, message.visible_time.timestamp())
+
+    @property
+    def visible_time(self) -> datetime:
+        """When it became visible."""
+        return datetime.fromtimestamp(self.visible_s, UTC)
 
 
 def encode(payload: Payload) -> bytes:

@@ -9,13 +9,10 @@ from contextlib import suppress
 from functools import partial
 
 from tallymq.celery import payloads
-from tallymq.celery.payloads import Delivery, Outcome
+from tallymq.celery.payloads import PLACE, Delivery, Outcome, Place
 from tallymq.celery.window import ENTER_S_MAX, Window
 from tallymq.exceptions import ClosedError, DecodeError
 from tallymq.receiving import ReceivedMessage, Receiver
-
-PLACE = "tallymq"
-"""The property of a received message that says where it is stored."""
 
 
 class Subscription:
@@ -80,7 +77,7 @@ class Subscription:
             return
         properties = payload["properties"]
         properties["delivery_info"]["redelivered"] = message.is_suspect or message.attempt > 1
-        properties[PLACE] = [message.topic, message.queue, message.offset, message.replay_epoch]
+        properties[PLACE] = list(Place.of(message))
         self._offer(Delivery(payload, partial(self._settle, message, key)))
 
     def _offer(self, delivery: Delivery) -> None:

@@ -2,23 +2,38 @@
 
 import asyncio
 import contextvars
+import gc
 from contextlib import suppress
 
 import pytest
-from celery import Celery
+from celery import Celery, states
 from celery.app.trace import build_tracer
-from sqlalchemy import create_engine, event, text
+from sqlalchemy import create_engine, event, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from sqlalchemy.orm import sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
 from tallymq import Tally
+from tallymq._inbox import upkeep
 from tallymq.celery import InboxTask, topics
 from tallymq.celery.sqlalchemy import Sessions
+from tallymq.memory import Broker
 from tests.sdk.celery.test_transport import consume
 from tests.sdk.conftest import ask, balance
+from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
 from tests.support.ports import free_port
+from tests.support.waiting import wait_for
 
 DEBIT = text("UPDATE account SET balance = balance - 1")
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    paid: Mapped[bool] = mapped_column(default=False)
 
 
 class Shop:
@@ -39,7 +54,26 @@ class Shop:
         """Run a task as a worker's pool does."""
         task, (arguments, named, _) = self.app.tasks[message.headers["task"]], message.decode()
         request = {**message.headers, "properties": message.properties, "delivery_info": message.delivery_info}
-        build_tracer(task.name, task, app=self.app)(request["id"], arguments, named, request)
+        return build_tracer(task.name, task, app=self.app)(request["id"], arguments, named, request)
+
+    def debit(self):
+        """Return an InboxTask that returns the balance, after as many retries as it is told."""
+
+        @self.app.task(base=InboxTask, bind=True, name="debit", shared=False)
+        def debit(task, retries=0):
+            task.db.execute(DEBIT)
+            if task.request.retries < retries:
+                raise task.retry(countdown=0)
+            return task.db.scalar(text("SELECT balance FROM account"))
+
+        return debit
+
+    def finish(self, count):
+        """Run and acknowledge this many messages, and return the last."""
+        for _ in range(count):
+            self.run(message := self.take())
+            message.ack()
+        return message
 
 
 @pytest.fixture(params=["half", "outbox"])
@@ -51,6 +85,7 @@ def tally(request, place, path):
 @pytest.fixture
 def shop(place, tally, path):
     engine = create_engine(f"sqlite:///{path}")
+    Base.metadata.create_all(engine)
     made = Shop(place, tally, sessionmaker(engine))
     with made.app, made.connection:
         yield made
@@ -75,11 +110,43 @@ def test_a_task_is_sent_if_and_only_if_its_session_commits(shop):
 def test_a_task_after_the_commit_is_sent_at_once(shop):
     with shop.sessions() as session:
         event.listen(session, "after_commit", lambda _session: shop.app.send_task("from a listener"))
-        session.execute(DEBIT)
+        session.add(order := Order())
         session.commit()
-        session.execute(text("SELECT balance FROM account"))
-        shop.app.send_task("after a read")
-    assert shop.sent() == ["after a read", "from a listener"]
+        shop.app.send_task("after a reload", [order.id])
+        assert sorted(shop.take().headers["task"] for _ in range(2)) == ["after a reload", "from a listener"]
+
+
+def test_a_task_after_a_read_waits_for_what_its_transaction_does_next(shop, caplog):
+    with shop.sessions.begin() as session:
+        session.add(Order())
+    for name, *steps in [
+        ("committed", lambda: session.execute(DEBIT), lambda: session.commit()),
+        ("committed without a write", lambda: session.commit()),
+        ("only read",),
+        ("rolled back", lambda: session.execute(DEBIT), lambda: session.rollback()),
+        ("rolled back without a write", lambda: session.rollback()),
+        ("written and closed", lambda: session.execute(DEBIT)),
+        ("changed and closed", lambda: setattr(order, "paid", True)),  # noqa: B023 - the latest is meant
+        ("added and closed", lambda: session.add(Order())),
+    ]:
+        with shop.sessions() as session:
+            order = session.scalars(select(Order)).one()
+            shop.app.send_task(name)
+            for step in steps:
+                step()
+    assert shop.sent() == ["committed", "committed without a write", "only read"]
+    assert "not sent" not in caplog.text
+
+
+def test_the_tasks_of_a_session_that_is_never_closed_are_reported(shop, caplog):
+    def forget_to_close():
+        session = shop.sessions()
+        session.scalars(select(Order)).all()
+        shop.app.send_task("forgotten")
+
+    contextvars.copy_context().run(forget_to_close)
+    gc.collect()
+    assert "1 tasks were not sent" in caplog.text
 
 
 def test_a_session_that_was_begun_in_another_context_carries_tasks_once_it_is_used(shop):
@@ -122,6 +189,60 @@ def test_an_inbox_task_takes_effect_once_and_its_retry_survives_the_rollback(sho
     shop.run(retried)
     shop.run(retried)
     assert (balance(path), shop.sent()) == (999, ["receipt"])
+
+
+def test_reconciliation_finds_exactly_the_inbox_tasks_that_were_lost(shop, tally, place, path):
+    def reconcile(**options):
+        wait_for("the acknowledgements", lambda: not tally.admin.describe_group("celery").lag)
+        return tally.admin.reconcile("celery", "celery.celery", inbox=f"sqlite:///{path}", **options)
+
+    debit = shop.debit()
+    debit.apply_async([1], task_id="sent twice")
+    shop.finish(2)
+    debit.apply_async(task_id="sent twice")
+    shop.finish(1)
+    assert (reconcile().checked, reconcile().lost, balance(path)) == (3, 0, 999)
+    with shop.sessions.begin() as session:
+        session.execute(text("DELETE FROM tallymq_inbox"))
+    assert reconcile(repair=True).repaired == 3
+    wait_for("the repair", lambda: shop.finish(1) and balance(path) == 998)
+
+
+@pytest.mark.usefixtures("no_waiting")
+def test_a_worker_prunes_the_inbox_and_a_task_from_before_that_does_not_run_again(place, path, monkeypatch):
+    monkeypatch.setattr(upkeep, "RETRY_S_MAX", 0.02)
+    monkeypatch.setattr(upkeep, "PASS_MS_MIN", 1)
+    engine = create_engine(f"sqlite:///{path}")
+    with Tally(place.url, group="shop", checker=engine, inbox_keep="1ms") as tally:
+        shop = Shop(place, tally, sessionmaker(engine))
+        with shop.app, shop.connection:
+            shop.debit().delay()
+            message = shop.finish(1)
+            wait_for("the rows to go", lambda: not ask(path, "SELECT 1 FROM tallymq_inbox"))
+            assert (shop.run(message).info.state, balance(path)) == (states.REJECTED, 999)
+    engine.dispose()
+
+
+def test_an_inbox_task_keeps_its_result_when_the_worker_dies_after_the_commit(shop, path):
+    shop.app.conf.result_backend = "cache+memory://"
+    result = shop.debit().delay()
+    message = shop.finish(1)
+    shop.app.backend.forget(result.id)
+    shop.run(message)
+    assert (result.state, result.result, balance(path)) == (states.SUCCESS, 999, 999)
+
+
+def test_a_task_that_was_committed_before_its_queue_existed_is_sent_when_a_worker_starts(path, monkeypatch):
+    monkeypatch.setattr(topics.Topics, "ensure_for_outbox", lambda *_arguments, **_options: None)
+    engine = create_engine(f"sqlite:///{path}")
+    with Broker(make_topics=False) as place, Tally(place.url, group="shop", checker=engine, mode="outbox") as tally:
+        shop = Shop(place, tally, sessionmaker(engine))
+        with shop.app, shop.connection:
+            with shop.sessions.begin():
+                shop.app.send_task("early", queue="new")
+            wait_for("the rejection", lambda: ask(path, "SELECT refusal FROM tallymq_outbox") == [("UNKNOWN_TOPIC",)])
+            assert consume(shop.connection, "new")().headers["task"] == "early"
+    engine.dispose()
 
 
 def test_with_an_outbox_a_task_is_committed_during_an_outage(path, monkeypatch):
