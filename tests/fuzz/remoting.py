@@ -3,14 +3,15 @@
 import zlib
 from contextlib import suppress
 
-from tallymq.proto import messaging_pb2
+from tallymq.proto import frames_pb2
+from tallymq.proto.broker_logic.model import Delivered
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.simple.records import encode_records, stored_message
+from tallymq.service.core.simple.records import encode_records
 from tallymq.service.features.remoting.front import incoming
 from tallymq.service.features.remoting.front.codes import Code, Rejected
 from tallymq.service.features.remoting.front.frames import BINARY, JSON, Decoder, Frame, Violation, encode
 from tallymq.service.features.remoting.front.names import topic_name
-from tallymq.service.features.remoting.front.outgoing import Where, encode_half
+from tallymq.service.features.remoting.front.outgoing import Where, encode_delivery
 from tallymq.service.features.remoting.front.signatures import signed_content
 from tallymq.txn.model.answers import TopicInfo
 from tests.service.features.remoting.raw import batch_of, properties_text, stored_in
@@ -38,8 +39,9 @@ def read_frames(data: bytes) -> None:
 def _deliver(sent: incoming.Sent, name: str) -> None:
     topic = TopicInfo(name, 1, (0, 0), 0, 0, False, 0, False, ordered_by_key=True)
     (record,) = encode_records([incoming.message_of(sent, incoming.Origin(topic, 1, "::1", 0, NOW_MS))], NOW_MS)
-    stored = stored_message("id", name, messaging_pb2.Record.FromString(record))
-    (found,) = stored_in(encode_half(stored, Where(name.encode(), bytes(8)), NOW_MS, {}))
+    records = frames_pb2.RawRecordBatch(records=[record]).SerializeToString()
+    delivered = Delivered(name, 1, 0, 1, 1, 0, 0, 1, 1, (), 0, NOW_MS, 0, records, False, False, False)
+    (found,) = stored_in(b"".join(encode_delivery(delivered, Where(name.encode(), bytes(8)))))
     assert (found.body, found.flag) == (sent.body, sent.flag)
 
 

@@ -249,16 +249,15 @@ def test_a_tenant_signs_its_requests_over_tls_to_a_gateway(tmp_path, language):
         command_line(cluster, "auth", "enable")
         signed = {"endpoints": address, "tls": True, "namespace": "acme", "key_id": key["key_id"]}
         java = stack.enter_context(Driver(language, tmp_path, secret=key["secret"], **signed))
-        java("producer", name="producer", group="shop")
+        java("producer", name="producer", group="shop", topic="orders")
         bodies = [secrets.token_hex(1_000_000), "commit silent", "flaky"]
         for body in bodies:
             java("send", name="producer", topic="orders", body=body, mode="transaction" if "commit" in body else "")
         java("push", name="push", topic="orders", group="readers")
         assert sorted(java.next("pushed", "orders")["body"] for _ in range(4)) == sorted([*bodies, "flaky"])
         forger = stack.enter_context(Driver(language, tmp_path, secret=key["secret"][::-1], **signed))
-        forger("producer", name="producer", group="shop")
-        with pytest.raises(ClientError, match="No route info"):
-            forger("send", name="producer", topic="orders", body="forged")
+        with pytest.raises(ClientError, match="UNAUTHENTICATED"):
+            forger("producer", name="producer", group="shop", topic="orders")
 
 
 @pytest.mark.soak

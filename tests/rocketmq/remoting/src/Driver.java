@@ -113,6 +113,10 @@ public class Driver {
           }
         });
     producer.start();
+    if (command.topic != null) {
+      // A send waits for at most 3 s for its route, which a JVM that is still loading classes can exceed.
+      producer.fetchPublishMessageQueues(command.topic);
+    }
     return producer;
   }
 
