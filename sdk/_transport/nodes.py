@@ -11,6 +11,7 @@ from tallymq._base.tasks import stop_tasks
 from tallymq._transport.channel import BROKEN, DENIED, CredentialReplaced, Unreachable
 from tallymq._transport.routes import FRESH_S, Routes
 from tallymq.exceptions import Refused, TallyError
+from tallymq.proto.refusals import Error
 from tallymq.types import jitter
 
 log = logging.getLogger("tallymq")
@@ -121,10 +122,10 @@ class PerNode:
             retry += 1
 
     def _check_rejected(self, error: BaseException) -> None:
-        """Report a rejected credential or a missing grant. Retries continue, because either may yet be put right."""
-        if not isinstance(error, TallyError) or error.name not in DENIED:
+        """Report a rejected credential, a missing grant or a group in other use. Each may pass, so retries continue."""
+        if not isinstance(error, TallyError) or error.name not in (*DENIED, Error.CONSUMER_KIND_CONFLICT):
             return
-        if self._on_rejected is not None:
+        if self._on_rejected is not None and error.name in DENIED:
             self._on_rejected(error)
         if (now := asyncio.get_running_loop().time()) >= self._rejected_warn_time:
             self._rejected_warn_time = now + WARN_EVERY_S

@@ -72,6 +72,10 @@ class Consumers:
             return len(self._subscriptions)
         return sum(each.member.group == group for each in self._subscriptions) + self.watches.count(group)
 
+    def is_subscribed(self, group: str, topic: str) -> bool:
+        """Return whether a group has a subscription to a topic on this node."""
+        return any(each.member.group == group and each.member.topic == topic for each in self._subscriptions)
+
     @asynccontextmanager
     async def subscribe(self, options: ConsumerOptions, sink: Sink) -> AsyncIterator[Subscription]:
         """Lease messages into `sink` until the block ends, then release those that were not sent. Raises Refused."""

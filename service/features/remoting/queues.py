@@ -52,6 +52,7 @@ class Queues:
         self._cluster = cluster
         self._watches = consumers.watches
         self._presence = consumers.presence
+        self._is_subscribed = consumers.is_subscribed
         self._pacing = pacing
         self._traffic = traffic
         self._metrics = metrics
@@ -176,6 +177,10 @@ class Queues:
 
     async def _require(self, led: Shard, command: CommitOffset | SendBack | LockQueue) -> None:
         check_name(command.group, "consumer_group")
+        at = command.group, command.topic, command.topic_id, command.queue
+        if not offsets.excludes_leases(led.view, *at, led.clock_ms) and self._is_subscribed(*at[:2]):
+            # An open subscription could not be told why it gets nothing more.
+            raise Refused(Error.CONSUMER_KIND_CONFLICT, f"another client of group {command.group} is subscribed")
         await require_version(self._cluster, led, MACHINE_VERSION_12)
         await ensure_on_shard(self._cluster, led, command.group)
         result = await self._cluster.ask(led, command)

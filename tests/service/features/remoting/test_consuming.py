@@ -6,6 +6,7 @@ import time
 import pytest
 import zstandard
 
+from tallymq import AsyncTally
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.resets import ResetRequest
@@ -206,6 +207,19 @@ async def test_a_group_consumes_by_offsets_or_by_leases_and_the_other_kind_is_to
     assert await simple.receive(SYSTEM, "orders", "leasing", wait_ms=20_000)
     await client.beat("leasing")
     assert "has unfinished leases" in (await client.pull(group="leasing")).remark
+
+
+async def test_an_idle_subscription_of_the_sdk_keeps_its_group(node, client, caplog):
+    async with AsyncTally(f"tally://{node.node.address}") as tally:
+        await tally.admin.create_topic("idle", queues=1)
+        async with tally.receive("idle", group="readers"):
+            await until(lambda: node.node.parts.consumers.is_subscribed("readers", "idle"))
+            await client.beat(topic="idle")
+            assert "is subscribed" in (await client.pull(topic="idle")).remark
+        await until(lambda: not node.node.parts.consumers.count())
+        assert (await client.pull(topic="idle")).code == Reply.NOTHING_NEW
+        async with tally.receive("idle", group="readers"):
+            await until(lambda: "consumes idle by offsets" in caplog.text)
 
 
 async def test_members_are_told_who_joins_and_leaves_on_any_server(node, connect, monkeypatch):
