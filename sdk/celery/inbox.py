@@ -73,6 +73,11 @@ class InboxTask(Task):  # type: ignore[misc]
             if claim is not None:
                 claim.note_retry(database)
             raise
+        except Exception as error:
+            if claim is None or claim.has_called or isinstance(error, Reject | ConfigurationError):
+                raise
+            # The task's own retries cannot apply, since it has not started.
+            raise Reject(error, requeue=True) from error
         if isinstance(result, Ignore):
             raise result
         return result
@@ -99,6 +104,7 @@ class _Claim:
         identity = f"{task.name} {request.id} {request.get('replaced_task_nesting', 0)} {place.replay_epoch}"
         self._key = hashlib.sha256(identity.encode()).hexdigest()[:32]
         self._claimed_ms = steps.now_ms()
+        self.has_called = False
 
     def run_once(self, db: object, call: Callable[[], object]) -> object:
         """Return the outcome of the call, or of the earlier one that has committed."""
@@ -116,6 +122,7 @@ class _Claim:
             drive(adapter, db, horizon.check(adapter.dialect, [self._place], self._claimed_ms))
         except Pruned as error:
             raise Reject(str(error), requeue=False) from None
+        self.has_called = True
         outcome = _outcome_of(call)
         if not drive(adapter, db, steps.is_claimed(self._group, self._key, self._claimed_ms)):
             raise ConfigurationError(f"{task.name} returned, but its transaction was rolled back.")

@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import gc
+import sqlite3
 from contextlib import suppress
 
 import pytest
@@ -221,6 +222,19 @@ def test_a_worker_prunes_the_inbox_and_a_task_from_before_that_does_not_run_agai
             wait_for("the rows to go", lambda: not ask(path, "SELECT 1 FROM tallymq_inbox"))
             assert (shop.run(message).info.state, balance(path)) == (states.REJECTED, 999)
     engine.dispose()
+
+
+def test_an_inbox_task_that_cannot_reach_its_database_is_delivered_again(shop, path):
+    def fail(*_arguments):
+        raise sqlite3.OperationalError("disk I/O error")
+
+    shop.debit().delay()
+    message = shop.take()
+    event.listen(shop.sessions.kw["bind"], "before_cursor_execute", fail, once=True)
+    outcome = shop.run(message).info
+    assert (outcome.state, outcome.retval.requeue, balance(path)) == (states.REJECTED, True, 1_000)
+    shop.run(message)
+    assert balance(path) == 999
 
 
 def test_an_inbox_task_keeps_its_result_when_the_worker_dies_after_the_commit(shop, path):
