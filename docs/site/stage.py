@@ -136,4 +136,4 @@ def stage(source: Path) -> None:
 
 
 if __name__ == "__main__":
-    stage(Path(sys.argv[1]))
+    stage(ROOT / "build" / "docs" / "source")
