@@ -8,8 +8,10 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from tallymq.service.core.access import Principal
+from tallymq.service.core.policy import tenant_of
 from tallymq.service.features.remoting.front.client import Client
 from tallymq.service.features.remoting.front.codes import Rejected, Reply
+from tallymq.service.features.remoting.front.frames import GO
 from tallymq.service.features.remoting.front.incoming import number_of
 from tallymq.service.features.remoting.front.names import group_name, topic_name
 
@@ -53,6 +55,12 @@ class Call(NamedTuple):
     def group(self, given: str) -> str:
         """Return the name of a group that this request names."""
         return group_name(given, self.fields.get("ns", ""))
+
+    def producer_group(self, given: str) -> str:
+        """Like `group`. Go's client gives a producer group no namespace, so it gets that of the caller's tenant."""
+        if self.language == GO:
+            return group_name(given, tenant_of(self.principal.name))
+        return self.group(given)
 
     def json(self, kind: type[_Body]) -> _Body:
         """Return the body."""

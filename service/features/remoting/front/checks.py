@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 from typing import NamedTuple
@@ -16,6 +17,7 @@ from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.remoting.front.call import Call
 from tallymq.service.features.remoting.front.client import Client
 from tallymq.service.features.remoting.front.codes import Code
+from tallymq.service.features.remoting.front.frames import GO
 from tallymq.service.features.remoting.front.names import beside
 from tallymq.service.features.remoting.front.outgoing import Where, encode_half, offset_id
 from tallymq.service.fronts.rocketmq.messages import ID
@@ -25,6 +27,8 @@ GROUPS_MAX = 256
 REOPEN_S = 1.0
 DENIED_S = 300.0
 """The pause after a denial. Every producer names a group, although most send no transactions and have no grant."""
+
+_Ask = Callable[[TransactionCheck], None]
 
 
 class _Session(NamedTuple):
@@ -44,7 +48,7 @@ class Checks:
 
     def open(self, call: Call, given: str, *, has_prepared: bool = False) -> None:
         """Send a client the checks of a group, unless it gets them already or a limit is reached. Raises Rejected."""
-        client, principal, group = call.client, call.principal, call.group(given)
+        client, principal, group = call.client, call.principal, call.producer_group(given)
         known = self._sessions.get(client, {}).get(group)
         if known is not None and known.principal == principal:
             if has_prepared:
@@ -58,8 +62,9 @@ class Checks:
         ):
             return
         may_retry = asyncio.Event()
+        ask = partial(_ask, client, given, call.language)
         # The task must not inherit the request's deadline.
-        task = Context().run(self._tasks.start, self._serve(client, principal, group, given, may_retry))
+        task = Context().run(self._tasks.start, self._serve(client, principal, group, ask, may_retry))
         self._sessions.setdefault(client, {})[group] = _Session(principal, task, may_retry)
         client.on_close["checks"] = partial(self._close_all, client)
 
@@ -81,7 +86,7 @@ class Checks:
             self.close(client, group)
 
     async def _serve(
-        self, client: Client, principal: Principal, group: str, given: str, may_retry: asyncio.Event
+        self, client: Client, principal: Principal, group: str, ask: _Ask, may_retry: asyncio.Event
     ) -> None:
         reserved, producer = group + REMOTING_SUFFIX, self.producer_of(client)
         while True:
@@ -90,7 +95,7 @@ class Checks:
                     while True:
                         await client.wire.drained()
                         (check,) = await checks.take()
-                        _ask(client, given, check)
+                        ask(check)
             except Refused as error:
                 is_lasting = not error.row.retryable
             may_retry.clear()
@@ -100,9 +105,9 @@ class Checks:
                     await asyncio.wait({tasks.start(may_retry.wait())}, timeout=DENIED_S)
 
 
-def _ask(client: Client, group: str, check: TransactionCheck) -> None:
+def _ask(client: Client, group: str, language: str, check: TransactionCheck) -> None:
     stored = check.messages[0]
-    topic = beside(stored.topic, group)
+    topic = stored.topic.replace("/", "%") if language == GO else beside(stored.topic, group)
     fields = {
         "topic": topic,
         "tranStateTableOffset": "0",

@@ -101,7 +101,7 @@ class Clients:
         """Remove a producer or a consumer. Its last offsets are stored before others take its queues."""
         producer, consumer = call.fields.get("producerGroup", ""), call.fields.get("consumerGroup", "")
         if producer:
-            self._checks.close(call.client, call.group(producer))
+            self._checks.close(call.client, call.producer_group(producer))
         if consumer:
             await call.client.wait_for_commits()
             call.client.consumers.pop(call.group(consumer), None)

@@ -97,7 +97,7 @@ class Producing:
     async def _prepare(self, call: Call, sent: Sent, origin: Origin) -> Answer:
         properties, message = sent.properties, message_of(sent, origin, is_half=True)
         given = properties.get("PGROUP") or call.fields.get("producerGroup", "")
-        group = call.group(given) + REMOTING_SUFFIX
+        group = call.producer_group(given) + REMOTING_SUFFIX
         if "UNIQ_KEY" not in properties:
             raise Rejected(Reply.ILLEGAL_MESSAGE, "A half message needs its id, the property UNIQ_KEY.")
         after_ms = 1_000 * number_of(properties.get(IMMUNITY, "0"), IMMUNITY)

@@ -3,17 +3,21 @@
 import asyncio
 import json
 
+from tallymq.service.core.access import SYSTEM
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.service.features.remoting.front.frames import BINARY
-from tests.service.features.remoting.raw import stored_in
+from tallymq.txn.model.access import Grant
+from tests.service.core.identity.support import Users
+from tests.service.features.remoting.raw import properties_text, stored_in
 from tests.service.features.remoting.test_producing import COMMIT, HALF
+from tests.service.fronts.rocketmq.test_security import new_user
 
 LANGUAGE_AT, GO_NUMBER = 10, 9
 
 
-def as_go(client, code, **fields):
+def as_go(client, code, body=b"", **fields):
     def frame_of(opaque):
-        frame = bytearray(client.frame(code, b"", opaque, 0, **fields))
+        frame = bytearray(client.frame(code, body, opaque, 0, **fields))
         frame[LANGUAGE_AT] = GO_NUMBER
         return frame
 
@@ -49,3 +53,18 @@ async def test_a_check_can_be_answered_from_the_properties_of_its_message(client
     await client.beat()
     (message,) = await client.read()
     assert (message.body, "__transactionId__" in message.properties) == (b"half", False)
+
+
+async def test_a_tenants_producer_group_needs_no_namespace(node, admin, connect):
+    await admin.tenants.create_tenant(SYSTEM, "acme", {})
+    await admin.topics.create_topic(SYSTEM, "acme/orders", 1)
+    key = await new_user(admin, "acme/shop", *(Grant(each, "tenant", "acme") for each in ("publish", "decide")))
+    await Users(node).enforce()
+    sender, restarted = await connect(key, BINARY), await connect(key, BINARY)
+    half = {"topic": "acme%orders", "properties": properties_text({"UNIQ_KEY": "A", **HALF})}
+    assert (await as_go(sender, Code.SEND_WITH_LONG_NAMES, b"half", **half)).code == Reply.OK
+    sender.close()
+    beat = {"clientID": restarted.id, "producerDataSet": [{"groupName": "shop"}]}
+    await as_go(restarted, Code.HEARTBEAT, json.dumps(beat).encode())
+    (asked,) = stored_in((await restarted.next(Code.CHECK_TRANSACTION)).body)
+    assert (asked.topic, asked.properties["PGROUP"]) == ("acme%orders", "shop")
