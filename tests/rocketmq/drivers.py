@@ -16,12 +16,12 @@ from functools import cache
 from pathlib import Path
 
 from tests.support.programs import program_path
-from tests.support.toolchains import QUICK_JVM, compile_maven, install_npm
+from tests.support.toolchains import QUICK_JVM, ROOT, compile_maven, exclusive, install_npm, run
 
 HERE = Path(__file__).parent
 SECONDS = 90
 REMOTING = ("java4", "java5")
-"""The Java clients of the remoting protocol, 4.9.8 and 5.5.1. The other programs use gRPC."""
+"""The Java clients of the remoting protocol, 4.9.8 and 5.5.1. Go's uses it too, and the other programs gRPC."""
 
 
 class ClientError(Exception):
@@ -41,6 +41,11 @@ def command_of(language: str) -> list[str]:
             "-Drocketmq.client.rebalance.lockInterval=2000",
         )
         return [program_path("java"), *QUICK_JVM, *options, "-cp", classes, "Driver"]
+    if language == "go":
+        program = ROOT / "build" / "rocketmq-go-driver"
+        with exclusive("go"):
+            run(HERE / "remoting" / "go", "go", "build", "-buildvcs=false", "-o", str(program), ".")
+        return [str(program)]
     if language == "node":
         install_npm(HERE / "node")
         return [program_path("node"), str(HERE / "node" / "driver.js")]
