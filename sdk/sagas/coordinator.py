@@ -163,6 +163,7 @@ class Coordinator:
             raise Reject("The reply's saga is not in this database. It was pruned, or the database has lost it.")
         progress, now_ms = saga.progress, self._now_ms()
         if not progress.expects(reply):
+            yield from _report_contradiction(saga, reply, message, db, now_ms)
             return
         progress.apply(reply, now_ms)
         if isinstance(message, Failed) and not progress.stuck_reason:
@@ -195,6 +196,17 @@ class Coordinator:
 
     def report(self, _message: Message, _reason: str) -> None:
         """The saga's timer notices a reply that could not be recorded."""
+
+
+def _report_contradiction(saga: StoredSaga, reply: Reply, message: Message, db: object, now_ms: int) -> Flow[None]:
+    """Reject a reply that denies an earlier one, and add it to the timeline when it comes back as `Failed`."""
+    if not (contradiction := saga.progress.contradiction(reply)):
+        return
+    if not isinstance(message, Failed):
+        raise Reject(f"contradiction: in the saga {saga.id}, {contradiction}")
+    log.error("In the saga %s %s, %s. Correct its books by hand", saga.name, saga.id, contradiction)
+    saga.progress.note(now_ms, "contradiction", contradiction)
+    yield from run_sql(db, lambda _dialect: store.update(saga.progress, now_ms))
 
 
 def _unsampled(record: messaging_pb2.Record) -> dict[str, str | bytes]:

@@ -107,6 +107,8 @@ class Progress:
     reason: str = ""
     """Why the saga is being compensated."""
     failed_step: str = ""
+    is_declined: bool = False
+    """Whether the participant of the failed step has said that its action did not run."""
     stuck_reason: str = ""
     events: list[Event] = field(default_factory=list)
 
@@ -137,7 +139,8 @@ class Progress:
     def send(self, now_ms: int) -> str:
         """Record that the outstanding command is sent. Return the id of its step."""
         if self.position == len(self.step_ids):
-            self.step_ids.append(step_id(now_ms, self.key, self.position))
+            started_ms = self.events[0].time_ms if self.events else now_ms
+            self.step_ids.append(step_id(started_ms, self.key, self.position))
         self.sequence += 1
         self.note(now_ms, f"{self.phase} sent")
         return self.step_ids[self.position]
@@ -154,6 +157,22 @@ class Progress:
             return False
         is_sent = 0 <= self.position < len(self.step_ids)
         return is_sent and (reply.step, reply.phase) == (self.step_ids[self.position], self.phase)
+
+    def contradiction(self, reply: Reply) -> str:
+        """Return how a reply denies an answer that the saga has acted on, or an empty string.
+
+        A barrier always gives the same answer, so the participant's database has lost it and the action ran again.
+        """
+        if reply.phase is not Phase.ACTION or reply.step not in self.step_ids:
+            return ""
+        position = self.step_ids.index(reply.step)
+        step = self.steps[position]
+        if reply.outcome is Outcome.DONE and self.is_declined and position == len(self.results):
+            return f"group {step.group} had declined {step.topic}, and has now done it"
+        is_undone = self.phase is Phase.COMPENSATION and step.compensate is not None
+        if reply.outcome is Outcome.DECLINED and position < len(self.results) and not is_undone:
+            return f"group {step.group} had done {step.topic}, and has now declined it"
+        return ""
 
     def apply(self, reply: Reply, now_ms: int) -> None:
         """Apply an expected reply. Unless the saga is stuck afterwards, a command or the callback is due."""
@@ -190,7 +209,7 @@ class Progress:
         if self.phase is not Phase.ACTION or (may_have_run and step.compensate is None):
             self.stick(now_ms, reason)
             return
-        self.reason, self.failed_step = reason, step.topic
+        self.reason, self.failed_step, self.is_declined = reason, step.topic, reply.outcome is Outcome.DECLINED
         self._move(Phase.COMPENSATION, self.position if may_have_run else self.position - 1)
 
     def _move(self, phase: Phase, position: int) -> None:

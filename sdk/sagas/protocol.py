@@ -62,13 +62,16 @@ def key_prefix(saga_id: str) -> str:
     return hashlib.sha256(saga_id.encode("utf-8", "replace")).hexdigest()[:16]
 
 
-def step_id(began_ms: int, key: str, position: int) -> str:
-    """Return the key of a step's barrier. It sorts by time, so that pruning can tell which barriers it has removed."""
-    return f"{first_step_id(began_ms)}{key}{position:02x}"
+def step_id(started_ms: int, key: str, position: int) -> str:
+    """Return the key of a step's barrier. It sorts by time, so that pruning can tell which barriers it has removed.
+
+    The time is the saga's start. So a starter whose database was restored sends a step under the same key again.
+    """
+    return f"{first_step_id(started_ms)}{key}{position:02x}"
 
 
 def first_step_id(time_ms: int) -> str:
-    """Return a text that sorts after the ids of the steps that began before this time, and before all others."""
+    """Return a text that sorts after the step ids of the sagas that started before this time, and before all others."""
     return f"{max(0, time_ms):012x}"
 
 

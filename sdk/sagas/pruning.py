@@ -62,13 +62,13 @@ def finished_sagas(group: str, topic: str, before_ms: int) -> OldRows | None:
 
 
 def barriers(group: str, topic: str, before_ms: int) -> OldRows:
-    """Return the barriers that commands of a topic inserted, for steps that began before a time."""
+    """Return the barriers that commands of a topic inserted, for sagas that started before a time."""
     condition = "step_id < ? AND consumer_group = ? AND topic = ?"
     return OldRows("tallymq_barrier", "step_id", condition, [first_step_id(before_ms), group, topic])
 
 
 def advance_watermark(dialect: str, group: str, before_ms: int) -> Plain:
-    """Record that the group's barriers of earlier steps may be gone, unless its watermark is later already."""
+    """Record that the group's barriers of earlier sagas may be gone, unless its watermark is later already."""
     verb, ending = INSERT_OR_IGNORE[dialect]
     key, watermark = watermark_id(group), first_step_id(before_ms)
     yield from begin(dialect)

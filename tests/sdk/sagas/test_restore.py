@@ -1,0 +1,54 @@
+"""A restored database runs no step twice, and a step whose answer has changed is reported."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from tallymq import Decline
+from tests.sdk.sagas.conftest import REPLIES, step
+
+
+def back_up(path):
+    """Return a function that restores the database to its present state."""
+    copy = path.with_suffix(".backup")
+
+    def transfer(source, target):
+        with closing(sqlite3.connect(source, timeout=30)) as read, closing(sqlite3.connect(target)) as written:
+            read.backup(written)
+
+    transfer(path, copy)
+    return lambda: transfer(copy, path)
+
+
+def repair(world, group, topic, path):
+    assert world.shop.admin.reconcile(group, topic, inbox=f"sqlite:///{path}", repair=True).repaired
+    world.settle()
+
+
+def test_a_restored_starter_runs_no_later_step_twice(world):
+    world.declare(step("a"), step("b"))
+    world.start()
+    restore = back_up(world.shop_path)
+    world.serve("a", "b")
+    restore()
+    world.settle(1)
+    repair(world, "shop", REPLIES, world.shop_path)
+    assert (world.effects, world.ends) == (["a", "b"], ["done"])
+
+
+@pytest.mark.parametrize("declines_again", [False, True])
+@pytest.mark.parametrize("declines_first", [False, True])
+def test_a_restored_participant_that_answers_otherwise_is_reported(world, declines_first, declines_again):
+    world.declare(step("a"))
+    world.serve("a")
+    restore = back_up(world.stock_path)
+    world.errors = {"a": Decline()} if declines_first else {}
+    world.start()
+    restore()
+    world.errors = {"a": Decline()} if declines_again else {}
+    repair(world, "stock", "a", world.stock_path)
+    assert world.ends == ["failed" if declines_first else "done"]
+    reported = ["contradiction"] * (declines_first != declines_again)
+    assert [letter.reason.partition(":")[0] for letter in world.place.dead_letters(REPLIES, "shop")] == reported
+    assert [each.event for each in world.progress.events[3:]] == reported
