@@ -18,6 +18,8 @@ For a message that waited in an outbox, the value is a 32-digit id by which an i
 digits are a hash of the content, because services that propagate headers, as for tracing, copy it to other messages.
 """
 RESERVED_HEADERS = frozenset((PG_XACT_HEADER, RELAYED_HEADER))
+INBOX_PRUNED = "inbox pruned"
+"""Begins the reason of a dead letter that may have been applied already. A redrive takes it only if asked by name."""
 _NUMBER = re.compile(r"[0-9a-f]{32}")
 
 

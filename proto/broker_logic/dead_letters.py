@@ -27,6 +27,7 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
+from tallymq.proto.headers import INBOX_PRUNED
 from tallymq.proto.messaging_pb2 import RecordBatch
 from tallymq.proto.slices import Sliced
 from tallymq.txn.model.answers import DeadLetterInfo, QueueInfo, TopicInfo
@@ -110,14 +111,16 @@ def check_selection(selection: Selection) -> Place:
 class Page:
     """The selected dead letters of one queue from a place on. `view` is that of the queue's shard. Raises Refused."""
 
-    def __init__(self, view: View, topic: TopicInfo, selection: Selection, place: Place) -> None:
+    def __init__(self, view: View, topic: TopicInfo, selection: Selection, place: Place, *, for_redrive: bool) -> None:
         queue = lookup.queue(view, topic.name, place.queue)
         if queue is None or queue.topic_id != topic.topic_id:
             raise Refused(Error.TOPIC_NOT_READY, topic.name)
         self._queue: QueueInfo = queue
         self._group, self._queue_count = selection.group, len(topic.queue_shards)
         self._place = place._replace(end=place.end or queue.next_offset)
-        criteria = Criteria(selection.message_id, selection.reason, selection.until_time_ms, place.run)
+        is_named = selection.message_id or INBOX_PRUNED in selection.reason
+        excluded = INBOX_PRUNED if for_redrive and not is_named else ""
+        criteria = Criteria(selection.message_id, selection.reason, selection.until_time_ms, place.run, excluded)
         end, limit = place.stop or self._place.end, selection.limit or LIMIT_DEFAULT
         self.letters, self._stop = select(view, selection.group, queue, criteria, place.offset, end, limit)
         self._records: list[bytes] = []

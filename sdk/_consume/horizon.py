@@ -10,6 +10,7 @@ from typing import Protocol
 from tallymq._consume.key_locks import SplitBatch
 from tallymq.databases import pruning
 from tallymq.databases.steps import Plain, now_ms
+from tallymq.proto.headers import INBOX_PRUNED
 from tallymq.types import Reject
 
 log = logging.getLogger("tallymq")
@@ -17,7 +18,7 @@ log = logging.getLogger("tallymq")
 YOUNG_MS = 10_000
 """A message younger than this needs no check, because rows are kept for much longer."""
 WARN_MS = 60_000
-REASON = "inbox pruned: it may have been applied before. A redrive applies it anyway"
+REASON = f"{INBOX_PRUNED}: it may have been applied before. Only a redrive by its id or this reason applies it"
 
 
 class Pruned(Reject):
@@ -37,6 +38,11 @@ class Delivered(Protocol):
     def replay_epoch(self) -> int: ...
 
 
+def time_of(message: Delivered) -> int:
+    """Return the time to compare with a horizon. A replay epoch is the time of its reset, and has its own rows."""
+    return max(round(message.visible_time.timestamp() * 1000), message.replay_epoch)
+
+
 class Horizon:
     """One worker's view of how far the inbox of its group and topic was pruned."""
 
@@ -49,8 +55,7 @@ class Horizon:
     def check(self, dialect: str, messages: Sequence[Delivered], claimed_ms: int) -> Plain:
         """Run after a claim that began at `claimed_ms` and found no rows. Raises Pruned, or SplitBatch for a batch."""
         for message in messages:
-            # A replay epoch is the time of its reset, and has rows of its own.
-            time_ms = max(round(message.visible_time.timestamp() * 1000), message.replay_epoch)
+            time_ms = time_of(message)
             if time_ms > claimed_ms - YOUNG_MS:
                 continue
             if not 0 <= now_ms() - self._read_ms < pruning.HORIZON_CACHED_MS and self._read_ms != claimed_ms:

@@ -12,13 +12,14 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Protocol
 
 from tallymq._base.backoff import backoff_s
-from tallymq._consume.horizon import Horizon
+from tallymq._consume.horizon import Horizon, time_of
 from tallymq._consume.key_locks import KeyLocks, SplitBatch
-from tallymq.databases import errors, flows, steps
+from tallymq.databases import errors, flows, pruning, steps
 from tallymq.databases.adapter import Adapter, begin_unmarked, next_call, was_lost
 from tallymq.databases.flows import ASYNC, BLOCKING, Calls, Flow
 from tallymq.databases.sources import Source
 from tallymq.databases.steps import Plain
+from tallymq.databases.tables import is_refusal
 from tallymq.exceptions import TallyError
 from tallymq.types import Message, Reject, RetryLater
 
@@ -101,6 +102,8 @@ class Inbox:
         self._published: Published | None = None
         """Set once the handler of the current transaction has returned."""
         self._horizon = Horizon(group, topic)
+        self._older_rows: list[str] = []
+        """After a duplicate: those of its rows that were written for an earlier copy of it."""
         self.key_locks = KeyLocks(group, topic)
         self.conflicts = 0
         """How many deadlocks and serialization failures it has retried."""
@@ -158,7 +161,22 @@ class Inbox:
                 self._require_not_ended()
             raise
         self._require_not_ended()
+        if not is_new and self._older_rows:
+            yield from self._renew_rows(io, time_of(messages[0]))
         return is_new
+
+    def _renew_rows(self, io: Calls, time_ms: int) -> Flow[None]:
+        """Give a duplicate's rows its own time. If they were pruned earlier, it would seem new or lost."""
+        try:
+            yield from self._run(
+                io, lambda _dialect: pruning.renew(self._group, self._older_rows, time_ms), commit=True
+            )
+        except Exception as error:
+            if not is_refusal(error):
+                raise
+            log.warning(
+                "The inbox row of a duplicate cannot be renewed. To prune safely, grant UPDATE on tallymq_inbox"
+            )
 
     def _unclaim_if_committed(self, messages: Sequence[Message]) -> Plain:
         """After a group was rolled back: if its claims are still there, the handler has committed them."""
@@ -214,6 +232,9 @@ class Inbox:
         is_new = yield from self.claims(dialect, messages)
         if is_new:
             yield from self._horizon.check(dialect, messages, self._claimed_ms)
+        else:
+            ids = [name for name in (messages[0].inbox_id, messages[0].outbox_id) if name]
+            self._older_rows = yield from pruning.older_than(self._group, ids, time_of(messages[0]))
         return is_new
 
     def _still_claimed(self, dialect: str, messages: Sequence[Message]) -> Plain:

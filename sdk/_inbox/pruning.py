@@ -91,16 +91,21 @@ class Pruner:
         await self._database.run(lambda dialect: pruning.advance(dialect, *arguments))
 
     async def _plan(self) -> None:
-        """Find each queue's horizon: `keep_ms` ago by both clocks, but not past the first unfinished message."""
+        """Find the horizons: `keep_ms` before both clocks, and before the topic's first unfinished message.
+
+        That message may be a second copy, whose row was written earlier and on any queue. A message goes from
+        unfinished to dead to redriven, so they are read in this order.
+        """
         topic = (await self._call(pb.GetTopicRequest(name=self._topic), pb.GetTopicReply)).topic
         database_ms = await self._database.run(pruning.clock_ms)
+        queues = [await self._scan(queue, END) for queue in range(len(topic.queue_shards))]
+        finished_ms = min(min(each.floor_time_ms, each.time_ms) for each in queues)
+        before_ms = max(1, min(finished_ms, database_ms) - self._keep_ms)
         await self._spare_dead_letters()
-        for queue in range(len(topic.queue_shards)):
-            now = await self._scan(queue, END)
-            before_ms = max(1, min(now.floor_time_ms, min(now.time_ms, database_ms) - self._keep_ms))
-            before_offset = min((await self._scan(queue, 0, before_ms)).start_offset, now.floor_offset)
-            self.bounds[queue] = Bound(before_ms, before_offset, now.end_offset)
-            await self._spare_redriven(queue, now.floor_offset, now.redriven_until_offset)
+        for queue, earlier in enumerate(queues):
+            now = await self._scan(queue, 0, before_ms)
+            self.bounds[queue] = Bound(before_ms, min(now.start_offset, earlier.floor_offset), now.end_offset)
+            await self._spare_redriven(queue, earlier.floor_offset, now.redriven_until_offset)
 
     async def _scan(self, queue: int, offset: int, since_ms: int = 0) -> pb.ScanGroupReply:
         request = pb.ScanGroupRequest(

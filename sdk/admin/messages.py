@@ -223,7 +223,8 @@ class MessageOperations(Caller):
         """Deliver dead letters again to their group only, with the same ids and fresh attempts.
 
         Each goes behind the messages that are visible now. One that dies again meanwhile stays a dead letter. After an
-        error or an interruption, call again for the rest.
+        error or an interruption, call again for the rest. Those with the reason "inbox pruned" may have been applied
+        already, so they are redriven only by their id or by that reason.
 
         Args:
             group: The consumer group.

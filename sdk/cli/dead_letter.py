@@ -144,7 +144,8 @@ def redrive(run: Run, /, ids: tuple[bytes, ...], rate: int | None, resume: bytes
     """Deliver the dead letters of GROUP on TOPIC again: all, or those that the options select.
 
     Only GROUP gets them, with the same ids and fresh attempts, behind the messages that are visible now. One that dies
-    again meanwhile stays a dead letter. Without --id, it asks first.
+    again meanwhile stays a dead letter. Without --id, it asks first. Those with the reason 'inbox pruned' may have been
+    applied already, so only --id or that --reason selects them.
     """
     request = admin.RedriveDeadLettersRequest(after=resume, **fields)
     _Removal(run, request, "redriven", "Redrive {}?").perform(ids, rate, yes=yes or bool(ids))

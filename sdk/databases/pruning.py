@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from tallymq.databases import schema
 from tallymq.databases.steps import Plain, Rows, Statement, begin, number, text
+from tallymq.databases.tables import is_missing_table
 
 HORIZON_CACHED_MS = 1_000
 """How long a consumer relies on the horizons that it has read."""
@@ -70,6 +71,20 @@ def horizons(dialect: str, group: str, topic: str) -> Generator[Statement, Rows,
     """Return the horizon of each queue that was pruned, in Unix milliseconds."""
     if not (yield from is_readable(dialect, "tallymq_pruned")):
         return {}
+    return (yield from _horizons(group, topic))
+
+
+def required_horizons(group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
+    """Like `horizons`, outside a transaction. The driver raises if the table is there but may not be read."""
+    try:
+        return (yield from _horizons(group, topic))
+    except Exception as error:
+        if is_missing_table(error):
+            return {}
+        raise
+
+
+def _horizons(group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
     found = yield Statement(f"SELECT queue, before_ms FROM tallymq_pruned WHERE {_OF_TOPIC}", [group, topic])  # noqa: S608 - a constant
     return {number(queue): number(before_ms) for queue, before_ms in found.rows}
 
@@ -148,6 +163,19 @@ def delete(dialect: str, group: str, rows: Sequence[Row]) -> Generator[Statement
     )
     yield Statement("COMMIT")
     return deleted.count
+
+
+def older_than(group: str, ids: Sequence[str], time_ms: int) -> Generator[Statement, Rows, list[str]]:
+    """Return those of these ids whose rows are from before a time."""
+    sql, values = schema.select_inbox(group, ids)
+    return [text(row[0]) for row in (yield Statement(f"{sql} AND created_ms < ?", [*values, time_ms])).rows]
+
+
+def renew(group: str, ids: Sequence[str], time_ms: int) -> Plain:
+    """Keep these rows until a horizon passes this time."""
+    sql = "UPDATE tallymq_inbox SET created_ms = ? WHERE consumer_group = ? AND message_id = ? AND created_ms < ?"
+    for each in sorted(ids):
+        yield Statement(sql, [time_ms, group, each, time_ms])
 
 
 def is_large(dialect: str, rows: int) -> Generator[Statement, Rows, bool]:

@@ -387,7 +387,8 @@ class Admin:
         self._group(selection.group)
         if place.queue >= len(topic.queue_shards):
             raise Refused(Error.UNKNOWN_QUEUE, topic.name)
-        page = dead_letters.Page(self._view, topic, selection, place)
+        for_redrive = isinstance(request, pb.RedriveDeadLettersRequest)
+        page = dead_letters.Page(self._view, topic, selection, place, for_redrive=for_redrive)
         list(page.read_records(self._state.shard.read))
         return page
 

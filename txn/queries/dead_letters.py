@@ -23,13 +23,15 @@ _CHUNK = 64
 class Criteria(Struct, frozen=True):
     """Which dead letters match; a default matches all. `reason` is any part of theirs.
 
-    Those that died again after the redrive `run` requeued them never match.
+    Those that died again after the redrive `run` requeued them never match, nor do those whose reason begins with
+    `excluded_reason`.
     """
 
     message_id: bytes = b""
     reason: str = ""
     until_ms: int = 0
     run: int = 0
+    excluded_reason: str = ""
 
 
 def select(
@@ -92,6 +94,8 @@ def _states(view: View, group: str, queue: QueueInfo, start: int) -> Iterator[De
 def _matching(queue: QueueInfo, dead: DeadState, criteria: Criteria, start: int) -> Iterator[DeadLetterInfo]:
     entry, source = dead.entry, dead.entry.source
     if criteria.reason not in dead.reason or 0 < criteria.until_ms < dead.time_ms:
+        return
+    if criteria.excluded_reason and dead.reason.startswith(criteria.excluded_reason):
         return
     # The retry of a message that was sent back belongs to no run.
     if entry.redrive is not None and 0 != entry.redrive.run == criteria.run:

@@ -77,7 +77,8 @@ class Comparison:
                 await self._walk()
         if await self._found.has_any(ledger.UNRECORDED):
             await self._read_sent(is_late=True)
-        await self._found.note_pruned(await self._inbox.run(lambda dialect: pruning.horizons(dialect, group, topic)))
+        horizons = await self._inbox.run(lambda _dialect: pruning.required_horizons(group, topic))
+        await self._found.note_pruned(horizons)
 
     async def repair(self) -> int:
         """Deliver the lost messages again, in the order of each queue, and return how many."""

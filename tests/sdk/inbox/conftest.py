@@ -26,8 +26,8 @@ def no_waiting(monkeypatch):
 class Receiver:
     """A group that records each number that it gets, on a topic of the same name."""
 
-    def __init__(self, tally, url, path):
-        self.tally, self.admin, self.path = tally, tally.admin, path
+    def __init__(self, tally, url, path, broker=None):
+        self.tally, self.admin, self.path, self.broker = tally, tally.admin, path, broker
         self.url, self.inbox, self.name = url, f"sqlite:///{path}", f"t-{secrets.token_hex(6)}"
         self.rejected = set()
         self.execute("CREATE TABLE effect (n INTEGER, id TEXT)")
@@ -98,7 +98,7 @@ def receiver(request, path):
     with Broker() as broker:
         url = request.getfixturevalue("cluster").url if getattr(request, "param", "") == "node" else broker.url
         with Tally(url) as tally:
-            yield Receiver(tally, url, path)
+            yield Receiver(tally, url, path, broker)
 
 
 on_both = pytest.mark.parametrize("receiver", ["memory", "node"], indirect=True)

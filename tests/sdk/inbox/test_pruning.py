@@ -5,14 +5,17 @@ import logging
 import sqlite3
 import time
 from contextlib import closing
+from functools import partial
 
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Tally
 from tallymq._consume.horizon import REASON
 from tallymq._inbox import upkeep
-from tallymq.databases import pruning
+from tallymq.databases import pruning, schema
 from tallymq.databases.adapter import adapter_of, drive
+from tallymq.proto.headers import RELAYED_HEADER, content_hash
+from tallymq.proto.messaging_pb2 import Record
 from tests.cli.conftest import bare  # noqa: F401 - a fixture
 from tests.sdk import adapters
 from tests.sdk.conftest import ask
@@ -51,6 +54,70 @@ def test_a_recreated_group_applies_nothing_twice_unless_an_operator_redrives(rec
     assert receiver.effects() == [1, 1, 2]
 
 
+@on_both
+def test_a_redrive_of_all_dead_letters_passes_over_those_that_may_have_been_applied(receiver):
+    receiver.create().send(1)
+    receiver.consume()
+    receiver.prune_until([])
+    receiver.reset()
+    receiver.rejected = {2}
+    receiver.send(2)
+    receiver.consume()
+    receiver.rejected = set()
+    redrive = partial(receiver.admin.redrive_dead_letters, receiver.name, receiver.name)
+    assert (redrive(dry_run=True), redrive(reason="ed", dry_run=True), redrive()) == (1, 1, 1)
+    receiver.consume()
+    assert (receiver.effects(), dead(receiver)) == ([1, 2], {1: REASON})
+    assert redrive(reason="inbox pruned", dry_run=True) == 1
+    assert receiver.admin.delete_dead_letters(receiver.name, receiver.name) == 1
+
+
+def send_from_an_outbox(receiver):
+    number = "0" * 16 + content_hash(receiver.name, Record(key=b"k1", body=b"1"))
+    return receiver.send(1, headers={RELAYED_HEADER: number})
+
+
+def let_time_pass(seconds):
+    later = time.time() + seconds
+    wait_for("a later time", lambda: time.time() > later, pause_s=0.005)
+
+
+@pytest.mark.parametrize("copy", ["outbox", "repair"])
+def test_a_later_copy_that_the_inbox_skipped_does_not_seem_lost_or_new_after_pruning(receiver, copy):
+    (first,) = send_from_an_outbox(receiver.create())
+    receiver.consume()
+    let_time_pass(0.01)
+    between = time.time()
+    let_time_pass(0.01)
+    if copy == "outbox":
+        send_from_an_outbox(receiver)
+    else:
+        receiver.execute("UPDATE tallymq_inbox SET consumer_group = 'hidden'")
+        assert receiver.reconcile(repair=True).repaired == 1
+        receiver.execute("UPDATE tallymq_inbox SET consumer_group = ?", receiver.name)
+    receiver.consume()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(schema.CLOCK_MS, "sqlite", str(round(between * 1000)))
+        receiver.admin.prune_inbox(receiver.inbox, keep="1ms")
+    assert (first in receiver.rows(), receiver.reconcile().lost) == (copy == "repair", 0)
+    receiver.reset()
+    receiver.consume()
+    assert receiver.effects() == [1]
+
+
+def test_a_second_copy_in_an_old_backlog_keeps_the_row_of_the_first(receiver, monkeypatch):
+    send_from_an_outbox(receiver.create())
+    receiver.consume()
+    let_time_pass(0.01)
+    send_from_an_outbox(receiver)
+    two_hours_ms = 7_200_000
+    receiver.broker.advance(two_hours_ms / 1000)
+    monkeypatch.setitem(schema.CLOCK_MS, "sqlite", f"{schema.CLOCK_MS['sqlite']} + {two_hours_ms}")
+    receiver.admin.prune_inbox(receiver.inbox, keep="1h")
+    receiver.consume()
+    assert (receiver.effects(), dead(receiver)) == ([1], {})
+
+
 def test_reapply_works_once_before_the_pruned_point(receiver):
     receiver.create().send(1)
     receiver.consume()
@@ -79,8 +146,7 @@ def test_a_recreated_topic_is_applied_although_its_offsets_were_pruned(receiver)
 def test_an_old_backlog_and_the_rows_of_unfinished_messages_are_left_alone(receiver):
     receiver.create().send(1)
     receiver.consume()
-    later = time.time() + 0.005
-    wait_for("a later millisecond", lambda: time.time() > later)
+    let_time_pass(0.005)
     (unacknowledged,) = receiver.send(2)
     receiver.consume()
     receiver.admin.reset_group(receiver.name, receiver.name, offset=1)
@@ -213,6 +279,27 @@ async def test_a_client_prunes_by_itself_with_every_database(request, place, tmp
     with closing(bank.connect()) as connection:
         steps = pruning.is_large(bank.dialect, 1_000)
         assert not drive(adapter_of(connection), connection, steps)
+
+
+@pytest.mark.long
+@pytest.mark.needs_postgres
+def test_a_role_with_few_rights_skips_duplicates_and_never_takes_pruned_rows_for_lost(postgres, place, caplog):
+    bank = adapters.postgres_bank(postgres)
+    bank.prepare()
+    url = bank.url().replace("bank@", "clerk@")
+    with closing(postgres.connect()) as server, Tally(place.url, inbox=url) as tally:
+        server.execute("CREATE ROLE clerk LOGIN")
+        server.execute("GRANT SELECT, INSERT ON tallymq_inbox TO clerk")
+        tally.consumer("transfers", group="bank-b", concurrency=1)(lambda message, db: None)
+        tally.publish("transfers", 1)
+        tally.start()
+        place.wait_until_idle(60)
+        server.execute("UPDATE tallymq_inbox SET created_ms = 1")
+        tally.admin.reset_group("bank-b", "transfers", to="earliest")
+        place.wait_until_idle(60)
+        assert ("grant UPDATE" in caplog.text, place.dead_letters("transfers", "bank-b")) == (True, [])
+        with pytest.raises(ConfigurationError, match=r"refuses.*tallymq_pruned"):
+            tally.admin.reconcile("bank-b", "transfers", inbox=url, repair=True)
 
 
 @on_a_node

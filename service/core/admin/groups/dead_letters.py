@@ -22,13 +22,13 @@ class DeadLetterAdmin:
 
     async def list_with_records(self, principal: Principal, selection: Selection) -> Listed:
         """Return a page of dead letters with their records."""
-        shard, page = await self._select(selection)
+        shard, page = await self._select(selection, for_redrive=False)
         await self._read_records(shard, page)
         return page.listed()
 
     async def remove(self, principal: Principal, selection: Selection, *, redrive: bool, dry_run: bool) -> Handled:
         """Redrive a page of dead letters atomically, or else delete it."""
-        shard, page = await self._select(selection)
+        shard, page = await self._select(selection, for_redrive=redrive)
         time_ms = shard.clock_ms
         if dry_run or not page.letters:
             return page.handled(len(page.letters), time_ms)
@@ -40,7 +40,7 @@ class DeadLetterAdmin:
         assert isinstance(result, DeadLettersRemoved)
         return page.handled(result.count, time_ms)
 
-    async def _select(self, selection: Selection) -> tuple[Shard, Page]:
+    async def _select(self, selection: Selection, *, for_redrive: bool) -> tuple[Shard, Page]:
         place = check_selection(selection)
         await self._cluster.wait_for_topic(selection.topic)
         topic = self._cluster.topic(selection.topic)
@@ -48,7 +48,7 @@ class DeadLetterAdmin:
         await self._cluster.catch_up(shard)
         await self._require_group(shard, selection.group)
         await self._cluster.query_slice.pause()
-        return shard, Page(shard.view, topic, selection, place)
+        return shard, Page(shard.view, topic, selection, place, for_redrive=for_redrive)
 
     async def _read_records(self, shard: Shard, page: Page) -> None:
         for _ in page.read_records(shard.read):
