@@ -40,7 +40,8 @@ class Api:
         messages = []
 
         def has_enough():
-            received = self.call(f"POST topics/{topic}/groups/{group}/receive?wait_ms=1000&max_messages=1")["messages"]
+            # A receive that ends before its slow lease gives that message back, and the next one overtakes it.
+            received = self.call(f"POST topics/{topic}/groups/{group}/receive?wait_ms=20000&max_messages=1")["messages"]
             if received:
                 self.call("POST ack", {"receipts": [each["receipt"] for each in received]})
             messages.extend(received)
