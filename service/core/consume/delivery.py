@@ -92,8 +92,12 @@ class Dispatcher:
         self._can_refund = False
         self._filtered = FilteredLeases(cluster, self.shard, topic.topic_id)
 
+    def note_messages(self) -> None:
+        """Note that the queue may have new messages."""
+        self._may_have_messages = True
+
     def notify(self) -> None:
-        """Note that the queue may have new messages, and wake."""
+        """The same, and wake."""
         self._may_have_messages = True
         self.wake()
 
@@ -346,7 +350,7 @@ class Delivery:
 
     def wake_shard(self, shard: int) -> None:
         """Wake the dispatchers of a shard whose leader this node has become."""
-        self._wake(
+        self._wake_together(
             dispatcher
             for dispatchers in self._dispatchers.values()
             for dispatcher in dispatchers.values()
@@ -356,7 +360,14 @@ class Delivery:
     def wake_group(self, shard: int, group: str) -> None:
         """Wake a group's dispatchers on a shard, because its options changed."""
         found = (dispatchers.get(group) for dispatchers in self._dispatchers.values())
-        self._wake(each for each in found if each is not None and each.shard.number == shard)
+        self._wake_together(each for each in found if each is not None and each.shard.number == shard)
+
+    def _wake_together(self, dispatchers: Iterable[Dispatcher]) -> None:
+        """Like `_wake`, but all are candidates before the first leases, or it could overtake a higher priority."""
+        waiting = list(dispatchers)
+        for dispatcher in waiting:
+            dispatcher.note_messages()
+        self._wake(waiting)
 
     def _wake(self, dispatchers: Iterable[Dispatcher]) -> None:
         """Notify dispatchers: a few at once, the rest in later loop iterations."""

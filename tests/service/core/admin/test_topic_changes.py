@@ -1,13 +1,22 @@
 """Added queues and priorities, as clients of the native and the simple API see them."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.proto import messaging_pb2 as pb
+from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.model import ConsumerOptions
+from tallymq.service.core.consume.unsent import Unsent
+from tallymq.txn.model.commands import UpdateGroup
+from tallymq.txn.model.types import GroupOptions
 from tests.service.core.simple.calls import ack, commit, failure, keyed, message, prepare, receive, receive_all, send
 from tests.service.running import SECONDS, batch, bodies, running
+from tests.support.operations import admin_of
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -109,3 +118,19 @@ async def test_invalid_priority_topics_are_rejected(node):
         0
     ] == "MALFORMED_REQUEST"
     assert (await failure(create(node, "jobs", 103, priority=True)))[0] == "OUT_OF_RANGE"
+
+
+async def test_a_consumer_that_waits_for_a_resume_gets_the_urgent_message_first(node):
+    await create(node, "jobs", priority=True)
+    parts, priorities = node.node.parts, []
+    pause = partial(admin_of(parts.broker).groups.update_group, SYSTEM, create=True)
+    await pause(UpdateGroup("workers", GroupOptions(paused=True), ("paused",)))
+    await send(node.simple, *[message("", "jobs", priority=n) for n in range(10)])
+    options = ConsumerOptions("workers", "jobs", 1, lease_ms=60_000, records_max=1)
+    member = Member(options, Unsent(), lambda found: priorities.extend(each.queue for each in found))
+    member.add_credit(1, 1 << 20)
+    parts.delivery.join(member, parts.cluster.topic("jobs"))
+    await until(lambda: not any(each.is_candidate for each in member.dispatchers))
+    await pause(UpdateGroup("workers", GroupOptions(), ("paused",)))
+    await until(lambda: priorities)
+    assert priorities == [9]
