@@ -82,7 +82,8 @@ _STATED_COSTS: dict[type[Any], Callable[[Any], int]] = {
     DiscardDeadLetters: lambda command: 2 * len(command.offsets),
     Redeliver: lambda command: 8 * len(command.offsets),
     RedriveDeadLetters: lambda command: 4 * len(command.offsets),
-    CompactDeadLetters: lambda command: 4 * len(command.batches),
+    # It must be alone in its entry, or the copies would keep the bodies of other commands.
+    CompactDeadLetters: lambda _: APPLY_COST_MAX + 1,
     CountUsage: lambda command: 2 * command.limit,
     DeleteMqttSession: lambda _: 8,
     DropGroup: lambda command: command.limit,

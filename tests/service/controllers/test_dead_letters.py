@@ -18,7 +18,8 @@ from tallymq.service.controllers import dead_letters
 from tallymq.service.core.admin.groups import handlers as admin_groups
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.answers import GroupPosition
-from tallymq.txn.model.commands import DiscardDeadLetters, DropDeadLetters, TrimQueue
+from tallymq.txn.model.commands import CompactDeadLetters, DiscardDeadLetters, DropDeadLetters, Publish, TrimQueue
+from tallymq.txn.model.types import Batch, Identity
 from tallymq.txn.queries import lookup
 from tests.service.bootstrapped import MEMBERS
 from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
@@ -215,6 +216,17 @@ async def test_a_dead_letter_keeps_only_its_own_record_in_the_log(tmp_path: Path
         await tally.admin.redrive_dead_letters(GROUP, TOPIC)
         async with tally.receive(TOPIC, group=GROUP, limit=3) as messages:
             assert [(each.id, each.body) async for each in messages] == before
+
+
+async def test_copies_share_their_entry_with_no_publish(tmp_path: Path) -> None:
+    async with running(tmp_path, instant=False, shards="1") as node:
+        await node.create_topic(TOPIC, 1)
+        cluster, shard, batches = node.node.parts.cluster, node.host.shards[0], (Batch(TOPIC, 0, 1, 1, 0, 1, 0),)
+        published = [Publish(Identity(1, each, shard.clock_ms + 60_000), "p", "", batches) for each in (1, 2)]
+        copies = CompactDeadLetters(GROUP, TOPIC, cluster.topic(TOPIC).topic_id, 0, (0,), batches)
+        await asyncio.gather(*[cluster.propose(shard, each, [b"x"]) for each in (published[0], copies, published[1])])
+        before, after = lookup.needed_bodies(shard.view, 0, 9)
+        assert after == before + 2
 
 
 async def test_a_large_deletion_pauses_between_commands(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
