@@ -466,10 +466,11 @@ async def test_a_node_that_would_ignore_grants_cannot_join(first):
     assert (await join(first, machine_version=12)).nodes
 
 
-async def test_a_node_cannot_join_a_cluster_whose_version_it_does_not_support(first):
+@pytest.mark.parametrize("shard", [0, 1])
+async def test_a_node_cannot_join_a_cluster_whose_version_it_does_not_support(first, shard):
     await add(first)
     cluster = first.node.parts.cluster
-    await cluster.require(cluster.metadata, RaiseVersion(12))
+    await cluster.require(cluster.shards[shard], RaiseVersion(12))
     with pytest.raises(Exception, match="was upgraded"):
         await join(first, machine_version=11)
 
