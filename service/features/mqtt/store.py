@@ -112,7 +112,11 @@ class MqttStore:
         self._polls = WeakValueDictionary[int, asyncio.Event]()
         self._wills_published = asyncio.Event()
         self._reservations = Reservations()
-        self._has_followed = False
+        # A node may load this feature only as it takes over from a leader that had servers.
+        metadata = cluster.metadata
+        servers = metadata.view.range(layout.SERVERS, keys.end_of(layout.SERVERS), 1)
+        self._has_followed = bool(servers) and len(metadata.voters) > 1
+        self.metadata_changed()
 
     def metadata_changed(self) -> None:
         """Answer the polls, because topics or grants may have changed."""

@@ -11,11 +11,12 @@ from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.features.mqtt import publisher
+from tallymq.service.features.mqtt import publisher, reservations
 from tallymq.service.features.mqtt.admin import MqttAdmin
 from tallymq.service.features.mqtt.front.reasons import Reason
 from tallymq.service.features.mqtt.operations import OPERATIONS
 from tallymq.service.features.mqtt.store import MqttStore
+from tallymq.txn.model.commands import RetainMqttMessage
 from tallymq.txn.mqtt import layout, retained
 from tests.service.features.mqtt.raw import SECONDS, publish_packet
 from tests.service.features.mqtt.test_sessions import world as world
@@ -63,8 +64,7 @@ async def test_a_message_that_cannot_be_retained_is_not_published(world, monkeyp
 async def test_a_subscriber_between_the_publish_and_its_retained_copy_gets_the_copy(world, monkeypatch):
     sender, is_published, goes_on = await world.connect(), asyncio.Event(), asyncio.Event()
     await sender.publish("t/a", b"earlier", retain=True)
-    confirm, reservations = publisher.Publisher._confirm, world.store._reservations
-    wait = reservations.wait
+    confirm, wait = publisher.Publisher._confirm, world.store._reservations.wait
 
     async def held(*arguments):
         is_published.set()
@@ -76,10 +76,28 @@ async def test_a_subscriber_between_the_publish_and_its_retained_copy_gets_the_c
         await wait(*arguments)
 
     monkeypatch.setattr(publisher.Publisher, "_confirm", held)
-    monkeypatch.setattr(reservations, "wait", read)
+    monkeypatch.setattr(world.store._reservations, "wait", read)
     sender.send(publish_packet("t/a", b"new", retain=True))
     await is_published.wait()
     assert await (await world.subscriber("t/a")).payloads(1) == [b"new"]
+
+
+@pytest.mark.parametrize("was_loaded", [True, False])
+async def test_a_new_leader_holds_reads_for_the_publishes_that_its_predecessor_knew_of(world, monkeypatch, was_loaded):
+    monkeypatch.setattr(reservations, "TAKEOVER_S", 0.5)
+    host, store, voters = world.node.parts.cluster.host, world.store, world.metadata.voters
+    await (await world.connect()).publish("t/a", b"earlier", retain=True)
+    world.metadata.voters = (*voters, "other")
+    if was_loaded:
+        host.lead(0, "other")
+        host.lead(0, host.node)
+    else:
+        store = MqttStore(store._cluster, store._authorizer, store._draining)
+    world.metadata.voters = voters
+    read = asyncio.create_task(store.read_retained(SYSTEM, "t", "", "", 1))
+    assert not (await asyncio.wait([read], timeout=0.01))[0]
+    await store.confirm_retained(SYSTEM, RetainMqttMessage("t", "t/a", b"new", 0), 1)
+    assert [each.message for _, each in await read] == [b"new"]
 
 
 async def test_messages_are_retained_through_a_leader_of_the_second_release(world, monkeypatch):
