@@ -25,6 +25,7 @@ def test_a_releases_state_is_counted_exactly(archive, tmp_path):
     with open_source(node.data, settings) as source:
         for number in range(shards):
             shard = Shard()
+            shard.index = 1 << 32
             shard.view.fold([Put(*pair) for pair in source.replica(number).view.range(b"A", b"\xff", 1 << 20)])
             while not is_counted(shard.view):
                 shard.do(CountUsage(2))

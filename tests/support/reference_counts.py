@@ -7,8 +7,10 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.draft import decode, encode
 from tallymq.txn.model.state import (
     BodyState,
+    Counting,
     DeadState,
     DelayedState,
+    FrameState,
     HalfState,
     HeldState,
     QueueEntry,
@@ -57,9 +59,39 @@ def wrong_usage(view: View) -> dict[bytes, tuple[int, int]]:
     for key, session in _pairs(view, layout.SESSIONS, layout.Session):
         if session.tenant:
             wanted[keys.SESSION_USAGE + session.tenant.encode()] += 1_024 + len(session.progress) + wills[key[2:]]
-    prefixes = keys.QUEUE_USAGE, keys.SESSION_USAGE
+    wanted.update(_tenants_usage(view))
+    prefixes = keys.QUEUE_USAGE, keys.SESSION_USAGE, keys.REMAINDER_USAGE, keys.REMEMBERED_USAGE
     stored = Counter({key: each.size for prefix in prefixes for key, each in _pairs(view, prefix, StoredBytes)})
     return {key: (stored[key], wanted[key]) for key in {*stored, *wanted} if stored[key] != wanted[key]}
+
+
+def _tenants_usage(view: View) -> Counter[bytes]:
+    """Return the remainders of batches and the remembered bytes."""
+    since_index = decode(view.get(keys.COUNTING), Counting).since_index
+    records, wanted = Counter[tuple[str, Reference]](), Counter[bytes]()
+
+    def count(counter: bytes, topic: str, reference: Reference, size: int) -> None:
+        if "/" in topic and reference.index > since_index:
+            wanted[counter + topic.split("/")[0].encode() + b"/"] += size
+
+    topics = {queue.topic_id: keys.queue_name(key)[0] for key, queue in _pairs(view, keys.QUEUES, QueueState)}
+    for key, entry in _pairs(view, keys.ENTRIES, QueueEntry):
+        records[topics[keys.number_at(key, 1)], entry.source.reference] += entry.count
+    for state in (*_all(view, keys.DELAYED, DelayedState), *_all(view, keys.HELD, HeldState)):
+        records[state.topic, state.source.reference] += int.from_bytes(state.selected).bit_count()
+    for half in _all(view, keys.HALVES, HalfState):
+        reference = half.source.reference
+        in_doubt = reference.count - int.from_bytes(half.committed + half.rolled_back).bit_count()
+        records[half.topic, reference] += in_doubt
+        count(keys.REMEMBERED_USAGE, half.topic, reference, reference.length * (not in_doubt))
+    for (topic, reference), number in (+records).items():
+        left = max(reference.count - number, 0)
+        count(keys.REMAINDER_USAGE, topic, reference, reference.length * left // reference.count)
+    for frame in _all(view, keys.FRAMES, FrameState):
+        for request_id in filter(None, (frame.request_id, *frame.record_request_ids)):
+            first = frame.batches[0]
+            count(keys.REMEMBERED_USAGE, first.topic, first.source.reference, 128 + 2 * len(request_id))
+    return wanted
 
 
 def _all(view: View, letter: bytes, kind: type) -> Iterator:

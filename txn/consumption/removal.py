@@ -64,6 +64,7 @@ def _dead(draft: Draft, key: bytes, dead: DeadState) -> None:
 def _entry(draft: Draft, key: bytes, entry: QueueEntry) -> None:
     draft.delete(key)
     draft.release_body(entry.source.reference.index)
+    usage.records_changed(draft, "", entry.source.reference, -entry.count)
 
 
 IN_FLIGHT = Kind(keys.IN_FLIGHT, InFlightRange, _in_flight)

@@ -13,7 +13,7 @@ from tallymq.txn.model.outcomes import Done
 from tallymq.txn.model.state import Counting, DeadState, DelayedState, HalfState, HeldState, Mark
 from tallymq.txn.mqtt import layout, sessions
 
-_COMPLETE = Counting(b"\xff")
+_COMPLETE = b"\xff"
 
 
 def _count_in_queue(draft: Draft, key: bytes, state: usage.Counted) -> None:
@@ -40,8 +40,8 @@ _KINDS: tuple[tuple[bytes, type[Any], Callable[[Draft, bytes, Any], None]], ...]
 
 def count(draft: Draft, command: CountUsage) -> Done:
     """Count at most `limit` more keys."""
-    known = draft.get(keys.COUNTING, Counting) or Counting(b"")
-    if known == _COMPLETE:
+    known = draft.get(keys.COUNTING, Counting) or Counting(b"", draft.index)
+    if known.next_key == _COMPLETE:
         return Done()
     draft.put(keys.COUNTING, known)
     left = max(command.limit, 1)
@@ -52,12 +52,13 @@ def count(draft: Draft, command: CountUsage) -> Done:
             count_one(draft, key, value)
         left -= len(found)
         if not left:
-            draft.put(keys.COUNTING, Counting(found[-1][0] + b"\0"))
+            draft.put(keys.COUNTING, Counting(found[-1][0] + b"\0", known.since_index))
             return Done()
-    draft.put(keys.COUNTING, _COMPLETE)
+    draft.put(keys.COUNTING, Counting(_COMPLETE, known.since_index))
     return Done()
 
 
 def is_complete(draft: Draft) -> bool:
     """Return whether the counters include everything that the shard stores."""
-    return draft.get(keys.COUNTING, Counting) == _COMPLETE
+    known = draft.get(keys.COUNTING, Counting)
+    return known is not None and known.next_key == _COMPLETE

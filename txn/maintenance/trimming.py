@@ -13,6 +13,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from tallymq.txn.consumption.in_flight import entries_at, watermark_of
+from tallymq.txn.messages import usage
 from tallymq.txn.messages.queue import bytes_of, find_by_id
 from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import keys
@@ -40,6 +41,7 @@ def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Rejection:
     for entry_key, entry in gone:
         draft.delete(entry_key)
         draft.release_body(entry.source.reference.index)
+        usage.records_changed(draft, command.topic, entry.source.reference, -entry.count)
     if gone:
         last = gone[-1][1]
         record_bytes = queue.record_bytes - sum(bytes_of(entry) for _, entry in gone)

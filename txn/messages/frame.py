@@ -12,7 +12,7 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from tallymq.txn.messages import delayed_index
+from tallymq.txn.messages import delayed_index, usage
 from tallymq.txn.messages.queue import find_for_frame
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import (
@@ -93,6 +93,8 @@ def forget(draft: Draft, instance: int, sequence: int) -> None:
 
 def _delete(draft: Draft, key: bytes, state: FrameState) -> None:
     draft.delete(key)
+    if state.request_id or state.record_request_ids:
+        usage.requests_changed(draft, state, -1)
     if state.request_id:
         draft.delete(keys.request_key(state.principal, state.request_id))
     for request_id in state.record_request_ids:
@@ -112,6 +114,7 @@ def keep_for_request(draft: Draft, identity: Identity, request: Request, of_reco
     deadline_ms = max(state.deadline_ms, draft.stamped_ms + request.window_ms)
     own = "" if of_records else request.id
     state = replace(state, deadline_ms=deadline_ms, request_id=own, record_request_ids=of_records)
+    usage.requests_changed(draft, state, 1)
     _store(draft, instance, sequence, state)
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.messages import placement
+from tallymq.txn.messages import placement, usage
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Rejection
@@ -112,6 +112,8 @@ def _append(
     next_offset = queue.next_offset + count
     draft.put(keys.entry_key(keys.queue_id_of(queue.topic_id, number), next_offset - 1), entry)
     draft.need_body(reference.index)
+    if "/" in topic:
+        usage.records_changed(draft, topic, reference, count)
     if redrive is not None:
         queue = replace(queue, redriven_until=next_offset)
     record_bytes = queue.record_bytes + bytes_of(entry)

@@ -350,6 +350,7 @@ def forget(draft: Draft, rest: bytes, limit: int) -> tuple[int, bool]:
         return limit, False
     draft.delete(keys.half_key(index, batch))
     draft.release_body(index)
+    usage.half_expired(draft, half)
     draft.delete(keys.times_key(index, batch))
     if half.ordered_by_key:
         draft.delete(keys.key_hashes_key(index, batch))

@@ -3,15 +3,35 @@
 A shard counts nothing until its first CountUsage, which a leader proposes only if there are tenants. That command adds
 up the existing keys in ascending order, a chunk at a time (`maintenance.counting`). A change is counted here only if
 its key has been passed, so every key counts once, however the two interleave.
+
+Each record counts as an equal share of its batch. Two counters per tenant cover what that leaves out, for the batches
+that were stored after counting began:
+
+- *Remainders.* The log keeps a batch whole. While any of its records counts, so do the shares of all the others.
+- *Remembered bytes* are kept only to answer retries: the bodies of decided half batches, and request ids.
 """
 
 from __future__ import annotations
 
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.state import Counting, DeadState, DelayedState, HalfState, HeldState, QueueState, StoredBytes
+from tallymq.txn.model.state import (
+    BatchUsage,
+    Counting,
+    DeadState,
+    DelayedState,
+    FrameState,
+    HalfState,
+    HeldState,
+    QueueState,
+    StoredBytes,
+)
+from tallymq.txn.model.types import Reference
 
 Counted = DeadState | DelayedState | HeldState | HalfState
+
+REQUEST_BYTES = 128
+"""What a request id counts as, in addition to its two copies."""
 
 
 def is_on(draft: Draft) -> bool:
@@ -26,26 +46,64 @@ def put(draft: Draft, key: bytes, before: Counted | None, after: Counted | None)
     else:
         draft.put(key, after)
     counting = draft.get(keys.COUNTING, Counting)
-    if counting is not None and key < counting.next_key:
+    if counting is None:
+        return
+    if key < counting.next_key:
         add(draft, keys.QUEUE_USAGE + key[1:13], size_of(after) - size_of(before))
+    # A dead letter that outlives its queue entry is compacted, and so keeps no remainder.
+    if isinstance(state := after or before, DelayedState | HeldState):
+        records_changed(draft, state.topic, state.source.reference, _records(after) - _records(before))
 
 
 def half_changed(draft: Draft, queue: QueueState, before: HalfState | None, after: HalfState) -> None:
     """Count a half batch that was stored or decided."""
     counting, reference = draft.get(keys.COUNTING, Counting), after.source.reference
-    if counting is not None and keys.in_doubt_key(reference.index, reference.batch) < counting.next_key:
+    if counting is None:
+        return
+    if keys.in_doubt_key(reference.index, reference.batch) < counting.next_key:
         add(draft, queue_key(queue.topic_id, after.queue), size_of(after) - size_of(before))
+    records_changed(draft, after.topic, reference, _records(after) - _records(before))
+    if _records(before) and not _records(after):
+        _remember(draft, after.topic, reference, reference.length)
+
+
+def half_expired(draft: Draft, half: HalfState) -> None:
+    """Stop counting a decided half batch."""
+    if (reference := half.source.reference).count:
+        _remember(draft, half.topic, reference, -reference.length)
+
+
+def requests_changed(draft: Draft, frame: FrameState, sign: int) -> None:
+    """Count the request ids of a frame that was stored (1) or deleted (-1)."""
+    for first in frame.batches[:1]:
+        if "/" in first.topic:
+            ids = filter(None, (frame.request_id, *frame.record_request_ids))
+            size = sum([REQUEST_BYTES + 2 * len(each) for each in ids])
+            _remember(draft, first.topic, first.source.reference, sign * size)
+
+
+def records_changed(draft: Draft, topic: str, reference: Reference, change: int) -> None:
+    """Note that more or fewer records of a batch count by their shares. For fewer, `topic` may be empty."""
+    if reference.count < 2 or not change or not _is_new(draft, reference):
+        return
+    key = keys.BATCH_USAGE + keys.half_part(reference.index, reference.batch)
+    known = draft.get(key, BatchUsage) or BatchUsage(_tenant(topic), 0)
+    if not known.tenant:
+        return
+    if records := known.records + change:
+        draft.put(key, BatchUsage(known.tenant, records))
+    else:
+        draft.delete(key)
+    before, after = _remainder(reference, known.records), _remainder(reference, records)
+    add(draft, keys.REMAINDER_USAGE + known.tenant.encode(), after - before)
 
 
 def size_of(state: Counted | None) -> int:
-    """Return a value's share of its batch's bytes. Of a half batch, only the records in doubt count."""
+    """Return a value's share of its batch's bytes."""
     if state is None:
         return 0
     reference = state.entry.source.reference if isinstance(state, DeadState) else state.source.reference
-    if isinstance(state, HalfState):
-        count = reference.count - (bits.unpack(state.committed) | bits.unpack(state.rolled_back)).bit_count()
-    else:
-        count = bits.unpack(state.outstanding if isinstance(state, DeadState) else state.selected).bit_count()
+    count = _records(state)
     return count and reference.length * count // reference.count
 
 
@@ -68,3 +126,31 @@ def add(draft: Draft, counter: bytes, change: int) -> None:
         draft.put(counter, StoredBytes(size))
     else:
         draft.delete(counter)
+
+
+def _records(state: Counted | None) -> int:
+    """Of a half batch, only the records in doubt count."""
+    if state is None:
+        return 0
+    if isinstance(state, HalfState):
+        decided = bits.unpack(state.committed) | bits.unpack(state.rolled_back)
+        return state.source.reference.count - decided.bit_count()
+    return bits.unpack(state.outstanding if isinstance(state, DeadState) else state.selected).bit_count()
+
+
+def _remainder(reference: Reference, records: int) -> int:
+    return records and reference.length * max(reference.count - records, 0) // reference.count
+
+
+def _remember(draft: Draft, topic: str, reference: Reference, change: int) -> None:
+    if (tenant := _tenant(topic)) and _is_new(draft, reference):
+        add(draft, keys.REMEMBERED_USAGE + tenant.encode(), change)
+
+
+def _is_new(draft: Draft, reference: Reference) -> bool:
+    counting = draft.get(keys.COUNTING, Counting)
+    return counting is not None and reference.index > counting.since_index
+
+
+def _tenant(topic: str) -> str:
+    return topic[: topic.find("/") + 1]

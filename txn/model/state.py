@@ -53,9 +53,20 @@ class BodyState(Struct, frozen=True):
 
 
 class Counting(Struct, frozen=True):
-    """The keys below `next_key` are included in the `StoredBytes` counters; see `messages.usage`."""
+    """The keys below `next_key` are included in the `StoredBytes` counters, which began at `since_index`.
+
+    See `messages.usage`.
+    """
 
     next_key: bytes
+    since_index: int = 0
+
+
+class BatchUsage(Struct, frozen=True):
+    """How many records of a tenant's batch count by their shares; see `messages.usage`."""
+
+    tenant: str
+    records: int
 
 
 class StoredBytes(Struct, frozen=True):

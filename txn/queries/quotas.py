@@ -8,9 +8,9 @@ from tallymq.txn.metadata.tenant import TENANTS_MAX, USERS_WITH_QUOTAS_MAX
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.state import DelayedState, GroupState, Mark, QuotaSummary
+from tallymq.txn.model.state import DelayedState, GroupState, Mark, QuotaSummary, StoredBytes
 from tallymq.txn.model.types import NO_QUOTAS, Quotas, View
-from tallymq.txn.mqtt import layout, sessions
+from tallymq.txn.mqtt import layout
 from tallymq.txn.queries import transactions
 
 SAMPLE = 32
@@ -61,9 +61,10 @@ def stored_bytes(view: View, queue: QueueInfo) -> int:
     return queue.record_bytes + usage.read(reading(view), usage.queue_key(queue.topic_id, queue.queue))
 
 
-def session_bytes(view: View, tenant: str) -> int:
-    """Return the size of a tenant's MQTT sessions, as far as the metadata shard has counted it."""
-    return usage.read(reading(view), sessions.usage_key(tenant))
+def tenant_bytes(view: View, counter: bytes, after: str, limit: int) -> list[tuple[str, int]]:
+    """Return the values of a counter that each tenant has, for the tenants that sort after `after`."""
+    found = reading(view).range(counter + after.encode() + b"\0", keys.end_of(counter), limit, StoredBytes)
+    return [(key.removeprefix(counter).decode(), each.size) for key, each in found]
 
 
 def retained_bytes(view: View, topic_id: int, limit: int) -> list[tuple[int, str, int]]:

@@ -13,9 +13,11 @@ from tallymq.proto.broker_logic.model import EncodedBatch, HalfFrame
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
-from tallymq.txn.model.commands import StoreCopies, machine_version
+from tallymq.service.core.quotas import storage
+from tallymq.txn.model.commands import Decide, Decision, Prepare, StoreCopies, machine_version
 from tallymq.txn.model.mirror import Copy, Origin
-from tallymq.txn.model.types import Batch, Participant
+from tallymq.txn.model.types import Batch, Identity, Participant
+from tallymq.txn.queries import quotas as quota_queries
 from tests.service.bootstrapped import MEMBERS
 from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.operations import admin_of
@@ -126,6 +128,28 @@ async def test_half_messages_count_until_they_are_rolled_back_and_decisions_pass
     await dropped.rollback()
     await measured(instant, 1_000, 1_100)
     await publish(instant, "acme/t")
+
+
+async def test_a_batch_counts_whole_while_any_of_its_messages_is_kept(instant, acme):
+    await acme(stored_bytes=10_000)
+    cluster, records = instant.node.parts.cluster, pb.RecordBatch(records=bodies("x" * 20_000, *"x" * 99))
+    encoded, shard = records.SerializeToString(), cluster.shard_of_queue(cluster.topic("acme/t"), 0)
+    frame = Identity(1, 1, shard.clock_ms + 60_000), "p", "", (Batch("acme/t", 0, 1, 100, 0, len(encoded), 0),)
+    await until(lambda: quota_queries.is_counted(shard.view))
+    (half,) = (await cluster.propose(shard, Prepare(*frame, 60_000), [encoded])).batches
+    await cluster.require(shard, Decide("p", "", "call", (Decision(half.index, 0, 1, 1, 1, (1 << 100) - 2),)))
+    await measured(instant, len(encoded) - 1, len(encoded))
+    await exceeded(publish(instant, "acme/t"))
+
+
+async def test_rolled_back_messages_count_beyond_an_allowance(instant, acme, tally, monkeypatch):
+    monkeypatch.setattr(storage, "REMEMBERED_BYTES_FREE_MIN", 0)
+    await acme(stored_bytes=10_000)
+    await until(lambda: all(quota_queries.is_counted(shard.view) for shard in instant.host.shards.values()))
+    for usage_bytes in (0, 8_000, 17_000):
+        await (await tally.prepare("acme/t", "x" * 9_000)).rollback()
+        await measured(instant, usage_bytes, usage_bytes + 300)
+    await exceeded(publish(instant, "acme/t"))
 
 
 async def test_each_delayed_message_counts_by_its_own_size(instant, acme):
