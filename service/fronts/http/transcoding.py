@@ -78,7 +78,7 @@ def fill(message: Message, given: Struct) -> None:
         field: Descriptor = message.DESCRIPTOR.fields_by_name[name]
         if value is UNSET:
             continue
-        if field.is_repeated and field.type == field.TYPE_STRING:
+        if field.is_repeated and field.message_type is None:
             getattr(message, name).extend(value)
         elif field.is_repeated:
             for each in value:

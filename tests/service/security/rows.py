@@ -43,6 +43,7 @@ class Names:
     group: str = "acme/billing"
     producers: str = "acme/shop"
     user: str = "acme/ann"
+    topic_id: int = 0
     message_id: bytes = bytes(16)
     """Of a delayed message."""
     decided_id: bytes = bytes(16)
@@ -191,7 +192,11 @@ RESOURCES = (
     Row("Admin.DeleteDeadLetters", DEAD_LETTERS, lambda n: position(n) | {"queue": 0}),
     Row("Admin.BrowseDeadLetters", group("describe") + topic("consume"), position),
     Row("Admin.ScanGroup", group("describe") + topic("consume"), lambda n: position(n) | {"queue": 0}),
-    Row("Admin.RedeliverMessages", DEAD_LETTERS, lambda n: position(n) | {"queue": 0, "offsets": [0]}),
+    Row(
+        "Admin.RedeliverMessages",
+        DEAD_LETTERS,
+        lambda n: position(n) | {"topic_id": n.topic_id, "queue": 0, "offsets": [1 << 40]},
+    ),
     Row("Admin.RedriveDeadLetters", DEAD_LETTERS, position),
     Row("Admin.DiscardDeadLetters", DEAD_LETTERS, position),
     Row("Admin.ListTransactions", ()),

@@ -139,6 +139,7 @@ class World:
         (delayed,) = self.ask("Broker.Send", messages=[later]).message_ids
         _, handle = Tokens("tests").transaction(prepared.transaction_id)
         self.names = Names(
+            topic_id=self.ask("Admin.ScanGroup", group=names.group, topic=names.topic).topic_id,
             message_id=bytes.fromhex(delayed),
             decided_id=bytes.fromhex(received.id),
             transaction=prepared.transaction_id,

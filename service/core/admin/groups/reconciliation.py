@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan, Scanned, Scanner, check_scan, redeliver_command
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
@@ -20,7 +18,7 @@ class ReconciliationAdmin:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._scans = asyncio.Semaphore(SCANS_MAX)
+        self._scans = cluster.pools.get("group_scans", SCANS_MAX, "scans")
 
     async def scan_group(self, principal: Principal, scan: Scan) -> Scanned:
         """List a page of a queue's messages with their fates for a group, in time slices."""
@@ -29,7 +27,7 @@ class ReconciliationAdmin:
         shard = self._cluster.shard_of_queue(topic, scan.queue)
         await self._cluster.catch_up(shard)
         scanner = Scanner(lambda: shard.view, shard.read, scan)
-        async with self._scans:
+        async with self._scans.queue(principal.name):
             for _ in scanner.run(topic.topic_id, shard.clock_ms):
                 await self._cluster.query_slice.pause()
         return scanner.scanned
