@@ -28,6 +28,7 @@ from tallymq.service.core.mqtt_grants import CLIENT_ID, Filters, check_pattern, 
 from tallymq.service.core.policy import MQTT_TOPIC, Kind, tenant_of
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.core.watching import poll_until
+from tallymq.txn.metadata import owners, webhook
 from tallymq.txn.metadata.access import GRANTS_MAX
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState
 from tallymq.txn.model.commands import (
@@ -43,6 +44,7 @@ from tallymq.txn.model.commands import (
     SuspendUser,
     machine_version,
 )
+from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12
 
 USERS_LISTED_MAX = 100
@@ -218,6 +220,13 @@ class AccessAdmin:
             raise _invalid("secret_sha256 is not the SHA-256 of the secret.")
         return replace(key, sealed_secret=self._secrets.seal(key.id, secret) if secret else b"")
 
+    def _revives_webhook(self, command: Command) -> bool:
+        """Return whether a command uses the name of a deleted owner, whose webhooks only version 12 orphans."""
+        draft = reading(self._cluster.metadata.view)
+        if not isinstance(command, CreateUser | ChangeGrants) or not owners.is_gone(draft, command.name):
+            return False
+        return any(each.owner == command.name for each in webhook.listed(draft))
+
     async def _change_user(self, name: str, command: Command) -> User:
         await self._change(command)
         return self._user(name)
@@ -226,7 +235,8 @@ class AccessAdmin:
         """Commit a change, and give the other nodes a moment to apply it, so that a new key works on each at once."""
         cluster, metadata = self._cluster, self._cluster.metadata
         # No revocation waits for an upgrade, but the newer rules apply as soon as all nodes have them.
-        await enable_version(cluster, metadata, MACHINE_VERSION_12)
+        if not await enable_version(cluster, metadata, MACHINE_VERSION_12) and self._revives_webhook(command):
+            await require_version(cluster, metadata, MACHINE_VERSION_12)
         await require_version(cluster, metadata, max(machine_version([command]), MACHINE_VERSION_11))
         await cluster.require(metadata, command)
         index = metadata.last_index
