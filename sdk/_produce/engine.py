@@ -34,6 +34,7 @@ from tallymq._produce.batcher import (
 from tallymq._produce.claims import Claim, Claimed
 from tallymq._produce.dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, timeout_error
 from tallymq._produce.linger import DecisionLinger
+from tallymq._produce.sequences import Shuffle
 from tallymq._transport.attempts import STORES_AGAIN, Attempts, forbid_repeat
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.routes import Routes
@@ -72,6 +73,8 @@ class Engine:
         """Called when the instance id changes, so that the check sessions register the new one."""
         self.frames_sent = 0
         self._sequence = 0
+        self._shuffle = Shuffle() if settings.credential or settings.tls else None
+        """Without an identity there is nothing to protect, and ids in order are cheaper to index."""
         self._correlation = 0
         self._accumulators: dict[tuple[int, Kind], BatchAccumulator] = {}
         self._lingers: dict[int, DecisionLinger] = {}
@@ -336,7 +339,7 @@ class Engine:
             self._sequence = 0
             self.on_new_instance()
         self._sequence += 1
-        return self.instance, self._sequence
+        return self.instance, self._shuffle.of(self._sequence) if self._shuffle else self._sequence
 
     def _reroute(self, frame: Frame, name: str, error: TallyError) -> None:
         """Split or reroute a rejected frame, so that only the items at fault fail. None of it was stored."""

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from tallymq._base.records import message_id, queue_of_key
 from tallymq._consume.received import credit_bytes
+from tallymq._produce.sequences import Shuffle
 from tallymq._transport.attempts import STORES_AGAIN
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
@@ -54,6 +55,7 @@ class Publisher:
         self._instance = secrets.randbits(64) or 1
         self._queue = 0
         self._sequence = 0
+        self._shuffle = Shuffle()
         self._queue_count = 0
         """0 lets the service choose the queue."""
         run.repeat_hint = "" if request_id else STORES_AGAIN
@@ -91,7 +93,7 @@ class Publisher:
         if self._delay_ms:
             header.delivery_times_ms.extend([time.time_ns() // 1_000_000 + self._delay_ms] * len(records))
         header.queue_count, header.queue = self._queue_count, self._queue
-        identity = messaging.FrameIdentity(instance=self._instance, sequence=self._sequence)
+        identity = messaging.FrameIdentity(instance=self._instance, sequence=self._shuffle.of(self._sequence))
         batch = messaging.Batch(header=header, records=messaging.RecordBatch(records=records))
         self._sequence += 1
         if self._request_id:
