@@ -11,6 +11,7 @@ from pathlib import Path, PurePosixPath
 
 import structlog
 
+from tallymq.service.config.loading import SUPERVISOR_SECRET
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.observability.metrics import Metrics
 
@@ -22,7 +23,6 @@ DEFAULT_PART = 0.8
 CLEAR_PART = 0.9
 """The alarm ends below this part of its threshold."""
 DIVISOR = 16
-_STATM = Path("/proc/self/statm")
 
 log = structlog.get_logger("tallymq.service.core.shares")
 
@@ -44,9 +44,21 @@ def available_bytes(root: Path = Path("/")) -> int:
 
 
 def used_bytes() -> int:
-    """Return this process's resident memory without file pages, which the kernel can reclaim; 0 if it is unknown."""
+    """Return the resident memory of this process, or of all those of its `--processes`; 0 if it is unknown.
+
+    File pages do not count, because the kernel can reclaim them.
+    """
+    pids = {os.getpid()}
+    if SUPERVISOR_SECRET in os.environ:
+        pids.add(parent := os.getppid())
+        with suppress(OSError):
+            pids.update(map(int, Path(f"/proc/{parent}/task/{parent}/children").read_text().split()))
+    return sum(map(_resident_bytes, pids))
+
+
+def _resident_bytes(pid: int) -> int:
     try:
-        _, resident, shared, *_ = map(int, _STATM.read_text().split())
+        _, resident, shared, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
     except OSError:
         return 0
     return (resident - shared) * os.sysconf("SC_PAGE_SIZE")

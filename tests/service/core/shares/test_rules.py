@@ -1,11 +1,15 @@
 """The rules of shares, turns and the memory alarm, without a server."""
 
 import asyncio
+import os
+import subprocess
 from collections import Counter
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
+from tallymq.service.config.loading import SUPERVISOR_SECRET
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.shares import byte_window, memory
 from tallymq.service.core.shares.byte_window import FREE_BYTES, ByteWindow
@@ -134,6 +138,18 @@ async def test_the_memory_alarm_cuts_the_budget_and_ends_below_a_lower_level(mon
         alarm.stop()
         seen.append(pools.request_bytes.limit)
     assert seen == [1_600, 100, 100, 100, 1_600, 1_600]
+
+
+def test_the_nodes_of_one_supervisor_count_the_memory_of_all(monkeypatch):
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as sibling:
+        sizes = {os.getpid(): 1, sibling.pid: 10, 0: 100}
+        monkeypatch.setattr(memory, "_resident_bytes", lambda pid: sizes.get(pid, 0))
+        assert memory.used_bytes() == 1
+        # This process is the supervisor, and 0 stands for the node.
+        supervisor = os.getpid()
+        monkeypatch.setattr(memory, "os", SimpleNamespace(getpid=int, getppid=lambda: supervisor, environ=os.environ))
+        monkeypatch.setenv(SUPERVISOR_SECRET, "secret")
+        assert memory.used_bytes() == 111
 
 
 @pytest.mark.parametrize(
