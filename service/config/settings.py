@@ -138,6 +138,7 @@ CORE_SETTINGS: tuple[Setting, ...] = (
         "request_bytes_max", 512 << 20, "bytes", 32 << 20, 1 << 40, "Requests in progress on all fronts together."
     ),
     _integer("memory_alarm_bytes", 0, "bytes", 0, 1 << 50, "Memory use that sheds load; 0: 80% of what is available."),
+    _integer("grpc_window_bytes", 1 << 20, "bytes", 1 << 16, 64 << 20, "What a gRPC call may send per round trip."),
     _integer("produce_frames_max", 256, "frames", 1, 65_536, "Frames in flight on one produce stream."),
     _integer("produce_bytes_max", 16 << 20, "bytes", 1 << 20, 1 << 30, "Bytes in flight on one produce stream."),
     Setting("spread_queues", "flag", False, "", "Spread the queues of every new topic over the shards."),
@@ -241,7 +242,7 @@ GATEWAY_KEYS = (
     *("peer_certificate", "peer_key", "peer_ca"),
     *("listen_http", "http_hosts", "http_requests_max", "listen_rocketmq_tls"),
     *("connections_max", "sessions_max", "subscriptions_max", "produce_frames_max", "produce_bytes_max"),
-    *("request_bytes_max", "memory_alarm_bytes"),
+    *("request_bytes_max", "memory_alarm_bytes", "grpc_window_bytes"),
 )
 """The settings that a gateway accepts, besides those of features."""
 GATEWAY_DEFAULTS = {"listen": "127.0.0.1:7080", "listen_metrics": "127.0.0.1:7082"}
@@ -323,6 +324,7 @@ class ServerSettings:
     subscriptions_max: int
     request_bytes_max: int
     memory_alarm_bytes: int
+    grpc_window_bytes: int
     produce_frames_max: int
     produce_bytes_max: int
     spread_queues: bool

@@ -23,6 +23,10 @@ PAUSE_FACTOR = 50
 PAUSE_S_MAX = 10.0
 CROWDED = 7 / 8
 """The part of a gRPC port's limit of connections above which some are closed, so that others can still connect."""
+CROWDED_ALONE = 0.99
+"""The same for the connections of a tenant while no other tenant has one."""
+GRPC = ""
+"""Stands for the protocols on gRPC's ports, which one connection may mix."""
 STALE_MAX = 1_000
 """How many closed gRPC connections may stay registered until a sweep finds them gone."""
 
@@ -78,15 +82,16 @@ class _Client:
 
 
 class Clients:
-    """The connections of the node or gateway `server`, by the client's address. Each shows its latest principal."""
+    """The connections of the node or gateway `server`. Each shows its latest principal."""
 
     def __init__(self, server: str) -> None:
-        self.grpc_ports: dict[int, int] = {}
-        """The limit of connections, by port."""
+        self.grpc_limits: dict[sockets.Listener, int] = {}
+        """The limit of connections of each gRPC port."""
         self.links: set[str] = set()
         """The addresses of gateways, which connect to a gRPC port but are no clients."""
         self._server = server
-        self._open: dict[str, _Client] = {}
+        self._open: dict[tuple[str, str], _Client] = {}
+        """By the client's address, and its protocol or `GRPC`: a host uses one source port for several destinations."""
         self._unidentified: set[str] = set()
 
     def add(
@@ -94,40 +99,41 @@ class Clients:
     ) -> None:
         """Register a connection, or update it. `address` is from `sockets.address_text`, and `close` must not block."""
         current_address.set(address)
-        known = self._open.get(address)
+        key = address, protocol if close else GRPC
+        known = self._open.get(key)
         if known is None or known.principal != principal or known.protocol != protocol:
             since_time_ms = known.since_time_ms if known else time.time_ns() // 1_000_000
-            self._open[address] = _Client(protocol, principal, client_id, close, since_time_ms)
+            self._open[key] = _Client(protocol, principal, client_id, close, since_time_ms)
 
-    def remove(self, address: str) -> None:
+    def remove(self, address: str, protocol: str) -> None:
         """Forget a connection that has ended. Those of gRPC need no such call."""
-        self._open.pop(address, None)
+        self._open.pop((address, protocol), None)
 
     @contextmanager
     def connected(
         self, address: str, protocol: str, principal: Principal, close: Callable[[], object], client_id: str = ""
     ) -> Iterator[None]:
         """Register a connection within a `with` block."""
-        self._open.pop(address, None)
+        self.remove(address, protocol)
         self.add(address, protocol, principal, close, client_id)
         try:
             yield
         finally:
-            if (known := self._open.get(address)) and known.close is close:
-                self.remove(address)
+            if (known := self._open.get((address, protocol))) and known.close is close:
+                self.remove(address, protocol)
 
     async def find(self, selection: ConnectionFilter, after: str, limit: int) -> list[ClientConnection]:
         """Return the first selected connections whose address follows `after`."""
         await self._scan()
-        found = [each for each in self._selected(selection) if each.address > after]
+        found = [each for _, each in self._selected(selection) if each.address > after]
         return sorted(found, key=lambda each: each.address)[:limit]
 
     async def close(self, selection: ConnectionFilter, spared: tuple[str, ...] = ()) -> int:
         """Close the selected connections, except those with the addresses `spared`, and return how many."""
         await self._scan()
-        addresses = {each.address for each in self._selected(selection)}.difference(spared)
-        await self._close(addresses)
-        return len(addresses)
+        keys = [key for key, each in self._selected(selection) if each.address not in spared]
+        await self._close(keys)
+        return len(keys)
 
     async def run(self) -> None:
         """Keep room on the gRPC ports, and forget the connections that gRPC has closed, until cancelled."""
@@ -139,7 +145,7 @@ class Clients:
             with suppress(OSError):
                 files = sockets.open_file_count()
                 others = sum(client.close is not None for client in self._open.values())
-                may_be_crowded = any(files - others > CROWDED * most for most in self.grpc_ports.values())
+                may_be_crowded = any(files - others > CROWDED * most for most in self.grpc_limits.values())
                 if may_be_crowded or len(self._open) > files + STALE_MAX:
                     await self.sweep()
             took_s = time.monotonic() - began_s
@@ -150,49 +156,47 @@ class Clients:
         If that is not enough, close the newest connections of the tenants that have the most.
         """
         found = await self._scan()
-        unidentified = found.keys() - self._open.keys() - self.links
+        unidentified = {address for address in found if (address, GRPC) not in self._open} - self.links
         closing: set[str] = set()
-        for port, most in self.grpc_ports.items():
-            here = {address for address, at in found.items() if at == port}
-            if (excess := len(here) - int(CROWDED * most)) > 0:
+        for listener, most in self.grpc_limits.items():
+            here = {address for address, at in found.items() if at == listener}
+            if len(here) > int(CROWDED * most):
                 silent = here & unidentified & self._unidentified
-                closing |= silent | self._newest_of_busiest(here, excess - len(here & unidentified))
+                closing |= silent | self._newest_of_busiest(here - unidentified, most)
         self._unidentified = unidentified
         if closing:
             log.warning("closing connections, because a port is near connections_max", connections=len(closing))
-            await self._close(closing)
+            await self._close([(address, GRPC) for address in closing])
 
-    def _newest_of_busiest(self, addresses: set[str], count: int) -> set[str]:
+    def _newest_of_busiest(self, addresses: set[str], most: int) -> set[str]:
         by_tenant = defaultdict[str, list[str]](list)
-        for address, client in self._open.items():
-            if address in addresses and (holder := holder_of(client.principal.name)).endswith("/"):
+        for (address, kind), client in self._open.items():
+            if kind == GRPC and address in addresses and (holder := holder_of(client.principal.name)).endswith("/"):
                 by_tenant[holder].append(address)
+        count = len(addresses) - int(most * (CROWDED if len(by_tenant) > 1 else CROWDED_ALONE))
         # Each tenant keeps its first connection.
         ranked = [(rank, each) for own in by_tenant.values() for rank, each in enumerate(own) if rank]
         return {address for _, address in sorted(ranked, reverse=True)[: max(count, 0)]}
 
-    def _selected(self, selection: ConnectionFilter) -> Iterator[ClientConnection]:
-        for address, client in self._open.items():
+    def _selected(self, selection: ConnectionFilter) -> Iterator[tuple[tuple[str, str], ClientConnection]]:
+        for (address, kind), client in self._open.items():
             who = client.principal
             found = ClientConnection(
                 self._server, address, client.protocol, who.name, who.credential, client.client_id, client.since_time_ms
             )
             if selection.matches(found):
-                yield found
+                yield (address, kind), found
 
-    async def _close(self, addresses: set[str]) -> None:
-        of_grpc = set()
-        for address in addresses:
-            if (client := self._open.pop(address, None)) and client.close:
+    async def _close(self, keys: Collection[tuple[str, str]]) -> None:
+        for key in keys:
+            if (client := self._open.pop(key, None)) and client.close:
                 client.close()
-            else:
-                of_grpc.add(address)
-        await self._scan(of_grpc)
+        await self._scan({address for address, kind in keys if kind == GRPC})
 
-    async def _scan(self, closing: Collection[str] = ()) -> dict[str, int]:
-        known = [address for address, client in self._open.items() if client.close is None]
-        found = await asyncio.to_thread(sockets.scan, self.grpc_ports, closing)
+    async def _scan(self, closing: Collection[str] = ()) -> dict[str, sockets.Listener]:
+        known = [address for address, kind in self._open if kind == GRPC]
+        found = await asyncio.to_thread(sockets.scan, list(self.grpc_limits), closing)
         for address in known:
             if address not in found:
-                self.remove(address)
+                self.remove(address, GRPC)
         return found

@@ -5,12 +5,34 @@ from __future__ import annotations
 import os
 import socket
 import stat
-from collections.abc import Container
+from collections.abc import Collection, Container
 from contextlib import suppress
 from functools import lru_cache
+from typing import NamedTuple
 from urllib.parse import unquote
 
 _OPEN_FILES = "/dev/fd"
+_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - they are only compared
+
+
+class Listener(NamedTuple):
+    """Where gRPC accepts connections. Another listener may have the same port on another host."""
+
+    hosts: frozenset[str]
+    port: int
+
+    def has_accepted(self, host: str, port: int) -> bool:
+        """Return whether a socket with this local address is one of its connections."""
+        return port == self.port and not self.hosts.isdisjoint((_host_text(host), *_WILDCARDS))
+
+
+def listener_at(host: str, port: int) -> Listener:
+    """Resolve a listening address. It may block. A name that only gRPC can resolve matches no socket."""
+    try:
+        found = socket.getaddrinfo(host or None, port, flags=socket.AI_PASSIVE)
+    except OSError:
+        found = []
+    return Listener(frozenset(_host_text(str(address[0])) for *_, address in found), port)
 
 
 @lru_cache(16_384)
@@ -22,8 +44,12 @@ def address_of_peer(peer: str) -> str:
 
 def address_text(host: str, port: int | str) -> str:
     """Return HOST:PORT, in the same form whether or not an IPv4 client reached an IPv6 socket."""
-    host = host.partition("%")[0].removeprefix("::ffff:" if "." in host else "")
+    host = _host_text(host)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _host_text(host: str) -> str:
+    return host.partition("%")[0].removeprefix("::ffff:" if "." in host else "")
 
 
 def open_file_count() -> int:
@@ -31,8 +57,8 @@ def open_file_count() -> int:
     return len(os.listdir(_OPEN_FILES))
 
 
-def scan(ports: Container[int], closing: Container[str] = ()) -> dict[str, int]:
-    """Return the local port of each connection to these ports, by the client's address, and shut down `closing`.
+def scan(listeners: Collection[Listener], closing: Container[str] = ()) -> dict[str, Listener]:
+    """Return the listener of each connection to these, by the client's address, and shut down `closing`.
 
     It takes a few system calls for each open file, so run it in a thread. gRPC takes a shutdown for a lost client.
     """
@@ -49,9 +75,12 @@ def scan(ports: Container[int], closing: Container[str] = ()) -> dict[str, int]:
                 os.close(duplicate)
                 raise
             with opened:
-                if opened.family in (socket.AF_INET, socket.AF_INET6) and (port := opened.getsockname()[1]) in ports:
+                if opened.family not in (socket.AF_INET, socket.AF_INET6):
+                    continue
+                local = opened.getsockname()[:2]
+                if listener := next((each for each in listeners if each.has_accepted(*local)), None):
                     if (address := address_text(*opened.getpeername()[:2])) in closing:
                         opened.shutdown(socket.SHUT_RDWR)
                     else:
-                        found[address] = port
+                        found[address] = listener
     return found

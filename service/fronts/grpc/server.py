@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -14,6 +15,7 @@ from tallymq.service.auth.certificates import check_server_certificate, self_sig
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.settings import Address, ServerSettings
 from tallymq.service.core.api import Core
+from tallymq.service.core.clients.sockets import listener_at
 from tallymq.service.fronts.grpc.accepting import make_server
 from tallymq.service.fronts.grpc.calls import GenericHandler
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX
@@ -26,9 +28,8 @@ GRPC_OPTIONS: tuple[tuple[str, int], ...] = (
     # Fail instead of sharing a port that another process holds.
     ("grpc.so_reuseport", 0),
     # The window is what a client can make the server buffer for a call that is not being read. Left to itself, gRPC
-    # grows it to 4 MiB and more.
+    # grows it beyond `grpc_window_bytes`.
     ("grpc.http2.bdp_probe", 0),
-    ("grpc.http2.lookahead_bytes", 1 << 20),
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.keepalive_permit_without_calls", 1),
@@ -70,7 +71,11 @@ class GrpcFront:
         self._always_tls = always_tls
         files = [file for service in services for file in service.files]
         self._standard = Standard(tuple(service.name for service in services if service.files), files)
-        self._server = make_server((*GRPC_OPTIONS, ("grpc.max_allowed_incoming_connections", connections_max)))
+        limits = {
+            "grpc.max_allowed_incoming_connections": connections_max,
+            "grpc.http2.lookahead_bytes": settings.grpc_window_bytes,
+        }
+        self._server = make_server((*GRPC_OPTIONS, *limits.items()))
         # gRPC's core points to these credentials without holding a reference.
         self._credentials: grpc.ServerCredentials | None = None
         self._reloaded: deque[grpc.ServerCertificateConfiguration] = deque(maxlen=1)
@@ -112,7 +117,8 @@ class GrpcFront:
 
     async def start(self, core: Core) -> None:
         """Accept calls."""
-        core.clients.grpc_ports[self.address.port] = self._connections_max
+        listener = await asyncio.to_thread(listener_at, self.address.host, self.address.port)
+        core.clients.grpc_limits[listener] = self._connections_max
         handlers = tuple(service.handler(core) for service in self._services)
         self._server.add_generic_rpc_handlers(handlers + self._standard.handlers())
         await self._server.start()

@@ -104,7 +104,7 @@ def register(request: web.Request, core: Core, principal: Principal) -> None:
     if connection.transport is not None and (peer := connection.transport.get_extra_info("peername")):
         address = address_text(*peer[:2])
         core.clients.add(address, "http", principal, connection.abort)
-        connection.on_lost = partial(core.clients.remove, address)
+        connection.on_lost = partial(core.clients.remove, address, "http")
 
 
 def _check_head(request: web.Request, body_bytes_max: int) -> None:

@@ -149,5 +149,5 @@ class Clients:
         client = call.client
         if client.id != client_id and not client.is_closed:
             client.id = client_id
-            self._core.clients.remove(client.address)
+            self._core.clients.remove(client.address, PROTOCOL)
             self._core.clients.add(client.address, PROTOCOL, call.principal, client.wire.abort, client_id)

@@ -124,6 +124,6 @@ class Requests:
             raise
         client.quota = client.held.enter_context(self.core.connections.stream(principal, client.address))
         self.core.clients.add(client.address, PROTOCOL, principal, client.wire.abort, client.id)
-        client.held.callback(self.core.clients.remove, client.address)
+        client.held.callback(self.core.clients.remove, client.address, PROTOCOL)
         client.principal = principal
         client.wire.read_on()

@@ -2,6 +2,8 @@
 
 import asyncio
 import re
+import socket
+from contextlib import ExitStack
 
 import grpc
 import pytest
@@ -11,6 +13,9 @@ from tallymq.proto import admin_pb2, broker_pb2, messaging_pb2
 from tallymq.proto.admin_pb2_grpc import AdminStub
 from tallymq.proto.broker_pb2_grpc import BrokerStub
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
+from tallymq.service.core.access import Principal
+from tallymq.service.core.clients import sockets
+from tallymq.service.core.clients.registry import Clients, ConnectionFilter
 from tallymq.service.features.mqtt.front.reasons import Reason
 from tests.service.features.mqtt.raw import Raw
 from tests.support.waiting import until
@@ -86,13 +91,13 @@ async def test_a_crowded_grpc_port_loses_silent_connections_and_those_of_the_bus
     node_server, gateway_server
 ):
     clients = node_server.core.clients
-    (port,) = clients.grpc_ports
+    (listener,) = clients.grpc_limits
     kept = [await connected(node_server, each) for each in ("bolt", "admin", "acme")]
     excess = [await connected(node_server, "acme") for _ in range(3)]
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    reader, writer = await asyncio.open_connection("127.0.0.1", listener.port)
     await reader.read(1)
     # With the gateway's link there are 8, of which 5 may stay.
-    clients.grpc_ports[port] = 6
+    clients.grpc_limits[listener] = 6
     await node_server.http.node.channel.close()
     await clients.sweep()
     await clients.sweep()
@@ -101,3 +106,54 @@ async def test_a_crowded_grpc_port_loses_silent_connections_and_those_of_the_bus
     await until(lambda: all(each.get_state() != grpc.ChannelConnectivity.READY for each in excess[1:]))
     assert [each.get_state() for each in kept] == [grpc.ChannelConnectivity.READY] * 3
     assert len(clients.links) == 1
+
+
+@pytest.fixture
+def accept():
+    """Return a function that connects to a new listener, and returns the two ends."""
+    with ExitStack() as stack:
+
+        def connect(host, port=0):
+            with socket.create_server((host, port)) as listening:
+                client = stack.enter_context(socket.create_connection(listening.getsockname()))
+                return client, stack.enter_context(listening.accept()[0])
+
+        yield connect
+
+
+async def test_a_sweep_spares_another_listener_that_has_the_same_port_on_another_host(accept):
+    silent, accepted = accept("127.0.0.1")
+    port = accepted.getsockname()[1]
+    peer, other = accept("127.0.0.2", port)
+    clients = Clients("node-1")
+    clients.grpc_limits[sockets.listener_at("localhost", port)] = 1
+    await clients.sweep()
+    await clients.sweep()
+    assert silent.recv(1) == b""
+    other.sendall(b"x")
+    assert peer.recv(1) == b"x"
+    assert sockets.listener_at("::", port).has_accepted("::ffff:127.0.0.1", port)
+
+
+async def test_connections_from_one_source_port_to_two_listeners_are_told_apart(accept):
+    client, accepted = accept("127.0.0.1")
+    clients, address, closed = Clients("node-1"), sockets.address_text(*client.getsockname()), []
+    clients.grpc_limits[sockets.listener_at(*accepted.getsockname())] = 10
+    clients.add(address, "mqtt", Principal("acme/app"), lambda: closed.append("mqtt"))
+    clients.add(address, "grpc", Principal("bolt/app"), None)
+    assert await clients.close(ConnectionFilter(tenant="acme")) == 1
+    assert closed == ["mqtt"]
+    assert [each.user for each in await clients.find(ConnectionFilter(), "", 10)] == ["bolt/app"]
+
+
+async def test_a_tenant_gives_up_an_eighth_of_a_grpc_port_only_to_another_tenant(monkeypatch):
+    clients, listener = Clients("node-1"), sockets.listener_at("127.0.0.1", 1)
+    clients.grpc_limits[listener], found, kept = 1_000, {}, []
+    monkeypatch.setattr(sockets, "scan", lambda _, closing: {each: listener for each in found if each not in closing})
+    for names in (["admin"] + ["acme/app"] * 989, ["bolt/app"]):
+        for name in names:
+            found[address := f"127.0.0.1:{len(found)}"] = listener
+            clients.add(address, "grpc", Principal(name), None)
+        await clients.sweep()
+        kept.append(len(await clients.find(ConnectionFilter(tenant="acme"), "", 1_000)))
+    assert kept == [989, 873]
