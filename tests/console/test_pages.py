@@ -3,6 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
+from tallymq import Tally
 from tests.console.browser import MARKUP, Console, address_of
 from tests.support.credentials import enable_authorization
 from tests.support.gateways import running_gateways
@@ -252,6 +253,35 @@ def test_a_tenant_gets_quotas(console, api):
     console.shows("Tenant shop is deleted", "No tenants yet")
 
 
+def test_a_new_tenant_starts_from_the_default_quotas(console, api):
+    console.open("/console/quotas")
+    console.click("Default quotas")
+    console.fill(topics="7")
+    console.check("tenant-defaults")
+    console.click("Apply")
+    console.shows("The default quotas are stored")
+    console.click("Create a tenant")
+    console.fill(name="mall")
+    console.click("Create tenant")
+    console.shows("Tenant mall is ready")
+    assert api.call("GET /tenants/mall")["tenant"]["quotas"]["topics"] == 7
+    api.call("DELETE /tenants/mall")
+
+
+def test_a_connection_is_listed_and_closed(console, cluster):
+    with Tally(cluster.url) as tally:
+        tally.admin.list_topics()
+        console.open("/console/connections")
+        console.fill(protocol="grpc")
+        console.click("Filter")
+        console.shows("anonymous")
+        console.check("connections")
+        console.click("Close all that match")
+        console.shows("Close the connections with protocol grpc")
+        console.click("Close")
+        console.shows("Connections closed")
+
+
 def test_the_keyboard_reaches_the_content_and_the_theme_is_remembered(console):
     console.open("/console/topics")
     keyboard = console.page.keyboard
@@ -356,7 +386,12 @@ def create_user(console):
     console.fill(connections="5")
     console.click("Apply")
     console.shows("pay*", "of 5")
+    console.click("Suspend")
+    console.click("Suspend")
+    console.shows("its calls are rejected")
     console.check("user")
+    console.click("Resume")
+    console.click("Resume")
     console.click("Users")
     console.check("users")
     return key
