@@ -13,6 +13,7 @@ from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.loading import SUPERVISOR_SECRET, grpc_keys
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
+from tallymq.service.core.shares.pool import ceiling
 from tallymq.service.features import FEATURES
 from tallymq.service.features.interface import Feature
 from tallymq.service.fronts.grpc.server import GrpcFront
@@ -71,18 +72,25 @@ def build_fronts(settings: ServerSettings, pages: Pages) -> tuple[GrpcFront, Htt
 def _share_files(settings: ServerSettings, features: Sequence[Feature]) -> tuple[dict[str, int], int]:
     """Return the connections that fit the limit of open files, by setting, and the files that remain for HTTP.
 
-    gRPC comes first in a shortage, unless a feature has connections too: then all are cut in proportion.
+    gRPC comes first in a shortage, unless a feature has connections too: then all are cut in proportion. A feature's
+    connections include the margins of a pool, above its setting, if there are files for them all.
     """
     limits = {"connections_max": settings.connections_max}
     limits |= {limit.key: limit.of(settings) for each in features if (limit := each.connections_setting)}
     wanted = sum(limits.values()) + FILES_PER_HTTP_REQUEST * settings.http_requests_max
-    files = min(raise_file_limit(wanted + sum(each.extra_files for each in features)), wanted)
+    margins = {key: ceiling(most) - most for key, most in limits.items() if key != "connections_max"}
+    with_margins = wanted + sum(margins.values()) + sum(each.extra_files for each in features)
+    available = raise_file_limit(with_margins)
+    files = min(available, wanted)
     shares = {}
     for key, most in limits.items():
         shares[key] = max(most * files // wanted, 1) if len(limits) > 1 else min(files, most)
         if shares[key] < most:
             log.warning(f"fewer connections than {key}: raise the limit of open files", connections=shares[key])
-    return shares, files - sum(shares.values())
+    http_files = files - sum(shares.values())
+    if available == with_margins:
+        shares |= {key: limits[key] + margin for key, margin in margins.items()}
+    return shares, http_files
 
 
 def _rocketmq_tls(settings: ServerSettings, connections: int) -> list[Front]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
 import grpc
@@ -27,7 +27,11 @@ READS_MAX = 128
 UNREAD_MAX = 2_048
 """Calls that are being read or wait for that. gRPC buffers up to a window for each."""
 STRANGERS_MAX = 64
-"""Reads for callers without a credential. They do not wait: the busiest host loses its oldest call."""
+"""Calls without a credential that are being read or wait for that. Beyond it, the busiest host loses its oldest."""
+STRANGER_READS_MAX = 4
+"""Those of them that are being read, each of which can make gRPC hold a request of the largest size."""
+STRANGER_WAIT_S = 0.5
+"""After this wait, a call displaces one that is being read. So calls that stall delay a health check no longer."""
 REQUEST_S_MAX = 60.0
 UNCOUNTED_BYTES = 4 << 10
 """A request of this size is less than its call costs anyway. So decisions and acknowledgements pass a full budget."""
@@ -37,27 +41,47 @@ class StrangerReads:
     """Reads for the methods that need no credential."""
 
     def __init__(self) -> None:
+        self._open: dict[asyncio.Timeout, str] = {}
         self._reading: dict[asyncio.Timeout, str] = {}
+        self._read_ended = asyncio.Event()
 
     async def read(self, context: Context) -> Any:  # noqa: ANN401 - bytes or END
         """Return the next message or `END`. Raises Refused."""
-        if len(self._reading) >= STRANGERS_MAX:
-            evicted = first_of_busiest(self._reading)
-            del self._reading[evicted]
-            evicted.reschedule(0)
+        if len(self._open) >= STRANGERS_MAX:
+            self._evict(first_of_busiest(self._open))
         try:
             async with asyncio.timeout(None) as timeout:
-                self._reading[timeout] = context.peer()
+                self._open[timeout] = peer = context.peer()
                 try:
+                    if len(self._reading) >= STRANGER_READS_MAX:
+                        await self._make_room()
+                    self._reading[timeout] = peer
                     return await context.read()
                 finally:
+                    self._open.pop(timeout, None)
                     self._reading.pop(timeout, None)
+                    self._read_ended.set()
         except TimeoutError:
-            raise Refused(Error.TOO_MANY_STREAMS, f"{STRANGERS_MAX} calls without a credential are waiting") from None
+            raise Refused(Error.TOO_MANY_STREAMS, "too many calls without a credential are waiting") from None
 
     async def request(self, context: Context) -> bytes:
         """Return the request of a unary call. Raises Refused."""
         return _present(await self.read(context))
+
+    async def _make_room(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(STRANGER_WAIT_S):
+                while len(self._reading) >= STRANGER_READS_MAX:
+                    self._read_ended.clear()
+                    await self._read_ended.wait()
+        if len(self._reading) >= STRANGER_READS_MAX:
+            self._evict(first_of_busiest(self._reading))
+
+    def _evict(self, call: asyncio.Timeout) -> None:
+        self._reading.pop(call, None)
+        # A call that was evicted while it waited may have begun to read since.
+        if self._open.pop(call, None) is not None:
+            call.reschedule(0)
 
 
 class Intake:

@@ -23,7 +23,7 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.features.mqtt import CATCH_ALL, LISTEN
+from tallymq.service.features.mqtt import CATCH_ALL, CONNECTIONS_MAX, LISTEN
 from tallymq.service.features.mqtt.front.connection import CONNECT_S, Connection
 from tallymq.service.features.mqtt.front.packets import PACKET_BYTES_MAX
 from tallymq.service.features.mqtt.front.reasons import Reason, Violation
@@ -35,12 +35,13 @@ from tallymq.service.fronts.listening import certified_caller, listen_failure, t
 HANDSHAKES_MAX = 1_024
 """For each of TLS handshakes and connections before their CONNACK. Beyond it, the busiest host loses its oldest."""
 NO_CATCH_ALL = "none"
+POOL = "mqtt_connections"
 
 log = structlog.get_logger("tallymq.service.features.mqtt.front")
 
 
 class MqttFront:
-    """Serves up to `connections_max` connections."""
+    """Serves up to `connections_max` connections, which are those that it has open files for."""
 
     def __init__(self, settings: ServerSettings, connections_max: int) -> None:
         self._settings = settings
@@ -50,7 +51,6 @@ class MqttFront:
         self._is_draining = False
         self._open: set[Connection] = set()
         self._connecting: dict[Connection, str] = {}
-        self._shares = TenantShares(connections_max, "MQTT connections", Error.TOO_MANY_STREAMS)
         self._tasks = Tasks(lambda error: log.error("MQTT connection failed", exc_info=error))
 
     async def bind(self) -> None:
@@ -71,7 +71,10 @@ class MqttFront:
         """Serve clients."""
         catch_all = CATCH_ALL.of(self._settings)
         self._hub = Hub(core, "" if catch_all == NO_CATCH_ALL else catch_all)
-        core.pools.by_name["mqtt_connections"] = self._shares
+        if self._connections_max > (limit := CONNECTIONS_MAX.of(self._settings)):
+            core.pools.get(POOL, limit, "MQTT connections", Error.TOO_MANY_STREAMS)
+        else:
+            core.pools.by_name[POOL] = TenantShares(self._connections_max, "MQTT connections", Error.TOO_MANY_STREAMS)
         core.metrics.gauge("tallymq_mqtt_connections", "Open MQTT connections", lambda: [({}, len(self._open))])
         log.info("serving MQTT", port=self._acceptor.port, tls=self._acceptor.tls is not None)
 
@@ -161,7 +164,8 @@ class MqttFront:
         close = partial(
             connection.end, Violation("an administrator closed the connection", Reason.ADMINISTRATIVE_ACTION)
         )
-        with self._shares.hold(principal.name), core.clients.connected(address, "mqtt", principal, close, client_id):
+        shares = core.pools.by_name[POOL]
+        with shares.hold(principal.name), core.clients.connected(address, "mqtt", principal, close, client_id):
             yield
 
     def _make_space(self, core: Core) -> bool:

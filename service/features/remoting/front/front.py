@@ -15,7 +15,7 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.features.remoting import ADVERTISE, LISTEN
+from tallymq.service.features.remoting import ADVERTISE, CONNECTIONS_MAX, LISTEN
 from tallymq.service.features.remoting.front.connection import Connection
 from tallymq.service.features.remoting.front.requests import Requests
 from tallymq.service.fronts.listening import listen_failure, tls_context
@@ -125,7 +125,7 @@ class RemotingFront:
 
 def build(settings: ServerSettings, connections: int, _websockets: object) -> RemotingFront:
     """Return the front."""
-    return RemotingFront(settings, connections)
+    return RemotingFront(settings, min(connections, CONNECTIONS_MAX.of(settings)))
 
 
 def _log_handshake(address: str, error: Exception) -> None:

@@ -16,6 +16,7 @@ from tests.service.running import SECONDS, running
 from tests.support.operations import admin_of
 
 LIMITS = {"http_requests_max": "8", "subscriptions_max": "8", "listen_mqtt": "127.0.0.1:0"}
+LIMITS |= {"connections_max": "1000", "mqtt_connections_max": "4"}
 
 
 @dataclass

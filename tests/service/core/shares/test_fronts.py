@@ -6,6 +6,7 @@ import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from tallymq import AsyncTally
 from tallymq.proto import broker_pb2, messaging_pb2, rocketmq_pb2
 from tallymq.proto.broker_pb2_grpc import BrokerStub
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
@@ -14,7 +15,6 @@ from tallymq.service.config.settings import Address
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.features.mqtt.front.reasons import Reason
 from tallymq.service.fronts.grpc import intake
 from tallymq.service.fronts.http.front import HttpFront
@@ -66,6 +66,23 @@ async def test_silent_strangers_lose_their_calls_to_a_health_check(node_server, 
     assert await next(asyncio.as_completed(codes)) == grpc.StatusCode.RESOURCE_EXHAUSTED
     reply = await health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=SECONDS)
     assert reply.status == reply.SERVING
+    for each in silent:
+        each.cancel()
+    await asyncio.wait(codes)
+
+
+async def test_few_calls_of_strangers_are_read_at_a_time_and_a_burst_of_health_checks_passes(node_server, monkeypatch):
+    channel = await node_server.channel()
+    stub, request = health_pb2_grpc.HealthStub(channel), health_pb2.HealthCheckRequest()
+    monkeypatch.setattr(intake, "STRANGER_WAIT_S", SECONDS)
+    replies = await asyncio.gather(*(stub.Check(request, timeout=SECONDS) for _ in range(40)))
+    assert {each.status for each in replies} == {health_pb2.HealthCheckResponse.SERVING}
+    monkeypatch.setattr(intake, "STRANGER_WAIT_S", 0.01)
+    silent = [channel.stream_stream("/grpc.health.v1.Health/Check")(timeout=SECONDS) for _ in range(10)]
+    codes = [asyncio.ensure_future(each.code()) for each in silent]
+    await until(lambda: sum(each.done() for each in codes) == 6)
+    assert {each.result() for each in codes if each.done()} == {grpc.StatusCode.RESOURCE_EXHAUSTED}
+    await stub.Check(request, timeout=SECONDS)
     for each in silent:
         each.cancel()
     await asyncio.wait(codes)
@@ -140,13 +157,15 @@ async def test_a_tenant_has_a_share_of_proposals_of_a_link_and_of_mqtt_connectio
         for pool in pools:
             pool.give_back("acme/other", pool.limit)
             assert pool.used == 0
-    connections = node_server.core.pools.by_name["mqtt_connections"]
-    assert isinstance(connections, TenantShares)
-    connections.charge("acme/other", connections.limit)
-    for tenant, reason in (("acme", Reason.SERVER_UNAVAILABLE), ("bolt", Reason.SUCCESS)):
-        device = await (await Raw.open(node_server.mqtt_port)).connect("one", key=node_server.keys[tenant].split(":"))
-        assert device.reason == reason
-        device.close()
+    # A tenant that is alone has the whole limit.
+    devices = []
+    for number, tenant in enumerate(["acme"] * 5 + ["bolt", "admin"]):
+        key = node_server.keys[tenant].split(":")
+        devices.append(await (await Raw.open(node_server.mqtt_port)).connect(str(number), key=key))
+    reasons = [each.reason for each in devices]
+    assert reasons == [Reason.SUCCESS] * 4 + [Reason.SERVER_UNAVAILABLE] + [Reason.SUCCESS] * 2
+    for each in devices:
+        each.close()
 
 
 async def test_dead_letter_leases_need_a_group_and_have_a_share(node_server):
@@ -198,3 +217,26 @@ async def test_the_supervisor_asks_a_node_who_its_callers_are(node_server):
         assert (await publish(node_server, "bolt", LARGE)).status == 200
         calls.charge("core/app", 2)
         await node_server.http.ok("GET /v1/users", headers=node_server.headers("admin"))
+
+
+async def test_a_reader_cannot_claim_the_next_ids_of_the_sdk(node_server):
+    stub = MessagingStub(await node_server.channel())
+    async with AsyncTally(f"tally://{node_server.address}", credential=node_server.keys["acme"]) as tally:
+        seen = (await tally.publish("acme/t", b"first")).id
+        for step in (1, 2):
+            identity = {"instance": int(seen[:16], 16), "sequence": (int(seen[16:24], 16) + step) % (1 << 32)}
+            claim = batch("acme/t", [messaging_pb2.Record(body=b"claim")], 0, 1)
+            request = messaging_pb2.PublishRequest(identity=identity, batches=[claim])
+            await stub.Publish(request, **node_server.options("acme"))
+        assert (await tally.publish("acme/t", b"second")).id[:16] == seen[:16]
+
+
+async def test_a_tenant_scans_and_redelivers_over_http_while_another_holds_all_scans(node_server):
+    http, bolt, group = node_server.http, node_server.headers("bolt"), "/v1/topics/bolt/t/groups/bolt/g"
+    await publish(node_server, "bolt")
+    (message,) = (await http.ok(f"POST {group}/receive?wait_ms=30000", headers=bolt))["messages"]
+    await http.send("POST /v1/ack", json={"receipts": [message["receipt"]]}, headers=bolt)
+    with node_server.core.pools.by_name["group_scans"].hold("acme/app", 2):
+        scanned = await http.ok(f"GET {group}/queues/0/messages", headers=bolt)
+    wanted = {"topic_id": scanned["topic_id"], "offsets": [0, 1 << 40]}
+    assert await http.ok(f"POST {group}/queues/0/redeliver", json=wanted, headers=bolt) == {"count": 1}
