@@ -1,5 +1,6 @@
 """Reconciliation finds exactly the acknowledged messages whose effect is lost, and delivers those again."""
 
+import io
 import json
 import sqlite3
 import time
@@ -10,6 +11,8 @@ import pytest
 
 from tallymq import ConfigurationError, Retry, Tally, exceptions
 from tallymq.admin._reconcile import comparing, ledger
+from tallymq.cli import reconcile as command
+from tallymq.cli.printer import Printer
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic import reconciliation
 from tallymq.proto.headers import RELAYED_HEADER, content_hash
@@ -232,6 +235,19 @@ def test_the_senders_keys_are_compared_both_ways(request, receiver, tmp_path, se
         with pytest.raises(ConfigurationError, match="query for the sent keys failed"):
             receiver.reconcile(sent_query=wrong, **options)
     assert len(sender.ask("SELECT id FROM account")) == 7
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_the_progress_bar_is_drawn_only_on_a_terminal_and_is_erased(receiver, is_terminal):
+    receiver.create().send(1, 2, 3, 4)
+    receiver.consume()
+    out, err = io.StringIO(), io.StringIO()
+    err.isatty = lambda: is_terminal
+    with closing(command._Report(Printer("json", out, err))) as report:
+        receiver.reconcile(progress=report.advance)
+    drawn = err.getvalue()
+    assert (f"[{'#' * 22:<30}] 3 of 4" in drawn, drawn.endswith("\r\x1b[K"), bool(drawn)) == (is_terminal,) * 3
+    assert not out.getvalue()
 
 
 @on_a_node

@@ -45,6 +45,17 @@ async def test_a_search_is_bounded_and_resumes(instant, monkeypatch):
     assert (pages, reply.next_offset, reply.end_offset) == ([b"a", b"bcde", b"fg"], 7, 7)
 
 
+async def test_a_repair_waits_for_the_end_of_an_upgrade_and_a_scan_does_not(instant, monkeypatch):
+    monkeypatch.setattr(instant.node.parts.cluster, "members_without_version", lambda *_: {"node-2"})
+    await instant.create_topic(queue_count=1)
+    await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP), timeout=SECONDS)
+    scanned = await instant.admin.ScanGroup(A.ScanGroupRequest(group=GROUP, topic=TOPIC), timeout=SECONDS)
+    request = A.RedeliverMessagesRequest(group=GROUP, topic=TOPIC, topic_id=scanned.topic_id, offsets=[0])
+    with pytest.raises(grpc.aio.AioRpcError) as refused:
+        await instant.admin.RedeliverMessages(request, timeout=SECONDS)
+    assert error_info(refused.value).reason == "UPGRADE_UNFINISHED"
+
+
 async def test_nothing_new_is_used_while_a_node_is_outdated(instant, monkeypatch):
     monkeypatch.setattr(instant.node.parts.cluster, "members_without_version", lambda *_: {"node-2"})
     await instant.create_topic(queue_count=1)
