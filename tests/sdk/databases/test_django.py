@@ -19,12 +19,15 @@ from django.test.utils import override_settings
 
 from tallymq import ConfigurationError, Decline, DeliveryPath, Message, Retry, StaleAttempt, Step, Tally
 from tallymq._consume.handlers import Worker
+from tallymq._inbox import upkeep
 from tallymq.databases.schema import table_names
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.adapters import delivered
+from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, Postgres
 from tests.support.traces import recorded
+from tests.support.waiting import wait_for
 
 WAIT_S = 60.0
 TABLE = "CREATE TABLE account (id VARCHAR(20) PRIMARY KEY, balance INTEGER NOT NULL)"
@@ -143,6 +146,19 @@ def test_manual_savepoints_withdraw_their_messages(world: World, block: str) -> 
         transaction.savepoint_commit(outer, world.alias)
     world.place.advance(6.1)
     assert world.bodies() == ["kept", "released"]
+
+
+@pytest.mark.usefixtures("no_waiting")
+def test_inbox_keep_prunes_the_inbox(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    from tallymq.django import consumer, publish
+
+    monkeypatch.setattr(upkeep, "PASS_MS_MIN", 50)
+    told = {"DATABASE": world.alias, "URL": world.place.url, "INBOX_KEEP": "1ms"}
+    with override_settings(TALLYMQ=told):
+        consumer("transfers", group="pruned")(lambda _message: world.take())
+        publish("transfers", "one")
+        world.tally.start()
+        wait_for("its row to go", lambda: world.balance() == 900 and not world.ask("SELECT 1 FROM tallymq_inbox"))
 
 
 def test_a_handler_publishes_on_its_connection(world: World) -> None:
