@@ -248,6 +248,10 @@ class Channel(StdChannel):  # type: ignore[misc]
         """Fail a message's attempt, or without `requeue` make it a dead letter."""
         self._settle(delivery_tag, "requeue" if requeue else "reject")
 
+    def reject_as_pruned(self, delivery_tag: int) -> None:
+        """Make a message a dead letter that a redrive takes only by name, since it may have been applied."""
+        self._settle(delivery_tag, "pruned")
+
     def basic_recover(self, requeue: bool = False) -> None:
         """Give back all unacknowledged messages, without using their attempts."""
         for tag in list(self._unsettled):

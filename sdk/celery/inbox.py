@@ -13,10 +13,10 @@ from celery import Task, states
 from celery.backends.base import DisabledBackend
 from celery.exceptions import Ignore, Reject, Retry
 
-from tallymq._consume.horizon import Horizon, Pruned
+from tallymq._consume.horizon import Horizon, Pruned, time_of
 from tallymq.celery.options import Database, options_of
 from tallymq.celery.payloads import PLACE, Place
-from tallymq.databases import steps
+from tallymq.databases import pruning, steps
 from tallymq.databases.adapter import adapter_of, drive
 from tallymq.exceptions import ConfigurationError
 
@@ -41,6 +41,7 @@ class InboxTask(Task):  # type: ignore[misc]
             Account.objects.filter(pk=to).update(balance=F("balance") + amount)
     """
 
+    Request = "tallymq.celery.request:InboxRequest"
     acks_late = True
     reject_on_worker_lost = True
     # Older versions of Celery have only the first.
@@ -110,6 +111,11 @@ class _Claim:
         """Return the outcome of the call, or of the earlier one that has committed."""
         adapter, task = adapter_of(db), self._task
         is_new_message, is_new_task = self._insert(db, self._place.inbox_id), self._insert(db, self._key)
+        if not is_new_message:
+            # This may be a later copy. If its row were pruned before it, it would seem new or lost.
+            time_ms = time_of(self._place)
+            older = drive(adapter, db, pruning.older_than(self._group, [self._place.inbox_id], time_ms))
+            drive(adapter, db, pruning.renew(self._group, older, time_ms))
         if not is_new_task:
             log.info("Task %s[%s] has been applied before, and does not run again", task.name, task.request.id)
             return self._earlier_outcome()

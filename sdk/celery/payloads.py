@@ -16,7 +16,7 @@ from tallymq.types import Message, MessageOptions
 Payload = dict[str, Any]
 """`body`, `content-type`, `content-encoding`, `headers` and `properties`."""
 
-Outcome = Literal["ack", "requeue", "reject", "release"]
+Outcome = Literal["ack", "requeue", "reject", "pruned", "release"]
 
 PLACE = "tallymq"
 """The property of a received message that holds its `Place`, as a list."""

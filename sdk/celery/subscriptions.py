@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+from tallymq._consume.horizon import REASON
 from tallymq.celery import payloads
 from tallymq.celery.payloads import PLACE, Delivery, Outcome, Place
 from tallymq.celery.window import ENTER_S_MAX, Window
@@ -99,6 +100,8 @@ class Subscription:
                     message.nack(reason="requeued by Celery: its process was lost or timed out, or it raised Reject")
                 case "reject":
                     message.reject("rejected by Celery: it is unknown or invalid, failed, or raised Reject")
+                case "pruned":
+                    message.reject(REASON)
                 case "release":
                     message.release()
         self._window.leave(key)

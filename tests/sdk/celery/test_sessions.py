@@ -9,6 +9,7 @@ from contextlib import suppress
 import pytest
 from celery import Celery, states
 from celery.app.trace import build_tracer
+from kombu.utils.imports import symbol_by_name
 from sqlalchemy import create_engine, event, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
@@ -16,6 +17,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 from tallymq import Tally
 from tallymq._inbox import upkeep
 from tallymq.celery import InboxTask, topics
+from tallymq.celery.payloads import PLACE, Place
 from tallymq.celery.sqlalchemy import Sessions
 from tallymq.memory import Broker
 from tests.sdk.celery.test_transport import consume
@@ -221,7 +223,24 @@ def test_a_worker_prunes_the_inbox_and_a_task_from_before_that_does_not_run_agai
             message = shop.finish(1)
             wait_for("the rows to go", lambda: not ask(path, "SELECT 1 FROM tallymq_inbox"))
             assert (shop.run(message).info.state, balance(path)) == (states.REJECTED, 999)
+            group, topic = "celery", Place(*message.properties[PLACE]).topic
+            tally.admin.reset_group(group, topic, to="earliest")
+            task, replayed = shop.app.tasks["debit"], shop.take()
+            request = symbol_by_name(task.Request)(replayed, app=shop.app, task=task)
+            request.on_failure(shop.run(replayed).retval)
+            (letter,) = wait_for("its dead letter", lambda: place.dead_letters(topic, group))
+            assert (letter.reason[:12], tally.admin.redrive_dead_letters(group, topic)) == ("inbox pruned", 0)
     engine.dispose()
+
+
+def test_a_later_copy_of_a_task_renews_the_row_of_its_message(shop, path):
+    shop.debit().delay()
+    message = shop.finish(1)
+    with shop.sessions.begin() as session:
+        session.execute(text("UPDATE tallymq_inbox SET created_ms = 1"))
+    shop.run(message)
+    renewed = ask(path, "SELECT message_id FROM tallymq_inbox WHERE created_ms > 1")
+    assert (renewed, balance(path)) == ([(Place(*message.properties[PLACE]).inbox_id,)], 999)
 
 
 def test_an_inbox_task_that_cannot_reach_its_database_is_delivered_again(shop, path):

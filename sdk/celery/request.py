@@ -1,0 +1,22 @@
+"""The worker's side of an `InboxTask`. Only a worker imports it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from celery.exceptions import Reject
+from celery.worker.request import Request
+
+from tallymq._consume.horizon import REASON
+
+
+class InboxRequest(Request):  # type: ignore[misc]
+    """Gives a task from before the pruned point its own reason, which kombu's `reject` cannot carry."""
+
+    def on_failure(self, exc_info: Any, *arguments: object, **named: object) -> object:  # noqa: ANN401 - billiard's
+        """Handle the exception of a task."""
+        # billiard may wrap the exception.
+        error = getattr(exc_info.exception, "exc", exc_info.exception)
+        if isinstance(error, Reject) and error.reason == REASON:
+            self.message.channel.reject_as_pruned(self.message.delivery_tag)
+        return super().on_failure(exc_info, *arguments, **named)
