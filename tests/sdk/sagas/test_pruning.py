@@ -23,7 +23,8 @@ def prune(tally, place, url, **options):
     """Prune all that has happened so far. Both the broker's and the database's clock must have passed it."""
     place.advance(0.01)
     broker_ms = place.now_ms()
-    wait_for("the database's clock", lambda: now_ms() > broker_ms)
+    tick_ms = 1_000 if url.startswith("mysql") else 1
+    wait_for("the database's clock", lambda: now_ms() // tick_ms * tick_ms > broker_ms)
     return sum(each.deleted for each in tally.admin.prune_inbox(url, keep="1ms", **options))
 
 
