@@ -25,7 +25,7 @@ import psutil
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
 from tests.support.programs import program_path
-from tests.support.toolchains import compile_maven
+from tests.support.toolchains import QUICK_JVM, compile_maven
 from tests.support.waiting import wait_for
 
 HERE = Path(__file__).parent
@@ -86,10 +86,15 @@ def rocketmq(folder: Path, is_remoting: bool) -> Iterator[Servers]:
             wait_for(f"port {port}", lambda: is_listening(port) or process.poll() is not None, START_S)  # noqa: B023 - called at once
             assert process.poll() is None, (folder / "output.txt").read_text()[-4_000:]
             processes.append(psutil.Process(process.pid))
-        create = ["updateTopic", "-n", NAME_SERVER, "-c", "bench", "-t", TOPIC, "-a", "+message.type=TRANSACTION"]
-        admin = java("server", folder, "org.apache.rocketmq.tools.command.MQAdminStartup", *create)
-        subprocess.run(admin, stdout=output, stderr=output, timeout=START_S, check=True)
+        wait_for("RocketMQ to create the topic", lambda: create_topic(folder), START_S)
         yield [NAME_SERVER if is_remoting else f"127.0.0.1:{PROXY_PORT}"] * 3, processes
+
+
+def create_topic(folder: Path) -> bool:
+    """Return whether `mqadmin` has succeeded, which its exit code does not say."""
+    create = ["updateTopic", "-n", NAME_SERVER, "-c", "bench", "-t", TOPIC, "-a", "+message.type=TRANSACTION"]
+    admin = java("server", folder, *QUICK_JVM, "org.apache.rocketmq.tools.command.MQAdminStartup", *create)
+    return "success" in subprocess.run(admin, stdout=subprocess.PIPE, text=True, timeout=START_S, check=True).stdout
 
 
 def broker_file(folder: Path, number: int) -> str:

@@ -174,7 +174,8 @@ func (c command) startConsumer() error {
 	if err != nil {
 		return err
 	}
-	if err := made.Subscribe(c.Topic, consumer.MessageSelector{Type: consumer.TAG, Expression: c.Tags}, c.handle); err != nil {
+	selector := consumer.MessageSelector{Type: consumer.TAG, Expression: c.Tags}
+	if err := made.Subscribe(c.Topic, selector, c.handle); err != nil {
 		return err
 	}
 	clients[c.Name] = made

@@ -6,6 +6,7 @@ import java.util.concurrent.atomic.LongAdder;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.TransactionListener;
 import org.apache.rocketmq.client.producer.TransactionMQProducer;
@@ -36,13 +37,17 @@ public final class Load {
   }
 
   public static void main(String[] arguments) throws Exception {
+    Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
+      error.printStackTrace();
+      Runtime.getRuntime().halt(1);
+    });
     String topic = arguments[0];
     byte[] body = new byte[Integer.parseInt(arguments[2])];
     new Random().nextBytes(body);
     List<String> endpoints = List.of(arguments).subList(3, arguments.length);
     List<TransactionMQProducer> producers = new ArrayList<>();
     for (String endpoint : endpoints) producers.add(producer(endpoint, "producer-" + producers.size()));
-    List<MessageQueue> queues = producers.get(0).fetchPublishMessageQueues(topic);
+    List<MessageQueue> queues = queues(producers.get(0), topic);
     for (int number = 0; number < Integer.parseInt(arguments[1]); number++) {
       TransactionMQProducer producer = producers.get(number % producers.size());
       start(() -> {
@@ -67,8 +72,7 @@ public final class Load {
       try {
         loop.run();
       } catch (Exception error) {
-        error.printStackTrace();
-        Runtime.getRuntime().halt(1);
+        throw new IllegalStateException(error);
       }
     }).start();
   }
@@ -90,6 +94,17 @@ public final class Load {
     });
     producer.start();
     return producer;
+  }
+
+  /** RocketMQ's name server learns of a new topic a moment after it is created. */
+  private static List<MessageQueue> queues(TransactionMQProducer producer, String topic) throws Exception {
+    for (int attempt = 1; ; attempt++, Thread.sleep(1_000)) {
+      try {
+        return producer.fetchPublishMessageQueues(topic);
+      } catch (MQClientException error) {
+        if (attempt == 60) throw error;
+      }
+    }
   }
 
   private static void send(TransactionMQProducer producer, Message message) throws InterruptedException {
