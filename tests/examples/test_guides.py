@@ -40,9 +40,7 @@ def test_a_guide_shows_code_that_runs(page: Path) -> None:
 
 def test_every_adapter_has_a_guide() -> None:
     assert {name.replace("MySQLdb", "mysqlclient") for name in _MODULES} == NAMES
-    overview = (GUIDES / "README.md").read_text(encoding="utf-8").lower()
+    index = (GUIDES.parent / "README.md").read_text(encoding="utf-8")
     for name in NAMES:
-        assert name in overview
-    assert {page.name for page in GUIDES.glob("*.md")} - {"README.md"} == set(
-        re.findall(r"\((\S+\.md)\)", overview)
-    ) - {"../guarantees.md"}
+        assert name in index.lower()
+    assert {page.name for page in GUIDES.glob("*.md")} == set(re.findall(r"\(guides/(\S+\.md)\)", index))
