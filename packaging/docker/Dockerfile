@@ -1,4 +1,4 @@
-# Build from the repository's root: docker build -f packaging/docker/Dockerfile -t tallymq:0.1.0 .
+# Build from the repository's root: docker build -f packaging/docker/Dockerfile -t tallymq .
 FROM python:3.11-slim-bookworm AS build
 # The database drivers are for `tallymq relay`.
 ARG EXTRAS=server,psycopg,pymysql

@@ -61,7 +61,7 @@ def one_container(engine):
     container.writable[image_stage()["VOLUME"]] = engine.volume("data")
     assert "without TLS" in container.run(*ENTRYPOINT).stderr
     assert container.run(*HEALTH_CHECK).returncode == 1
-    container.start(*ENTRYPOINT, *run.partition(" tallymq:0.1.0 ")[2].split())
+    container.start(*ENTRYPOINT, *run.partition(" tallymq ")[2].split())
     wait_until_healthy(container)
     publish(engine, "--server tallymq")
     container.stop()
