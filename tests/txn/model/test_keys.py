@@ -17,7 +17,7 @@ def test_every_kind_of_key_has_a_unique_prefix() -> None:
     assert {keys.CHECKS, keys.UNANSWERED, keys.HOLD_QUEUES, keys.KEY_LOCKS} <= set(letters.values())
     # Only a single key, which is never scanned as a range, may be the start of another prefix.
     nested = {short for short in letters.values() for long in letters.values() if long[:-1].startswith(short)}
-    assert nested == {keys.ACCESS, keys.COUNTING, keys.EPOCH, keys.WEBHOOK_SUMMARY}
+    assert nested == {keys.ACCESS, keys.COUNTING, keys.EPOCH, keys.QUOTA_SUMMARY, keys.WEBHOOK_SUMMARY}
     assert len(set(letters.values())) == len(letters)
 
 
