@@ -118,7 +118,8 @@ def requeue(draft: Draft, cursor_id: bytes, cursor: CursorState, due: InFlightRa
     if queue.removing:
         return
     entry = next(entries_at(draft, cursor_id[:12], offset))
-    mark = replace(entry.redrive or Redrive(keys.group_number_of(cursor_id), 0), attempts=due.attempt)
+    mark = entry.redrive or Redrive(keys.group_number_of(cursor_id), 0)
+    mark = replace(mark, attempts=due.attempt, visible_ms=mark.visible_ms or entry.visible_ms)
     key_hash = entry.key_hashes[8 * (offset - entry.first_offset) :][:8]
     append(draft, cursor.topic, number, entry.source, 1 << record_at(entry, offset), key_hash, mark)
     delete_range(draft, cursor_id, offset, due)

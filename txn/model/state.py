@@ -206,12 +206,14 @@ class Redrive(Struct, frozen=True):
 
     They keep the `replay_epoch` in which they died, or an inbox that applied them before the replay would skip them.
     With `attempts`, it is the retry of a message that was sent back so many times; see `consumption.offsets`.
+    `visible_ms` is then the visible time of the entry in which it first failed.
     """
 
     group_number: int
     run: int
     replay_epoch: int = 0
     attempts: int = 0
+    visible_ms: int = 0
 
 
 class QueueEntry(Struct, frozen=True):

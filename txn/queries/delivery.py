@@ -79,7 +79,8 @@ def _groups(draft: Draft, queue_id: bytes, offset: int) -> tuple[GroupDelivery, 
 
 
 def _standing(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int) -> GroupDelivery:
-    if offset >= cursor.next_offset:
+    # A message that was sent back may lie above the cursor.
+    if offset >= cursor.next_offset and cursor.offsets is None:
         return GroupDelivery(cursor.group, DeliveryStage.NOT_YET)
     in_flight = _holding(overlapping(draft, cursor_id, offset, offset + 1), offset)
     if in_flight is not None:
@@ -94,7 +95,8 @@ def _standing(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int) 
     letter = _holding(spanning(draft, keys.dead_key(cursor_id, offset), offset + 1, DeadState), offset)
     if letter is not None:
         return GroupDelivery(cursor.group, DeliveryStage.DEAD_LETTER, letter.attempts, letter.time_ms, letter.reason)
-    return GroupDelivery(cursor.group, DeliveryStage.ACKNOWLEDGED)
+    is_passed = offset < cursor.next_offset
+    return GroupDelivery(cursor.group, DeliveryStage.ACKNOWLEDGED if is_passed else DeliveryStage.NOT_YET)
 
 
 def _holding(found: Iterator[tuple[int, Spanning]], offset: int) -> Spanning | None:

@@ -38,9 +38,10 @@ def finished(draft: Draft, stream: Stream, group: str, site: str, own: tuple[Che
     before_time_ms = dict.fromkeys([site, *(each.site for each in copied)], ALL_MS)
     for number, queue in stream.items():
         cursor = cursors[number]
-        watermark = watermark_of(draft, *cursor) if cursor else 0
+        watermark = max(watermark_of(draft, *cursor) if cursor else 0, queue.first_offset)
         queue_id = keys.queue_id_of(queue.topic_id, number)
-        for origin, time_ms in _oldest_unfinished(draft, queue_id, max(watermark, queue.first_offset), site, copied):
+        retried = _retried(draft, *cursor, range(watermark, queue.redriven_until), site, copied) if cursor else ()
+        for origin, time_ms in (*_oldest_unfinished(draft, queue_id, watermark, site, copied), *retried):
             before_time_ms[origin] = min(before_time_ms[origin], time_ms)
     checkpoints = {**{each.site: each.checkpoints for each in copied}, site: own}
     return [Finished(group, origin, time_ms, checkpoints[origin]) for origin, time_ms in before_time_ms.items()]
@@ -62,6 +63,25 @@ def _oldest_unfinished(
         if not sought or count == ENTRIES_MAX:
             yield from [(each, 0) for each in sought]
             return
+
+
+def _retried(
+    draft: Draft, cursor_id: bytes, cursor: CursorState, offsets: range, site: str, copied: Sequence[MirrorPosition]
+) -> Iterator[tuple[str, int]]:
+    """Like `_oldest_unfinished`, for the group's retries among `offsets`. The watermark has passed their originals."""
+    origins = {each.site for each in copied}
+    for count, entry in enumerate(entries_at(draft, cursor_id[:12], offsets.start) if offsets else ()):
+        if entry.first_offset >= offsets.stop:
+            return
+        if count == ENTRIES_MAX:
+            if cursor.offsets is not None:
+                yield from [(each, 0) for each in (site, *origins)]
+            return
+        mark, origin = entry.redrive, entry.source.origin
+        if mark is not None and mark.attempts and mark.group_number == keys.group_number_of(cursor_id):
+            yield site, mark.visible_ms
+            if origin is not None and origin.site in origins:
+                yield origin.site, origin.visible_time_ms
 
 
 def advance_command(

@@ -8,9 +8,11 @@ from tallymq.txn.consumption.group import default_group
 from tallymq.txn.consumption.offsets import CLAIM_MS
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys
+from tallymq.txn.model.answers import DeliveryStage
+from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.types import Batch, Identity
-from tallymq.txn.queries import lookup, offsets
+from tallymq.txn.queries import delivery, lookup, offsets, progress
 from tests.support.view import Shard
 from tests.txn.epochs.test_begin import begin_epoch
 
@@ -185,9 +187,35 @@ def test_a_dead_letter_between_two_that_leases_stored_together_joins_them():
     assert (queue.dead(), queue.position().dead_letters) == ([0, 1, 2], 3)
 
 
+def test_what_is_sent_back_above_the_cursor_is_shown_but_is_not_finished():
+    queue = Queue()
+    queue.commit(1)
+    queue.send_back(2)
+    queue.send_back(3, dead_letter=True)
+    stages = [delivery._groups(reading(queue.view), keys.queue_id_of(1, 0), offset)[0].stage for offset in range(4)]
+    assert stages == [DeliveryStage[each] for each in ("ACKNOWLEDGED", "NOT_YET", "AWAITS_RETRY", "DEAD_LETTER")]
+    # Reconciliation expects no inbox row for the first, and none yet for the others.
+    assert progress.progress(queue.view, *AT).fates(0, 4) == (0b1110, 0b1000, 0b0001)
+    assert (queue.position().floor_offset, queue.trim()) == (1, 0)
+
+
+def test_a_dead_letter_above_the_cursor_is_compacted_and_outlives_its_queue_entry():
+    queue = Queue()
+    queue.send_back(4, dead_letter=True)
+    queue.do(c.CompactDeadLetters(*AT, offsets=(4,), batches=(Batch("t", 0, 1, 1, 0, 10, 0),)))
+    copy = lookup.dead_letters(queue.view, "g", "t", 0, -1, 10)
+    queue.send_back(4)
+    queue.commit(6)
+    assert (queue.trim(), queue.position().waiting) == (6, 0)
+    assert lookup.dead_letters(queue.view, "g", "t", 0, -1, 10) == copy
+    queue.do(c.RedriveDeadLetters(*AT, (4,), (), 9))
+    (run,) = lookup.browse(queue.view, "t", 0, 6, 10, offsets.standing(queue.view, *AT).group_number)
+    assert (run.sequence, run.first_position, run.reference.count) == (1, 1, 1)
+
+
 def random_step(queue, random):
     offset = random.randrange(lookup.queue(queue.view, "t", 0).next_offset + 1)
-    match random.randrange(9):
+    match random.randrange(11):
         case 0 | 1:
             queue.commit(offset, may_rewind=random.random() < 0.5)
         case 2 | 3:
@@ -203,6 +231,12 @@ def random_step(queue, random):
             queue.acknowledge(leased)
         case 8:
             queue.do(c.DiscardDeadLetters(*AT, (offset,)))
+        case 9 if dead := queue.dead():
+            queue.do(c.RedriveDeadLetters(*AT, (random.choice(dead),), (1,), 9))
+        case 10 if dead := queue.dead():
+            queue.do(
+                c.CompactDeadLetters(*AT, offsets=(random.choice(dead),), batches=(Batch("t", 0, 1, 1, 0, 10, 0),))
+            )
 
 
 @pytest.mark.parametrize("ordered", [False, True])

@@ -169,6 +169,25 @@ def test_a_reset_also_covers_older_messages_that_arrive_after_it(sites):
     assert tokyo.messages(unfinished=True) == [(1, 1), (1, 2)]
 
 
+@pytest.mark.parametrize(("is_copy", "entries_max"), [(False, 100), (True, 100), (False, 1)])
+def test_a_message_that_was_sent_back_is_unfinished_until_its_retry_is(sites, monkeypatch, is_copy, entries_max):
+    monkeypatch.setattr(mirror_groups, "ENTRIES_MAX", entries_max)
+    paris, tokyo = sites
+    paris.publish(1, 3)
+    tokyo.pull(paris)
+    active, standby = (tokyo, paris) if is_copy else (paris, tokyo)
+    for failed, committed in ((1, 2), (3, 4)):
+        active.do(c.SendBack("g", "t", 1, 0, failed, 10))
+        active.do(c.CommitOffset("g", "t", 1, 0, committed))
+        active.now_ms += 10
+        active.do(c.Expire(100))
+        standby.pull(active)
+        assert standby.messages(unfinished=True)[-2:] == [(1, 2), (1, 3)]
+    active.do(c.CommitOffset("g", "t", 1, 0, 5))
+    standby.pull(active)
+    assert standby.messages(unfinished=True) == []
+
+
 def test_a_restored_site_follows_the_group_that_failed_over(sites):
     paris, tokyo = sites
     restored = deepcopy(paris)
