@@ -1,13 +1,14 @@
 """Sends and decisions.
 
-A plain send has no request id. Applications send one message object repeatedly, and the client keeps its id, so the
-server cannot tell that from a retry. A half message's retry is stored once: there the client marks the object as sent.
+No send is deduplicated: the server cannot tell a client's retry from an application that sends one message object
+again. A repeated half message must be a new transaction, because a check may have rolled back the first.
 """
 
 from __future__ import annotations
 
+import secrets
+
 import structlog
-import xxhash
 
 from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX
 from tallymq.proto.broker_logic.validation import CHECK_AFTER_MS_MAX, CHECK_AFTER_MS_MIN
@@ -101,14 +102,11 @@ class Producing:
         if "UNIQ_KEY" not in properties:
             raise Rejected(Reply.ILLEGAL_MESSAGE, "A half message needs its id, the property UNIQ_KEY.")
         after_ms = 1_000 * number_of(properties.get(IMMUNITY, "0"), IMMUNITY)
-        # Clients make ids from their address and process id, which containers can share.
-        described = repr((group, message.topic, origin.host, sent.flag, sorted(properties.items())))
-        digest = xxhash.xxh3_128_hexdigest(described.encode() + sent.body)
         transaction_id = await self._simple.prepare_reserved(
             call.principal,
             self._checks.producer_of(call.client),
             message,
-            request_id=f"remoting:{digest}",
+            request_id=secrets.token_hex(16),
             check_after_ms=min(max(after_ms, CHECK_AFTER_MS_MIN), CHECK_AFTER_MS_MAX) if after_ms > 0 else 0,
             group=group,
             queue=origin.queue,

@@ -111,10 +111,15 @@ async def test_an_illegal_send_is_refused_with_a_reason_and_stores_nothing(node,
     assert node.state() == before
 
 
-async def test_a_half_message_is_stored_once_and_its_first_decision_is_final(client):
-    first, retry = [await client.send(b"kept", UNIQ_KEY="A", **HALF) for _ in range(2)]
-    dropped = await client.send(b"dropped", **HALF)
-    assert first.fields["transactionId"] == retry.fields["transactionId"]
+async def test_a_half_message_that_is_sent_again_after_its_rollback_can_be_committed(client):
+    """The first reply was lost, and a check found no local transaction. The application then tries again."""
+    for decision in (ROLLBACK, COMMIT):
+        assert (await decide(client, await client.send(UNIQ_KEY="A", **HALF), decision)).code == Reply.OK
+    assert len(await client.read(where="")) == 1
+
+
+async def test_the_first_decision_on_a_half_message_is_final(client):
+    first, dropped = [await client.send(body, **HALF) for body in (b"kept", b"dropped")]
     assert (await decide(client, first, 0)).code == Reply.OK
     assert (await client.pull(where="")).code == Reply.NOTHING_NEW
     steps = ((dropped, ROLLBACK), (dropped, COMMIT), (first, COMMIT), (first, COMMIT))
