@@ -20,6 +20,7 @@ nodes: &workload
   replicas: 5
   settings: {produce_bytes_max: 1073741824, Drain-Ms-Max: 10s, validate_records: false, operators: [ann, bo]}
   mqtt: true
+  remoting: true
   hosts: [mq.example.com]
   service: {type: LoadBalancer, annotations: {a: b}, extraPorts: [{name: rocketmq-tls, port: 8081}]}
   nodeSelector: {disk: ssd}
@@ -120,6 +121,21 @@ def test_the_service_exposes_the_mqtt_listener(objects, kind, name):
     (container,) = pod_of(objects, kind, name)["containers"]
     assert {"name": "TALLYMQ_LISTEN_MQTT", "value": "0.0.0.0:8883"} in container["env"]
     assert {"name": "mqtt", "port": 8883} in objects["Service", name]["spec"]["ports"]
+
+
+@pytest.mark.parametrize(("kind", "name"), [("StatefulSet", "tallymq"), ("Deployment", "tallymq-gateway")])
+def test_the_service_exposes_the_remoting_listener_and_routes_name_it(objects, kind, name):
+    (container,) = pod_of(objects, kind, name)["containers"]
+    values = {each["name"]: each.get("value") for each in container["env"]}
+    assert values["TALLYMQ_LISTEN_ROCKETMQ_REMOTING"] == "0.0.0.0:9876"
+    assert values["TALLYMQ_ADVERTISE_ROCKETMQ_REMOTING"] == f"{name}.mq.svc:9876"
+    assert {"name": "remoting", "port": 9876} in objects["Service", name]["spec"]["ports"]
+
+
+def test_remoting_clients_outside_kubernetes_are_given_their_own_address():
+    objects = render_chart(*IMAGE, "--set", "nodes.remoting=true,nodes.remotingAddress=mq.example.com:30876")
+    (container,) = pod_of(objects)["containers"]
+    assert {"name": "TALLYMQ_ADVERTISE_ROCKETMQ_REMOTING", "value": "mq.example.com:30876"} in container["env"]
 
 
 def test_pods_have_probes_except_during_maintenance(objects):

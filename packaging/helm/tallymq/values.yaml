@@ -48,6 +48,10 @@ nodes:
   settings: {}
   # Serve MQTT on port 8883, or on 1883 without TLS.
   mqtt: false
+  # Serve RocketMQ's remoting protocol on port 9876.
+  remoting: false
+  # The HOST:PORT that its clients dial, if they are outside Kubernetes. By default it is the Service's.
+  remotingAddress: ""
   # Further host names by which clients reach the Service.
   hosts: []
   service:
@@ -77,6 +81,8 @@ gateways:
   replicas: 0
   settings: {}
   mqtt: false
+  remoting: false
+  remotingAddress: ""
   hosts: []
   service:
     type: ClusterIP

@@ -15,6 +15,9 @@ spec:
     {{- if .values.mqtt }}
     - {name: mqtt, port: {{ include "tallymq.mqttPort" . }}}
     {{- end }}
+    {{- if .values.remoting }}
+    - {name: remoting, port: 9876}
+    {{- end }}
     {{- with .values.service.extraPorts }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -73,6 +73,9 @@ ports:
   {{- if .values.mqtt }}
   - {name: mqtt, containerPort: {{ include "tallymq.mqttPort" . }}}
   {{- end }}
+  {{- if .values.remoting }}
+  - {name: remoting, containerPort: 9876}
+  {{- end }}
 {{- end }}
 {{- end }}
 
@@ -111,6 +114,11 @@ livenessProbe:
 {{- if .values.mqtt }}
 - {name: TALLYMQ_LISTEN_MQTT, value: "0.0.0.0:{{ include "tallymq.mqttPort" . }}"}
 {{- end }}
+{{- if .values.remoting }}
+- {name: TALLYMQ_LISTEN_ROCKETMQ_REMOTING, value: "0.0.0.0:9876"}
+- name: TALLYMQ_ADVERTISE_ROCKETMQ_REMOTING
+  value: {{ .values.remotingAddress | default (print $service ".svc:9876") | quote }}
+{{- end }}
 - {name: TALLYMQ_HTTP_HOSTS, value: {{ concat $hosts .values.hosts | join "," | quote }}}
 {{- if .root.Values.tls.enabled }}
 # For the command line under `kubectl exec`.
@@ -128,11 +136,12 @@ livenessProbe:
 {{- define "tallymq.settings" -}}
 {{- $reserved := list "node" "cluster" "data" "members" "joins" "processes" "shards" "replication_factor" "copies"
     "listen" "listen_peers" "listen_http" "listen_mqtt" "advertise" "http_hosts" "insecure" "gateway" "upstream"
+    "listen_rocketmq_remoting" "advertise_rocketmq_remoting"
     "server_certificate" "server_key" "peer_certificate" "peer_key" "peer_ca" "peer_ca_key" -}}
 {{- range $written, $value := .values.settings }}
 {{- $key := $written | lower | replace "-" "_" }}
 {{- if has $key $reserved }}
-{{- fail (printf "%ss.settings.%s is set by the chart: see bootstrap, tls, hosts and mqtt" $.component $key) }}
+{{- fail (printf "%ss.settings.%s is set by the chart: see bootstrap, tls, hosts, mqtt and remoting" $.component $key) }}
 {{- end }}
 - name: {{ print "TALLYMQ_" (upper $key) | quote }}
   value: {{ ternary (toJson $value) (join "," $value) (kindIs "float64" $value) | quote }}
