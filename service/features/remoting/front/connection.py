@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import cast
+from typing import NamedTuple, cast
 
 import structlog
 
@@ -12,9 +12,10 @@ from tallymq.service.config.settings import Address
 from tallymq.service.core.clients.sockets import address_text
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
+from tallymq.service.core.shares.pool import Shares
 from tallymq.service.features.remoting.front.call import Answer
 from tallymq.service.features.remoting.front.client import Client
-from tallymq.service.features.remoting.front.codes import Code, Rejected, Reply
+from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.service.features.remoting.front.frames import (
     GO,
     IS_ONE_WAY,
@@ -47,6 +48,12 @@ So an error is not sent, and the client's timeout reports it."""
 log = structlog.get_logger("tallymq.service.features.remoting.front")
 
 
+class _Reserved(NamedTuple):
+    budget: Shares
+    name: str
+    size: int
+
+
 class Connection(asyncio.Protocol):
     """Implements `client.Wire`. `opened` returns the requests' server, or None to refuse the connection."""
 
@@ -60,8 +67,8 @@ class Connection(asyncio.Protocol):
         self._encoding = JSON
         self._tasks: set[asyncio.Task[None]] = set()
         self._request_bytes = 0
-        self._reserved = ("", 0)
-        """What the large body that is being read has taken from the budget, and in whose name."""
+        self._reserved: _Reserved | None = None
+        """What the large body that is being read has taken."""
         self._refusal: Exception = Exception()
         """Why the last large body was not read."""
         self._unsent: list[bytes] = []
@@ -194,25 +201,18 @@ class Connection(asyncio.Protocol):
         return is_busy or self.is_congested
 
     def _accepts(self, header: Header, size: int) -> bool:
-        name, budget = (
-            self._requests.signatures.known_name(self.client, header),
-            self._requests.core.pools.request_bytes,
-        )
-        if name is None:
-            text = (
-                "A connection takes a large message only after a request with a valid signature, such as a heartbeat."
-            )
-            self._refusal = Rejected(Reply.DENIED, text)
-        elif budget.take(name, size):
-            self._reserved = name, size
-            return True
-        else:
-            self._refusal = budget.refusal(name)
-        return False
+        try:
+            budget, name = self._requests.signatures.budget_for(self.client, header)
+            budget.require(name, size)
+        except Refused as refusal:
+            self._refusal = refusal.with_traceback(None)
+            return False
+        self._reserved = _Reserved(budget, name, size)
+        return True
 
     def _start(self, frame: Frame) -> None:
         self._quiet_sweeps, self._encoding = 0, frame.encoding
-        reserved, self._reserved = self._reserved, ("", 0)
+        reserved, self._reserved = self._reserved, None
         if frame.body is None or frame.header.flag & IS_REPLY:
             self._give_back(reserved)
             if frame.body is None:
@@ -227,16 +227,16 @@ class Connection(asyncio.Protocol):
     async def _serve(self, frame: Frame, body: bytes) -> None:
         self._reply(frame, await self._requests.serve(self.client, frame.header, body))
 
-    def _ended(self, task: asyncio.Task[None], size: int, reserved: tuple[str, int]) -> None:
+    def _ended(self, task: asyncio.Task[None], size: int, reserved: _Reserved | None) -> None:
         self._tasks.remove(task)
         self._request_bytes -= size
         self._give_back(reserved)
         if self._is_paused or not self._is_open or self.client.is_closed:
             self._schedule()
 
-    def _give_back(self, reserved: tuple[str, int]) -> None:
-        if reserved[1]:
-            self._requests.core.pools.request_bytes.give_back(*reserved)
+    def _give_back(self, reserved: _Reserved | None) -> None:
+        if reserved is not None:
+            reserved.budget.give_back(reserved.name, reserved.size)
 
     def _reply(self, frame: Frame, answer: Answer) -> None:
         if answer.code != Reply.OK and frame.header.language == GO and frame.header.code in UNCHECKED_BY_GO:

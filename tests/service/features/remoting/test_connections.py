@@ -3,18 +3,24 @@
 import asyncio
 import ssl
 import struct
+import time
+from types import SimpleNamespace
 
 import pytest
 
+from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.service.auth.certificates import self_signed
 from tallymq.service.config.loading import SettingsError
+from tallymq.service.controllers import quotas as exchange
+from tallymq.service.core import access
 from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.clients.registry import ConnectionFilter
+from tallymq.service.core.identity import verifier
 from tallymq.service.features.remoting.front import connection
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.service.features.remoting.front.frames import BINARY, GO, JSON, encode
 from tallymq.service.features.remoting.front.signatures import signed_content
-from tallymq.txn.model.access import Grant
+from tallymq.txn.model.access import AccessKey, Grant
 from tests.service.core.identity.support import Users
 from tests.service.features.remoting.raw import Raw, stored_in
 from tests.service.features.remoting.test_producing import COMMIT, HALF, decide
@@ -150,18 +156,76 @@ def test_go_does_not_sign_the_security_token():
     assert [signed_content(fields, b"!", each) for each in ("JAVA", GO)] == [b"1T2!", b"12!"]
 
 
-async def test_a_large_body_is_read_only_once_its_host_has_shown_the_key(node, admin, connect):
-    key = await new_user(admin, "shop", PUBLISH)
+async def test_a_large_first_request_is_read_from_a_small_pool_and_only_if_it_names_a_key(node, admin, connect):
+    key, pools = await new_user(admin, "shop", PUBLISH), node.node.parts.core.pools
     await Users(node).enforce()
-    for client in (await connect(), await connect(key)):
-        frame = client.frame(Code.SEND, LARGE, 0, 0, b="orders")
-        reply = await client.ask(
-            lambda opaque, client=client: client.frame(Code.SEND, LARGE, opaque, 0, b="orders")[:-1]
-        )
-        assert (reply.code, node.node.parts.core.pools.request_bytes.used) == (Reply.DENIED, 0)
-        client.writer.write(frame[-1:])
-    await client.ok(Code.ROUTE, topic="orders")
-    await (await connect(key)).fill(LARGE)
+    await (known := await connect(key)).fill(LARGE)
+    unverified = pools.by_name["remoting_unverified"]
+    await until(lambda: not unverified.used)
+    unverified.limit = len(LARGE)
+    slow = await connect(key)
+    slow.writer.write(slow.frame(Code.SEND, LARGE, b="orders")[:-1])
+    await until(lambda: unverified.used)
+    for client, code in ((await connect(), Reply.DENIED), (await connect(key), Reply.BUSY)):
+        reply = await client.ask(lambda opaque, client=client: client.frame(Code.SEND, LARGE, opaque, 0)[:-1])
+        assert (reply.code, pools.request_bytes.used) == (code, 0)
+    await known.fill(LARGE)
+    slow.close()
+    await until(lambda: not unverified.used)
+
+
+@pytest.mark.parametrize("is_suspended", [True, False])
+async def test_a_suspended_user_or_an_expired_key_is_refused_on_its_open_connection(
+    node, admin, connect, monkeypatch, is_suspended
+):
+    key_id, secret = generate_key()
+    expires_s = time.time() + 3_600
+    key = AccessKey(key_id, digest_of(secret), expires_ms=int(expires_s * 1_000))
+    await admin.access.create_user(SYSTEM, "shop", key, secret)
+    await admin.access.add_grants(SYSTEM, "shop", (PUBLISH, *CONSUME, Grant("decide", "producer_group", "shop")))
+    await Users(node).enforce()
+    client = await connect(f"{key_id}:{secret}")
+    await client.fill(b"a")
+    await client.beat()
+    (message,), half = await client.read(), await client.send(**HALF)
+    waiting = asyncio.create_task(client.pull(1, 20_000))
+    await until(lambda: node.node.parts.consumers.count("readers"))
+    if is_suspended:
+        await admin.access.suspend_user(SYSTEM, "shop")
+    else:
+        for module in (access, verifier):
+            monkeypatch.setattr(module, "time", SimpleNamespace(time=lambda: expires_s + 1))
+    for denied in (
+        client.call(Code.ROUTE, topic="orders"),
+        client.send(),
+        decide(client, half, COMMIT),
+        client.pull(),
+        client.on_queue(Code.COMMIT_OFFSET, commitOffset=1),
+        client.send_back(message),
+    ):
+        assert (await denied).code == Reply.DENIED
+    if is_suspended:
+        assert (await waiting).code == Reply.DENIED
+    waiting.cancel()
+
+
+async def test_the_quotas_on_groups_and_stored_bytes_apply_but_let_consumers_finish(admin, client, monkeypatch):
+    monkeypatch.setattr(exchange, "INTERVAL_MS", 10)
+    await admin.tenants.create_tenant(SYSTEM, "acme", {"groups": 1, "stored_bytes": 1_000})
+    await admin.topics.create_topic(SYSTEM, "acme/orders", 1)
+    place = {"group": "acme%readers", "topic": "acme%orders"}
+    async with asyncio.timeout(SECONDS):
+        while (full := await client.send(bytes(2_000), topic="acme%orders")).code == Reply.OK:
+            pass
+    half = await client.send(topic="acme%orders", **HALF | {"PGROUP": "acme%shop"})
+    await client.beat(**place)
+    message, *_ = await client.read(**place)
+    assert (await client.send_back(message, group="acme%readers")).code == Reply.OK
+    assert await client.commit(1, **place) == Reply.OK
+    place["group"] = "acme%second"
+    await client.beat(**place)
+    for reply in (full, half, await client.pull(**place), await client.send_back(message, group="acme%second")):
+        assert (reply.code, "QUOTA_EXCEEDED" in reply.remark) == (Reply.BUSY, True)
 
 
 async def test_every_request_needs_its_grants(node, admin, connect):
