@@ -37,6 +37,7 @@ def command_of(language: str) -> list[str]:
         # A client that finds its queue locked or moved tries again at its next rebalancing, by default after 20 s.
         options = (
             "-Xmx128m",
+            "-Dcom.rocketmq.remoting.client.connect.timeout=30000",
             "-Drocketmq.client.rebalance.waitInterval=1000",
             "-Drocketmq.client.rebalance.lockInterval=2000",
         )

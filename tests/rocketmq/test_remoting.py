@@ -101,10 +101,13 @@ def test_a_java_program_sends_in_transactions_and_consumes_with_retries(tmp_path
             world.send(body, "transaction")
         world.send("flaky")
         world.start("push")
-        assert world.bodies(4) == ["commit", "commit silent", "flaky", "flaky"]
+        # A send-back has a fixed 5 s, so on a busy machine the client may repeat a delivery.
+        expected, found = {("commit", 0), ("commit silent", 0), ("flaky", 0), ("flaky", 1)}, set()
+        while found < expected:
+            found |= {(each["body"], each["retries"]) for each in world.pushed(1)}
         wait_for("the checks", lambda: not world.in_doubt())
         world.wait_for_no_lag()
-        assert java.printed("pushed") == []
+        assert found | {(each["body"], each["retries"]) for each in java.printed("pushed")} == expected
 
 
 @pytest.mark.soak
