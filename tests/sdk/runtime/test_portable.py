@@ -16,7 +16,7 @@ NAMES = {
     *("os.O_NOFOLLOW", "os.O_DIRECTORY", "os.O_CLOEXEC", "os.O_NONBLOCK", "os.O_SYNC"),
     *("signal.SIGKILL", "signal.SIGHUP", "signal.SIGQUIT", "signal.SIGUSR1", "signal.SIGUSR2", "signal.SIGALRM"),
     *("signal.SIGPIPE", "signal.alarm", "signal.setitimer", "signal.pthread_sigmask", "signal.pthread_kill"),
-    *("socket.AF_UNIX", "socket.SO_REUSEPORT", "socket.socketpair", "asyncio.open_unix_connection", "select.poll"),
+    *("socket.AF_UNIX", "socket.SO_REUSEPORT", "asyncio.open_unix_connection", "select.poll"),
 }
 LOOP_NAMES = {"add_signal_handler", "remove_signal_handler", "create_unix_connection", "add_child_handler"}
 """Event loop methods that raise a RuntimeError on other platforms."""

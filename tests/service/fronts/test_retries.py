@@ -44,7 +44,7 @@ def test_every_call_is_known_to_be_harmless_to_repeat_or_has_a_rule() -> None:
     calls = [(f"{s.name}.{each.name}", each.name) for s in services for each in s.methods if not each.client_streaming]
     calls += [(route.call, route.name) for route in ROUTES]
     others = {call for call, name in calls if not name.startswith(READS) and name not in HARMLESS.split()}
-    assert others == {call for call in REPEATS if not call.startswith("RocketMQ.")}
+    assert others == {call for call in REPEATS if not call.startswith(("RocketMQ.", "Remoting."))}
 
 
 @pytest.mark.parametrize("error", Error)
