@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Unpack
 
-from sqlalchemy import event, inspect
+from sqlalchemy import event
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import (
     ORMExecuteState,
@@ -85,6 +85,7 @@ class Sessions:
         # First, so that a task from the application's own listener is sent at once.
         event.listen(session_class, "after_commit", self._after_commit, insert=True)
         event.listen(session_class, "after_transaction_end", self._after_end)
+        self._watch_discarded_changes(session_class)
 
     def client(self) -> Tally:
         """Return the client."""
@@ -103,9 +104,6 @@ class Sessions:
         transaction.needs_commit |= _has_changes(session)
         if not transaction.needs_commit:
             transaction.tasks.append((topic, body, options))
-            if not event.contains(session, "persistent_to_detached", self._after_detach):
-                event.listen(session, "persistent_to_detached", self._after_detach)
-                event.listen(session, "transient_to_pending", lambda owner, _instance: self._require_commit(owner))
 
     @contextmanager
     def transaction(self) -> Iterator[Session]:
@@ -153,10 +151,19 @@ class Sessions:
         self._transaction_of(state.session).has_queried |= not is_reload
         self._use(state.session)
 
-    def _after_detach(self, session: Session, instance: Any) -> None:  # noqa: ANN401 - any mapped object
-        """Note a change that `close()` discards before it was flushed."""
-        if inspect(instance).modified:
-            self._require_commit(session)
+    def _watch_discarded_changes(self, session_class: type[Session]) -> None:
+        """Note the unflushed changes that `close()` discards. The class belongs to one sessionmaker alone.
+
+        No event reports `delete()`, and `expunge_all()` forgets the deletions before `close()` fires any event.
+        """
+        discard = session_class.expunge_all
+
+        def expunge_all(session: Session) -> None:
+            if _has_changes(session):
+                self._require_commit(session)
+            discard(session)
+
+        session_class.expunge_all = expunge_all  # type: ignore[method-assign,assignment]
 
     def _require_commit(self, session: Session) -> None:
         if self in session.info:

@@ -131,6 +131,7 @@ def test_a_task_after_a_read_waits_for_what_its_transaction_does_next(shop, capl
         ("written and closed", lambda: session.execute(DEBIT)),
         ("changed and closed", lambda: setattr(order, "paid", True)),  # noqa: B023 - the latest is meant
         ("added and closed", lambda: session.add(Order())),
+        ("deleted and closed", lambda: session.delete(order)),  # noqa: B023 - the latest is meant
     ]:
         with shop.sessions() as session:
             order = session.scalars(select(Order)).one()
