@@ -24,7 +24,7 @@ from tallymq.service.core.replica_queries import POSITIONS_AT_ONCE
 from tallymq.service.core.upgrade import enable_version
 from tallymq.service.observability.metrics import Samples
 from tallymq.txn.consumption.group_options import dead_letters_kept_ms, expires_after_ms
-from tallymq.txn.model.answers import GroupPosition
+from tallymq.txn.model.answers import GroupInfo, GroupPosition
 from tallymq.txn.model.commands import DiscardDeadLetters
 from tallymq.txn.model.outcomes import DeadLettersRemoved
 from tallymq.txn.model.state import DeadState
@@ -106,22 +106,28 @@ class ShardDeadLetters:
             group, now_ms = lookup.group(shard.view, position.group), shard.clock_ms
             assert group is not None, "`stored` finds nothing of a deleted group"
             kept_ms, expired, kept = dead_letters_kept_ms(group, position.topic), list[int](), list[DeadState]()
-            # An abandoned group takes its dead letters with it.
-            group_ends_ms = (
-                lookup.kept_until_ms(self._cluster.metadata.view, group.name) if expires_after_ms(group) else NEVER_MS
-            )
+            is_abandoned = self._is_abandoned(group, now_ms)
             for dead in page:
                 due_ms, offsets = self._expiry.due_ms(dead, kept_ms), dead_letters.offsets_of(dead)
                 if due_ms <= now_ms:
                     expired += offsets
                 else:
                     kept.append(dead)
-                    expiring += len(offsets) if min(due_ms, group_ends_ms) <= now_ms + WARNING_MS else 0
+                    expiring += len(offsets) if is_abandoned or due_ms <= now_ms + WARNING_MS else 0
                 start = offsets[-1] + 1
             await self._expire(position, expired)
             await self._compact(position, kept)
             await self._take_turn()
         return expiring
+
+    def _is_abandoned(self, group: GroupInfo, now_ms: int) -> bool:
+        """Return whether a group will soon expire and take its dead letters with it.
+
+        A group in use always has about its whole lifetime left, which may be less than `WARNING_MS`.
+        """
+        lifetime_ms = expires_after_ms(group)
+        left_ms = lookup.kept_until_ms(self._cluster.metadata.view, group.name) - now_ms
+        return lifetime_ms > 0 and left_ms <= min(WARNING_MS, lifetime_ms // 2)
 
     async def _expire(self, position: GroupPosition, offsets: Sequence[int]) -> None:
         """Delete dead letters, if all nodes support the command.

@@ -153,6 +153,28 @@ async def test_a_transactions_dead_letter_is_kept_and_each_expiry_is_announced(i
         assert [each.message.body for each in await tally.admin.list_dead_letters(GROUP, TOPIC)] == [b"transfer"]
 
 
+@pytest.mark.parametrize(("days", "quiet_hours", "warned_hours"), [(1, 11, 16), (8, 119, 145)])
+async def test_a_groups_expiry_is_announced_only_once_it_is_unused(
+    instant: Running, days: int, quiet_hours: int, warned_hours: int
+) -> None:
+    group_expiry = instant.node.parts.group_expiry
+    # The test runs the scan that finds the group in use.
+    group_expiry.alarm.stop()
+    await instant.create_topic(TOPIC, QUEUES)
+    await give_up(instant, 0)
+    async with client(instant) as tally:
+        await tally.admin.update_group(GROUP, expire_after=f"{days}d")
+
+    async def expiring_after(hours: int) -> float:
+        later(instant, hours * 3_600_000)
+        await look(instant)
+        return metric(instant, "tallymq_dead_letters_expiring")
+
+    assert await expiring_after(quiet_hours) == 0
+    await group_expiry._scan()
+    assert (await expiring_after(quiet_hours), await expiring_after(warned_hours - quiet_hours)) == (0, 1)
+
+
 async def test_an_explicit_setting_applies_to_transactions_unless_the_group_has_its_own(tmp_path: Path) -> None:
     async with running(tmp_path, instant=True, dead_letters_kept_ms="14d") as node, client(node) as tally:
         await node.create_topic(TOPIC, QUEUES)
