@@ -7,6 +7,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from tallymq.txn.messages.queue import find_by_id
+from tallymq.txn.metadata.tenant import count_group_name
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.model.commands import PutGroup, PutTopicPolicy
@@ -43,6 +44,8 @@ def put_group(draft: Draft, command: PutGroup) -> Done | Rejection:
             return Done()
     if command.deletion < known.deletion:
         return Rejection.METADATA_BEHIND
+    if known is _NONE:
+        count_group_name(draft, command.name)
     number = known.number
     if not number:
         counts = draft.counts()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tallymq.txn.messages import usage
 from tallymq.txn.metadata import deletions, versioning
 from tallymq.txn.model import keys
 from tallymq.txn.model.access import UserState
@@ -25,6 +26,8 @@ OLD_USERS_WITH_QUOTAS_MAX = 2_000
 """The limit before state machine version 12."""
 TENANT_USERS_MAX = 500
 """Keeps the administrators of one tenant from using up the cluster's users."""
+GROUP_NAME_BYTES = 64
+"""What a group's name counts as, in addition to its length."""
 _NAME_CHARACTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
 """Only what can begin a topic's name is a tenant, so `spiffe://host/job` has none."""
 
@@ -47,6 +50,14 @@ def is_full(draft: Draft, name: str) -> bool:
     starts = (keys.user_key(tenant), keys.user_key(f"jwt:{tenant}"))
     count = sum(len(draft.range(each, keys.end_of(each), TENANT_USERS_MAX, UserState)) for each in starts)
     return count >= TENANT_USERS_MAX
+
+
+def count_group_name(draft: Draft, name: str) -> None:
+    """Count the first use of a group name against its tenant. It counts for good, because a tombstone stays."""
+    tenant = tenant_subject(name)
+    exists = bool(tenant) and draft.get(keys.quota_key(tenant), Quotas) is not None
+    if exists and versioning.known(draft) >= MACHINE_VERSION_12:
+        usage.add(draft, keys.group_names_key(tenant), GROUP_NAME_BYTES + len(name))
 
 
 def put_quotas(draft: Draft, command: PutQuotas) -> Done | Rejection:
@@ -103,6 +114,7 @@ def delete(draft: Draft, command: DeleteTenant) -> Done | Rejection:
     _count(draft, tenants=-1, users=1 - len(found))
     if versioning.known(draft) >= MACHINE_VERSION_12:
         deletions.record(draft, deletions.TENANTS, command.subject)
+        draft.delete(keys.group_names_key(command.subject))
     return Done()
 
 

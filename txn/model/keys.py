@@ -93,6 +93,7 @@ SESSION_USAGE = b"bs"
 BATCH_USAGE = b"bb"
 REMAINDER_USAGE = b"bp"
 REMEMBERED_USAGE = b"br"
+GROUP_NAME_USAGE = b"bg"
 MACHINE_VERSION = b"r"
 """A single key: the state machine version that all members support."""
 
@@ -143,6 +144,11 @@ def topic_key(name: str) -> bytes:
 def group_key(name: str) -> bytes:
     """Return the key of a consumer group."""
     return GROUPS + name.encode()
+
+
+def group_names_key(tenant: str) -> bytes:
+    """Return the key that counts the bytes of a tenant's group names, in the metadata shard."""
+    return GROUP_NAME_USAGE + tenant.encode()
 
 
 def quota_key(subject: str) -> bytes:

@@ -51,6 +51,11 @@ def group_count(view: View, prefix: str, limit: int) -> int:
     return count
 
 
+def group_name_bytes(view: View, tenant: str) -> int:
+    """Return the size of all group names that a tenant has used, also those of deleted groups."""
+    return usage.read(reading(view), keys.group_names_key(tenant))
+
+
 def is_counted(view: View) -> bool:
     """Return whether a shard's usage counters are complete."""
     return counting.is_complete(reading(view))

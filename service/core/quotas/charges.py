@@ -20,6 +20,7 @@ from tallymq.txn.model import commands, keys
 from tallymq.txn.model.answers import GroupRecord
 from tallymq.txn.model.commands import Command, OpenMqttSession, Prepare, Publish, RetainMqttMessage, StoreCopies
 from tallymq.txn.model.draft import reading
+from tallymq.txn.model.types import NO_QUOTAS
 from tallymq.txn.mqtt import layout
 from tallymq.txn.mqtt.sessions import SESSION_BYTES
 from tallymq.txn.queries import lookup
@@ -27,6 +28,8 @@ from tallymq.txn.queries import quotas as queries
 
 WILL_BYTES_FREE = 4 << 10
 """A client with a will up to this size can connect beyond the quota, so that it can still consume."""
+GROUP_NAME_BYTES_FREE_MIN = 16 << 20
+"""Nobody can delete a tombstone. So a tenant may have as much of group names as its quota, and at least this."""
 ADOPTION_S = 60.0
 """How long a group that was created here counts although the metadata shard does not have it yet."""
 
@@ -82,7 +85,13 @@ class Charges:
     def admit_group(self, name: str) -> None:
         """Count a group that is about to be created, unless it exists. Raises Refused QUOTA_EXCEEDED."""
         view, tenant, now_s = self._cluster.metadata.view, tenant_subject(name), monotonic()
-        limit = self._enforcer.table[tenant].groups if tenant in self._enforcer.table else 0
+        quotas = self._enforcer.table.get(tenant, NO_QUOTAS)
+        if quotas.stored_bytes and lookup.group_record(view, name) is None:
+            allowed = max(quotas.stored_bytes, GROUP_NAME_BYTES_FREE_MIN)
+            if queries.group_name_bytes(view, tenant) >= allowed:
+                self._metrics.count_quota_rejection("stored_bytes", True)
+                raise exceeded(tenant, "group_names", allowed)
+        limit = quotas.groups
         if not limit or lookup.group(view, name) is not None:
             return
         self._new_groups = {

@@ -15,11 +15,12 @@ _UNITS = {
     "connections": "connections per node or gateway",
     "in_doubt": "transactions in doubt",
     "groups": "consumer groups",
+    "group_names": "bytes of group names, also of deleted groups; use an earlier name, or raise --max-stored",
 }
 
 
 def exceeded(subject: str, quota: str, limit: int, retry_after_ms: int = RETRY_MS, topic: str = "") -> Refused:
-    """Return QUOTA_EXCEEDED. `quota` names a field of `Quotas`, and `topic` is the one that must wait."""
+    """Return QUOTA_EXCEEDED. `quota` is a key of `_UNITS`, and `topic` is the one that must wait."""
     who = f"tenant {subject[:-1]}" if is_tenant(subject) else f"user {subject}"
     return Refused(
         Error.QUOTA_EXCEEDED, f"{who}: {limit:,} {_UNITS[quota]}", retry_after_ms=retry_after_ms, topic=topic

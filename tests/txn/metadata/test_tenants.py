@@ -2,12 +2,13 @@
 
 import pytest
 
+from tallymq.txn.consumption.group import default_group
 from tallymq.txn.metadata import tenant
 from tallymq.txn.model.access import ADMINISTRATOR
-from tallymq.txn.model.commands import ChangeGrants, CreateTopic, DeleteTenant, PutQuotas
+from tallymq.txn.model.commands import ChangeGrants, CreateTopic, DeleteTenant, PutQuotas, RaiseVersion
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.types import Quotas
-from tallymq.txn.queries.quotas import all_quotas
+from tallymq.txn.queries.quotas import all_quotas, group_name_bytes
 from tests.support.view import Shard
 
 
@@ -37,6 +38,15 @@ def test_deleting_a_tenant_needs_it_empty_and_takes_only_its_users_quotas():
     results = shard.apply(DeleteTenant("ab/"), DeleteTenant("a/"), DeleteTenant("a/"))
     assert results == (Rejection.TENANT_NOT_EMPTY, Done(), Rejection.UNKNOWN_TENANT)
     assert set(all_quotas(shard.view)) == {"a", "ab/", "ab/x"}
+
+
+def test_group_names_count_from_version_12_and_only_while_their_tenant_exists():
+    shard = Shard()
+    shard.apply(put("a/", True), default_group("a/old"), RaiseVersion(12))
+    shard.apply(*map(default_group, ("a/old", "a/new", "a/new", "b/new", "new")))
+    assert [group_name_bytes(shard.view, each) for each in ("a/", "b/", "")] == [64 + len("a/new"), 0, 0]
+    shard.apply(DeleteTenant("a/"), put("a/", True))
+    assert group_name_bytes(shard.view, "a/") == 0
 
 
 def test_the_numbers_of_tenants_and_users_are_limited_and_deletions_free_them(monkeypatch):

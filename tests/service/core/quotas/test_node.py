@@ -13,7 +13,7 @@ from tallymq.proto.broker_logic.model import EncodedBatch, HalfFrame
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.quotas import storage
+from tallymq.service.core.quotas import charges, storage
 from tallymq.txn.model.commands import Decide, Decision, Prepare, StoreCopies, machine_version
 from tallymq.txn.model.mirror import Copy, Origin
 from tallymq.txn.model.types import Batch, Identity, Participant
@@ -229,6 +229,28 @@ async def test_no_way_of_creating_a_group_passes_the_quota(instant, acme, leads_
         await exceeded(instant.messaging.JoinGroup(pb.JoinGroupRequest(consumer_group="acme/more", topic="acme/wide")))
         await instant.admin.DeleteGroup(admin_pb2.DeleteGroupRequest(name=created[0]))
         await fetch("acme/more")
+
+
+async def test_deleted_groups_use_up_an_allowance_that_stops_only_new_names(instant, acme, tally, monkeypatch):
+    monkeypatch.setattr(charges, "GROUP_NAME_BYTES_FREE_MIN", 200)
+    await acme(stored_bytes=100)
+    await until(lambda: quota_queries.is_counted(instant.host.shards[0].view))
+
+    def fetch(group):
+        return instant.messaging.Fetch(pb.FetchRequest(consumer_group=group, topic="acme/t", consumer=1))
+
+    for name in ("acme/1", "acme/1", "acme/1", "acme/2", "acme/3"):
+        await tally.admin.create_group(name)
+        await tally.admin.delete_group(name)
+    assert "tenant acme: 200 bytes of group names" in await exceeded(fetch("acme/4"))
+    await exceeded(instant.admin.PutGroup(admin_pb2.PutGroupRequest(name="acme/4")))
+    await publish(instant, "acme/t")
+    assert (await fetch("acme/1")).deliveries
+    await fetch("other/4")
+    for name, stored_bytes in (("acme/4", 250), ("acme/5", 0)):
+        await exceeded(fetch(name))
+        await acme(stored_bytes=stored_bytes)
+        await fetch(name)
 
 
 async def test_accepted_bytes_count_before_the_next_measurement(instant, acme):
