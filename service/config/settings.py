@@ -135,7 +135,7 @@ CORE_SETTINGS: tuple[Setting, ...] = (
         "subscriptions_max", 10_000, "streams", 1, 1_000_000, "Limit for each of subscriptions, fetches, browses."
     ),
     _integer(
-        "request_bytes_max", 512 << 20, "bytes", 32 << 20, 1 << 40, "Requests in progress on all fronts together."
+        "request_bytes_max", 512 << 20, "bytes", 32 << 20, 1 << 40, "Requests on all fronts; as much for gRPC replies."
     ),
     _integer("memory_alarm_bytes", 0, "bytes", 0, 1 << 50, "Memory use that sheds load; 0: 80% of what is available."),
     _integer("grpc_window_bytes", 1 << 20, "bytes", 1 << 16, 64 << 20, "What a gRPC call may send per round trip."),

@@ -92,6 +92,8 @@ class Gateway:
 
         Raises StartFailedError, or SettingsError, also if the nodes reject this gateway.
         """
+        memory = MemoryAlarm(self.settings.memory_alarm_bytes, self._pools, self._metrics)
+        memory.on_growth = lambda tenants: self.core.clients.shed(tenants) if self.core else None
         self._components = Components(
             Step(self._serving.bind, self._serving.stop),
             Step(self._follow_certificates),
@@ -100,7 +102,7 @@ class Gateway:
             in_background(self._directory.run),
             Step(partial(self._wait_for_cluster, on_waiting)),
             Step(stop=self._standing.close),
-            MemoryAlarm(self.settings.memory_alarm_bytes, self._pools, self._metrics),
+            memory,
             Step(self._build_core, lambda: self.core.forwarding.close() if self.core else None),
             Step(lambda: self._serving.start(cast("Core", self.core)), self._serving.stop),
             in_background(self._publish_readiness),

@@ -124,6 +124,7 @@ class Parts:
         self._per_shard = self.checks.shards, self.resolvers, *controllers
         self.memory = MemoryAlarm(settings.memory_alarm_bytes, cluster.pools, metrics)
         self.memory.on_change = self.admission.set_memory_alarm
+        self.memory.on_growth = self.core.clients.shed
         self.components = Components(
             self.memory,
             self.verifier,

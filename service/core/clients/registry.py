@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -16,6 +16,7 @@ from msgspec import Struct
 from tallymq.service.core.access import Principal
 from tallymq.service.core.clients import sockets
 from tallymq.service.core.shares.pool import holder_of
+from tallymq.service.core.tasks import Tasks
 
 SWEEP_S = 1.0
 PAUSE_FACTOR = 50
@@ -29,6 +30,8 @@ GRPC = ""
 """Stands for the protocols on gRPC's ports, which one connection may mix."""
 STALE_MAX = 1_000
 """How many closed gRPC connections may stay registered until a sweep finds them gone."""
+SPARED_CALLS = 16
+"""A tenant with no more open gRPC calls than this is not shed."""
 
 current_address = ContextVar("current_address", default="")
 """The connection on which the current call arrived."""
@@ -93,6 +96,9 @@ class Clients:
         self._open: dict[tuple[str, str], _Client] = {}
         """By the client's address, and its protocol or `GRPC`: a host uses one source port for several destinations."""
         self._unidentified: set[str] = set()
+        self._calls: dict[asyncio.Task[object], tuple[str, str]] = {}
+        """The holder and the address of each open gRPC call of a tenant."""
+        self._shedding = Tasks(lambda error: log.warning("could not close connections", error=str(error)))
 
     def add(
         self, address: str, protocol: str, principal: Principal, close: Callable[[], object] | None, client_id: str = ""
@@ -104,6 +110,24 @@ class Clients:
         if known is None or known.principal != principal or known.protocol != protocol:
             since_time_ms = known.since_time_ms if known else time.time_ns() // 1_000_000
             self._open[key] = _Client(protocol, principal, client_id, close, since_time_ms)
+
+    def add_call(self, address: str, principal: Principal) -> None:
+        """Register the current task as a gRPC call. The task lasts until gRPC has sent the call's last bytes."""
+        if (holder := holder_of(principal.name)).endswith("/") and (task := asyncio.current_task()):
+            self._calls[task] = holder, address
+            task.add_done_callback(self._calls.pop)
+
+    def shed(self, tenants: int) -> None:
+        """Close the connections with open gRPC calls of the tenants that have the most such calls.
+
+        gRPC does not tell what it buffers for a call, and an error status would wait behind the unread replies.
+        """
+        counts = Counter(holder for holder, _ in self._calls.values())
+        if busiest := {holder for holder, calls in counts.most_common(tenants) if calls > SPARED_CALLS}:
+            keys = {(address, GRPC) for holder, address in self._calls.values() if holder in busiest}
+            names = sorted(holder[:-1] for holder in busiest)
+            log.warning("memory alarm: closing connections", tenants=names, connections=len(keys))
+            self._shedding.start(self._close(keys))
 
     def remove(self, address: str, protocol: str) -> None:
         """Forget a connection that has ended. Those of gRPC need no such call."""

@@ -23,6 +23,11 @@ DEFAULT_PART = 0.8
 CLEAR_PART = 0.9
 """The alarm ends below this part of its threshold."""
 DIVISOR = 16
+STEP_PART = 1 / 16
+"""Of the threshold. Growth by this much in spite of the alarm comes from buffers that no pool counts."""
+TENANTS_FACTOR = 4
+"""Each further step above the threshold sheds this many times more tenants, in case the busiest are not the cause."""
+STEPS_MAX = 8
 
 log = structlog.get_logger("tallymq.service.core.shares")
 
@@ -65,13 +70,20 @@ def _resident_bytes(pid: int) -> int:
 
 
 class MemoryAlarm:
-    """While it is raised, the pools that take memory are cut to a sixteenth. `on_change` gets each new state."""
+    """While it is raised, the pools that take memory are cut to a sixteenth. `on_change` gets each new state.
+
+    If memory still grows by a step, `on_growth` gets the number of tenants to shed. Memory that is high but steady
+    sheds none, so that consumers can go on.
+    """
 
     def __init__(self, threshold_bytes: int, pools: Pools, metrics: Metrics) -> None:
         """A threshold of 0 means `DEFAULT_PART` of the available memory."""
         self.threshold_bytes = threshold_bytes or int(DEFAULT_PART * available_bytes())
         self.is_raised = False
         self.on_change: Callable[[bool], None] = lambda _: None
+        self.on_growth: Callable[[int], None] = lambda _: None
+        self._lowest_bytes = 0
+        """The least use since the last call of `on_growth`."""
         self._pools = pools
         self._timer: asyncio.TimerHandle | None = None
         self._trim_s = 0.0
@@ -93,6 +105,8 @@ class MemoryAlarm:
                 log.warning("memory alarm: shedding load", used_bytes=used, memory_alarm_bytes=self.threshold_bytes)
             else:
                 log.info("memory alarm has ended", used_bytes=used)
+        if used:
+            self._check_growth(used)
         if self.is_raised and loop.time() >= self._trim_s:
             self._trim_s = loop.time() + TRIM_S
             loop.run_in_executor(None, _return_freed_memory)
@@ -101,6 +115,16 @@ class MemoryAlarm:
         """Stop measuring."""
         if self._timer is not None:
             self._timer.cancel()
+
+    def _check_growth(self, used: int) -> None:
+        step = STEP_PART * self.threshold_bytes
+        self._lowest_bytes = min(self._lowest_bytes, used)
+        if used >= max(self._lowest_bytes, self.threshold_bytes) + step:
+            self._lowest_bytes = used
+            steps = min(int((used - self.threshold_bytes) / step), STEPS_MAX)
+            self.on_growth(TENANTS_FACTOR ** max(steps - 1, 0))
+            # Until the freed memory is returned, a tenant that connects again could grow by another step.
+            self._trim_s = asyncio.get_running_loop().time() + INTERVAL_S
 
 
 def _return_freed_memory() -> None:

@@ -71,6 +71,11 @@ class Shares:
         if not self.take(name, amount):
             raise self.refusal(name)
 
+    def check(self, name: str, amount: int) -> None:
+        """Raise Refused if the principal could not take an amount now."""
+        self.require(name, amount)
+        self._add(holder_of(name), -amount)
+
     def charge(self, name: str, amount: int) -> None:
         """Count what is in use already, even beyond the share."""
         self._add(holder_of(name), amount)

@@ -28,6 +28,8 @@ class Pools:
             "request_bytes", request_bytes_max, "bytes of requests in progress", takes_memory=True
         )
         """The budget of all fronts together. A front holds a request's size from reading it until it has answered."""
+        self.reply_bytes = self.get("reply_bytes", request_bytes_max, "bytes of unread replies", takes_memory=True)
+        """The replies of gRPC calls. They have a pool of their own, so that producers cannot stop consumers."""
 
     def get(
         self, name: str, limit: int, what: str, error: Error = Error.OVERLOADED, *, takes_memory: bool = False

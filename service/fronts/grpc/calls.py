@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import lru_cache
 from typing import Any, TypeVar
 from urllib.parse import unquote
@@ -24,7 +24,7 @@ from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.retries import for_call
 from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.fronts.grpc.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
-from tallymq.service.fronts.grpc.intake import END, Context, Intake
+from tallymq.service.fronts.grpc.intake import END, UNCOUNTED_BYTES, Context, Intake
 from tallymq.service.fronts.grpc.status import abort
 
 GenericHandler = Any
@@ -150,6 +150,9 @@ class Calls:
     `concurrent_calls_max` limits the open calls per method. Further calls fail with TOO_MANY_STREAMS. `metric_prefix`
     precedes the methods' names in metrics. `full_text` puts an error's code, name and hint into the status text.
     With `serves_strangers`, the request of a caller without a credential is read even if the cluster requires one.
+
+    While a caller has used its share of unread replies, the methods in `leases` fail before they run, and those in
+    `reads`, which change nothing, fail instead of returning a large reply. All other methods still pass.
     """
 
     def __init__(
@@ -161,7 +164,11 @@ class Calls:
         metric_prefix: str = "",
         full_text: bool = False,
         serves_strangers: bool = False,
+        reads: Collection[str] = (),
+        leases: Collection[str] = (),
     ) -> None:
+        self._reads = reads
+        self._leases = leases
         self._service = service
         self._metric_prefix = metric_prefix
         self._full_text = full_text
@@ -182,8 +189,9 @@ class Calls:
         bytes_max: int = REQUEST_BYTES_MAX,
     ) -> None:
         """Add a method: `handle(request, principal)` returns the reply or raises Refused."""
+        is_read, is_lease = name in self._reads, name in self._leases
 
-        async def call(_requests: object, context: Context) -> Message:
+        async def call(_requests: object, context: Context) -> bytes:
             request, intake = None, self._intake
             try:
                 principal = await self._identify(context)
@@ -194,14 +202,20 @@ class Calls:
                             await self._parsing.pause()
                         request = decode(request_type, raw, singles, bytes_max)
                         del raw
-                        reply = await handle(request, principal)
+                        if is_lease:
+                            intake.check_reply_room(principal)
+                        reply = (await handle(request, principal)).SerializeToString()
+                if len(reply) > UNCOUNTED_BYTES:
+                    intake.hold_reply(principal, len(reply), may_refuse=is_read)
             except Exception as error:
+                # gRPC keeps the error, and with it this frame, in a reference cycle.
+                raw = reply = b""  # noqa: F841 - it frees them
                 await self._fail(name, context, error, request)
                 raise
             self._metrics.count_call(self._metric_prefix + name, "OK")
             return reply
 
-        self._methods[name] = grpc.stream_unary_rpc_method_handler(call, None, serialize)
+        self._methods[name] = grpc.stream_unary_rpc_method_handler(call, None, None)
 
     def stream(self, name: str, run: Callable[[Context, Principal], Awaitable[None]]) -> None:
         """Add a bidirectional method: `run(context, principal)` reads raw requests and writes encoded replies."""

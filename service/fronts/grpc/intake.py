@@ -35,6 +35,8 @@ STRANGER_WAIT_S = 0.5
 REQUEST_S_MAX = 60.0
 UNCOUNTED_BYTES = 4 << 10
 """A request of this size is less than its call costs anyway. So decisions and acknowledgements pass a full budget."""
+REPLY_BYTES = 4 << 20
+"""The room that a call needs before it may lease messages, and the most that one reply counts."""
 
 
 class StrangerReads:
@@ -100,9 +102,11 @@ class Intake:
         }
 
     async def admit(self, context: Context, principal: Principal, client_id: str = "") -> None:
-        """Register the caller's connection. Raises Refused if it is anonymous and the cluster requires an identity."""
+        """Register the call and its connection. Raises Refused if the caller lacks an identity that is required."""
         await self._core.standing.admit(principal)
-        self._core.clients.add(address_of_peer(context.peer()), self._protocol, principal, None, client_id)
+        address = address_of_peer(context.peer())
+        self._core.clients.add(address, self._protocol, principal, None, client_id)
+        self._core.clients.add_call(address, principal)
 
     def counted(self, name: str, principal: Principal) -> AbstractContextManager[None]:
         """Count a call as open within a `with` block. Raises Refused TOO_MANY_STREAMS."""
@@ -123,6 +127,22 @@ class Intake:
     def holding(self, principal: Principal, size: int) -> AbstractContextManager[None]:
         """Count a request against the byte budget within a `with` block. Raises Refused OVERLOADED."""
         return self._core.pools.request_bytes.hold(principal.name, size) if size > UNCOUNTED_BYTES else nullcontext()
+
+    def check_reply_room(self, principal: Principal) -> None:
+        """Raise Refused OVERLOADED unless the caller's share has room for any reply."""
+        self._core.pools.reply_bytes.check(principal.name, REPLY_BYTES)
+
+    def hold_reply(self, principal: Principal, size: int, *, may_refuse: bool) -> None:
+        """Count a reply until gRPC has sent it. Beyond the share, raise Refused OVERLOADED or leave it uncounted.
+
+        Counting it beyond the share would use up the neighbours' headroom for as long as the client does not read.
+        """
+        pool, size, task = self._core.pools.reply_bytes, min(size, REPLY_BYTES), asyncio.current_task()
+        assert task is not None
+        if pool.take(principal.name, size):
+            task.add_done_callback(lambda _: pool.give_back(principal.name, size))
+        elif may_refuse:
+            raise pool.refusal(principal.name)
 
 
 def _present(raw: Any) -> bytes:  # noqa: ANN401 - bytes or END

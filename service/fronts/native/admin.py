@@ -20,13 +20,18 @@ _REQUEST_BYTES_MAX = {
     "FindMessages": WAITING_REQUEST_BYTES_MAX,
     "BrowseForMirror": MIRROR_READ_BYTES_MAX,
 }
+_READS = (
+    *("Browse", "BrowseDeadLetters", "BrowseForMirror", "FindMessages", "GetMessage", "GetTransaction"),
+    *("ListDeadLetters", "ListDelayedMessages", "ListRetainedMessages", "ListTransactions", "ScanGroup"),
+)
+"""The methods that change nothing and whose replies carry messages or their keys."""
 
 
 def handler(admin: Admin, core: Core, browses_max: int) -> GenericHandler:
     """Return the handler to register with a gRPC server. `browses_max` limits concurrent Browse calls."""
     limits = {"Browse": browses_max, "BrowseForMirror": browses_max}
     # A joining node has no credential, and the audit log names the change that a stranger has tried.
-    calls = Calls(SERVICE, core, limits, serves_strangers=True)
+    calls = Calls(SERVICE, core, limits, serves_strangers=True, reads=_READS)
     for method in pb.DESCRIPTOR.services_by_name["Admin"].methods:
         bytes_max = _REQUEST_BYTES_MAX.get(method.name, REQUEST_BYTES_MAX)
         calls.unary(

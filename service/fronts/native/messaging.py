@@ -43,7 +43,7 @@ class Messaging:
         broker = self._broker
         concurrent_calls_max = dict.fromkeys(("Produce", "Session"), self._settings.sessions_max)
         concurrent_calls_max |= dict.fromkeys(("Subscribe", "Fetch", "Read"), self._settings.subscriptions_max)
-        calls = Calls(SERVICE, self._core, concurrent_calls_max)
+        calls = Calls(SERVICE, self._core, concurrent_calls_max, reads={"Read"}, leases={"Fetch"})
         calls.unary("Publish", frames_pb2.PublishRequest, self.publish, singles_of_frame, RECEIVE_BYTES_MAX)
         calls.unary("Prepare", frames_pb2.PrepareRequest, self.prepare, singles_of_frame, RECEIVE_BYTES_MAX)
         calls.unary("Commit", messaging_pb2.CommitRequest, self.commit)

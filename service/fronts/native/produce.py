@@ -99,6 +99,8 @@ class ProduceStream:
                 await self._turns.wait(self._principal.name)
             await self._broker.pace.wait(len(raw))
             self._take(raw)
+            # An idle stream would otherwise keep its last frame, outside the budget.
+            del raw
 
     async def _write(self, context: Context) -> None:
         # Concatenating encoded messages merges their fields.

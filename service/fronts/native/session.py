@@ -50,3 +50,4 @@ async def _read(session: Session, context: Context) -> None:
         if request.WhichOneof("request") != "answer":
             raise Refused(Error.STREAM_OUT_OF_ORDER, "only answers may follow hello")
         session.answered(request.answer.check, *answer_of(request.answer))
+        del raw, request

@@ -105,6 +105,7 @@ class SubscribeStream:
             except Refused as refused:
                 await self._request_slots.acquire()
                 self._refuse(request.correlation, refused)
+            del raw, request
         # The client has half-closed. It still gets its replies and everything that was leased for it.
         subscription.stop()
         await self._requests.wait()

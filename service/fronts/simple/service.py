@@ -35,7 +35,9 @@ class _Handlers:
         core = self._core
         limits = {"Checks": settings.sessions_max, "Receive": settings.subscriptions_max}
         limits["Read"] = settings.subscriptions_max
-        calls = Calls(SERVICE, core, limits, metric_prefix="Broker.", full_text=True)
+        calls = Calls(
+            SERVICE, core, limits, metric_prefix="Broker.", full_text=True, reads={"Read"}, leases={"Receive"}
+        )
         calls.unary("Send", broker_pb2.SendRequest, self.send, bytes_max=RECEIVE_BYTES_MAX)
         calls.unary("Cancel", broker_pb2.CancelRequest, self.cancel)
         calls.unary("Prepare", broker_pb2.PrepareTransactionRequest, self.prepare, bytes_max=RECEIVE_BYTES_MAX)

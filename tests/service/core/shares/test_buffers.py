@@ -1,0 +1,105 @@
+"""What gRPC holds for a tenant: replies that it does not read, and the buffers of its open calls."""
+
+import sys
+
+import grpc
+
+from tallymq.proto import admin_pb2, broker_pb2, messaging_pb2
+from tallymq.proto.admin_pb2_grpc import AdminStub
+from tallymq.proto.broker_pb2_grpc import BrokerStub
+from tallymq.proto.messaging_pb2_grpc import MessagingStub
+from tallymq.service.core.clients.registry import SPARED_CALLS
+from tallymq.service.core.shares import memory
+from tallymq.service.fronts.native.produce import ProduceStream
+from tests.service.core.shares.test_fronts import error_of
+from tests.support.waiting import until
+
+BODY = bytes(1 << 20)
+
+
+async def send(server, stub, tenant):
+    await stub.Send(broker_pb2.SendRequest(messages=[{"topic": f"{tenant}/t", "body": BODY}]), **server.options(tenant))
+
+
+def read_of(tenant):
+    return broker_pb2.BroadcastRequest(topic=f"{tenant}/t", start_at_earliest=True)
+
+
+async def unread_calls(server, tenant, count):
+    """Start broadcast reads whose replies the client does not take."""
+    options = [("grpc.use_local_subchannel_pool", 1), ("grpc.http2.bdp_probe", 0)]
+    channel = await server.stack.enter_async_context(grpc.aio.insecure_channel(server.address, options))
+    read = channel.unary_stream("/tallymq.v1.Broker/Read")
+    return [read(read_of(tenant).SerializeToString(), **server.options(tenant)) for _ in range(count)]
+
+
+async def test_a_tenant_that_reads_no_replies_gets_no_more_messages_but_can_acknowledge(node_server):
+    server, pool = node_server, node_server.core.pools.reply_bytes
+    channel, acme = await server.channel(), server.options("acme")
+    stub, native = BrokerStub(channel), MessagingStub(channel)
+    for tenant in ("acme", "bolt"):
+        await send(server, stub, tenant)
+    receive = broker_pb2.ReceiveRequest(topic="acme/t", consumer_group="acme/g", wait_ms=10_000)
+    (message,) = (await stub.Receive(receive, **acme)).messages
+    await until(lambda: pool.used == 0)
+    pool.limit = 64 << 20
+    with pool.hold("acme/other", pool.limit - (5 << 19)):
+        unread = await unread_calls(server, "acme", 4)
+        await until(lambda: pool.rejections == 2 and sum(each.done() for each in unread) == 2)
+        assert pool.limit - len(BODY) < pool.used <= pool.limit
+        fetch = messaging_pb2.FetchRequest(topic="acme/t", consumer_group="acme/g", consumer=1)
+        for call in (
+            stub.Receive(receive, **acme),
+            native.Fetch(fetch, **acme),
+            native.Read(messaging_pb2.ReadRequest(topic="acme/t", start_at_earliest=True), **acme),
+            AdminStub(channel).Browse(admin_pb2.BrowseRequest(topic="acme/t"), **acme),
+        ):
+            assert await error_of(call) == "OVERLOADED"
+        await stub.Ack(broker_pb2.AckRequest(receipts=[message.receipt]), **acme)
+        assert (await stub.Read(read_of("bolt"), **server.options("bolt"))).messages
+        receive = broker_pb2.ReceiveRequest(topic="bolt/t", consumer_group="bolt/g", wait_ms=10_000)
+        assert (await stub.Receive(receive, **server.options("bolt"))).messages
+        first, second = (each for each in unread if not each.done())
+        assert len(await first.read()) > len(BODY)
+        second.cancel()
+    await until(lambda: pool.used == 0)
+
+
+async def test_growth_under_the_alarm_closes_the_connections_of_the_tenant_with_most_calls(
+    node_server, gateway_server, monkeypatch
+):
+    servers, threshold = (node_server, gateway_server), node_server.http.node.node.parts.memory.threshold_bytes
+    await send(node_server, BrokerStub(await node_server.channel()), "acme")
+    shed, kept = [], []
+    for server in servers:
+        for tenant, count, streams in (("acme", 1, shed), ("bolt", 1, kept), ("admin", 3, kept)):
+            stub = MessagingStub(await server.channel())
+            streams += [stub.Produce(**server.options(tenant)) for _ in range(SPARED_CALLS + count)]
+        # Calls count until their replies are sent.
+        shed += await unread_calls(server, "acme", 1)
+        pools = server.core.pools
+        await until(lambda pools=pools: pools.by_name["Messaging.Produce"].used == 3 * SPARED_CALLS + 5)
+        await until(lambda pools=pools: pools.reply_bytes.used)
+    monkeypatch.setattr(memory, "used_bytes", lambda: int(threshold * 1.1))
+    await until(lambda: not any(server.core.pools.reply_bytes.used for server in servers))
+    for server in servers:
+        await until(lambda pools=server.core.pools: pools.by_name["Messaging.Produce"].used == len(kept) // 2)
+        # The tenant may connect again, and consume.
+        assert (await BrokerStub(await server.channel()).Read(read_of("acme"), **server.options("acme"))).messages
+    assert await shed[0].code() == grpc.StatusCode.UNAVAILABLE
+    assert not any(each.done() for each in kept)
+    for each in shed + kept:
+        each.cancel()
+    await until(lambda: not any(server.core.clients._calls for server in servers))
+
+
+async def test_an_idle_produce_stream_does_not_keep_its_last_frame(node_server, monkeypatch):
+    frames, take = [], ProduceStream._take
+    monkeypatch.setattr(ProduceStream, "_take", lambda self, raw: (frames.append(raw), take(self, raw)))
+    stream = MessagingStub(await node_server.channel()).Produce(**node_server.options("acme"))
+    await stream.write(messaging_pb2.ProduceRequest(correlation=1))
+    await stream.read()
+    frames.append(bytes(100))
+    counts = [sys.getrefcount(each) for each in frames]
+    assert counts[0] == counts[1]
+    stream.cancel()
