@@ -92,19 +92,23 @@ async def test_a_crowded_grpc_port_loses_silent_connections_and_those_of_the_bus
 ):
     clients = node_server.core.clients
     (listener,) = clients.grpc_limits
-    kept = [await connected(node_server, each) for each in ("bolt", "admin", "acme")]
-    excess = [await connected(node_server, "acme") for _ in range(3)]
+    await node_server.http.node.channel.close()
+    for caller in ("bolt", "admin", "acme", "acme"):
+        await connected(node_server, caller)
+    # An idle gRPC channel notices late that it was closed, so look at the server's sockets.
+    await until(lambda: len(sockets.scan([listener])) == 5)
+    kept = sockets.scan([listener]).keys()
+    for _ in range(2):
+        await connected(node_server, "acme")
     reader, writer = await asyncio.open_connection("127.0.0.1", listener.port)
     await reader.read(1)
     # With the gateway's link there are 8, of which 5 may stay.
     clients.grpc_limits[listener] = 6
-    await node_server.http.node.channel.close()
     await clients.sweep()
     await clients.sweep()
     await reader.read()
     writer.close()
-    await until(lambda: all(each.get_state() != grpc.ChannelConnectivity.READY for each in excess[1:]))
-    assert [each.get_state() for each in kept] == [grpc.ChannelConnectivity.READY] * 3
+    await until(lambda: sockets.scan([listener]).keys() == kept)
     assert len(clients.links) == 1
 
 
