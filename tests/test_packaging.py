@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).resolve().parent.parent
 TOLD = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
 PROJECT = TOLD["project"]
@@ -85,7 +87,6 @@ with Broker() as broker, Tally(broker.url, group="bank-a", checker=engine) as ta
 """
 
 
-@pytest.mark.long
 def test_blocking_sessions_of_sqlalchemy_need_no_greenlet(tmp_path: Path) -> None:
     run = python("-c", BLOCKING_SESSION, str(tmp_path / "bank.db"))
     assert (run.returncode, run.stdout) == (0, "1\n"), run.stderr
@@ -105,7 +106,6 @@ def test_the_version_is_stated_once() -> None:
 
 
 @pytest.mark.parametrize("program", ["tallymq", "tallymqd"])
-@pytest.mark.long
 def test_both_programs_explain_themselves(program: str) -> None:
     module, _, _ = PROJECT["scripts"][program].partition(":")
     run = python("-m", module, "--help")
@@ -131,7 +131,6 @@ def test_the_licence_is_the_one_stated() -> None:
     assert "END OF TERMS AND CONDITIONS" in text
 
 
-@pytest.mark.long
 def test_what_pip_installs_from_a_clone_is_whole(tmp_path: Path) -> None:
     """Install as README.md says, but from a copy, because building leaves files in the clone."""
     clone, site = tmp_path / "clone", tmp_path / "site"

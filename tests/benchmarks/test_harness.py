@@ -27,6 +27,8 @@ from benchmarks.works import WORKS, Work, choose
 from tallymq.proto import frames_pb2, messaging_pb2
 from tests.support.nodes import Cluster
 
+pytestmark = pytest.mark.long
+
 FIRST_FORMAT = {
     "format": 1,
     "commit": "2ca159cdcc72",
@@ -245,7 +247,6 @@ def test_each_load_gets_its_own_topic_unless_it_measures_stored_data(tmp_path: P
 @pytest.mark.parametrize(
     ("key", "clusters"), [("backlog", [1, 2, 3, 3, 3]), ("queues", [1, 2, 3, 3]), ("shards", [1, 2, 3, 3])]
 )
-@pytest.mark.long
 def test_a_cost_is_compared_with_fresh_nodes_for_each_repeat(tmp_path: Path, key: str, clusters: list[int]) -> None:
     runs = Noted(tmp_path, repeats=2)
     (row,) = runs.rows(choose(key))

@@ -118,6 +118,7 @@ def test_a_cluster_migrates_to_roles_rotates_keys_and_revokes(cluster, cli):
         assert json.load(reply)["user"]["grants"] == [{"permission": "describe", "kind": "cluster", "pattern": ""}]
 
 
+@pytest.mark.soak
 def test_a_node_that_missed_the_change_serves_nothing_and_its_disk_recovers_the_administrator(cluster, cli, bare):
     cli("", "topic create orders --queues 1")
     message = cli("", "message publish orders private")

@@ -21,6 +21,8 @@ from tests.cli.started import started
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.long
+
 BRIEFLY = ("--duration", "1s", "--warm-up", "0s", "--size", "100")
 
 
@@ -56,7 +58,6 @@ def test_it_publishes_the_reported_count_and_keeps_the_topic_on_request(node: Ta
     assert node("topic", "delete", found["topic"], "--yes").code == 0
 
 
-@pytest.mark.long
 def test_it_commits_at_a_rate_and_deletes_its_topic(node: Tallymq) -> None:
     before = topics(node)
     ran = node("bench", "transactions", *BRIEFLY, "--rate", "50", "--repeats", "2")
@@ -71,7 +72,6 @@ def test_it_commits_at_a_rate_and_deletes_its_topic(node: Tallymq) -> None:
     assert node("transaction", "list", "--in-doubt", "--group", GROUP).data == []
 
 
-@pytest.mark.long
 def test_end_to_end_mode_receives_the_published_messages(node: Tallymq) -> None:
     before = topics(node)
     ran = node("bench", "end-to-end", *BRIEFLY, "--in-flight", "4")
@@ -80,7 +80,6 @@ def test_end_to_end_mode_receives_the_published_messages(node: Tallymq) -> None:
     assert topics(node) == before
 
 
-@pytest.mark.long
 def test_text_output_has_one_line_per_run(bare: Tallymq, cluster: Cluster) -> None:
     words = ("--server", cluster.addresses, "bench", "publish", *BRIEFLY, "--in-flight", "2", "--repeats", "3")
     ran = bare(*words)
@@ -104,7 +103,6 @@ def test_ctrl_c_stops_it_and_deletes_its_topic(node: Tallymq, cluster: Cluster) 
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-@pytest.mark.long
 def test_a_signal_stops_its_processes_and_deletes_its_topic(node: Tallymq, cluster: Cluster, number: int) -> None:
     before = topics(node)
     words = ("--server", cluster.addresses, "bench", "publish", "--rate", "1e-320", "--duration", "1h")
@@ -190,7 +188,6 @@ def test_it_says_what_is_missing_before_it_makes_a_topic(node: Tallymq, cluster:
     assert topics(node) == before
 
 
-@pytest.mark.long
 def test_a_node_that_dies_is_reported(bare: Tallymq, tmp_path: Path) -> None:
     with Cluster.create(tmp_path, node_count=1) as mortal:
         mortal.start()
@@ -205,7 +202,6 @@ def test_a_node_that_dies_is_reported(bare: Tallymq, tmp_path: Path) -> None:
     assert said.split()[-1].rstrip(".") in err
 
 
-@pytest.mark.long
 def test_its_result_and_the_running_node_can_be_planned_with(node: Tallymq, tmp_path: Path) -> None:
     def measured() -> Outcome | None:
         # A node that stalls for seconds misses the short timeout of its report.

@@ -12,6 +12,7 @@ from tests.support.secure import Certificates
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.soak
 def test_the_client_s_certificate_decides_about_forwarded_node_changes(tmp_path, monkeypatch):
     monkeypatch.setenv("TALLYMQ_FORWARDING", "always")
     settings = {"free_bytes_min": 0, "ballast_bytes": 0, "segment_bytes": 4 << 20}

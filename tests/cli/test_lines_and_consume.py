@@ -21,6 +21,8 @@ from tests.cli.started import started
 from tests.cli.test_message import STORED, route
 from tests.support.nodes import Cluster
 
+pytestmark = pytest.mark.long
+
 Publish = Callable[..., Outcome]
 
 

@@ -18,6 +18,8 @@ from tests.cli.conftest import Outcome, Tallymq
 from tests.cli.started import started
 from tests.support.nodes import Cluster
 
+pytestmark = pytest.mark.long
+
 GROUP = "bank"
 
 
@@ -226,7 +228,7 @@ def test_the_status_is_that_of_the_node(node: Tallymq, cluster: Cluster) -> None
     assert status["nodes"][0]["client_address"] == cluster.addresses
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_any_node_of_a_cluster_may_be_asked(bare: Tallymq, tmp_path: Path) -> None:
     with Cluster.create(tmp_path, node_count=3) as three:
         three.start()

@@ -65,6 +65,7 @@ def call_on_new_connections(node, client):
 
 
 @pytest.mark.parametrize("rotations", [2, pytest.param(20, marks=pytest.mark.soak)])
+@pytest.mark.soak
 def test_rotations_under_load_fail_no_call(tmp_path, rotations):
     stop, calls = threading.Event(), [0, 0, 0]
 

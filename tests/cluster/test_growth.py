@@ -128,7 +128,7 @@ def load(url, group, code=None):
     assert report["received"] == report["committed"]
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_cluster_grows_under_load_while_a_drained_node_is_down(tmp_path):
     with operating(tmp_path, balance_interval_ms=BALANCE_MS) as operated, load(operated.cluster.url, "new"):
         follow(operated, "Drain a node")

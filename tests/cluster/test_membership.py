@@ -278,6 +278,7 @@ async def test_a_dead_node_is_replaced_and_one_that_lost_its_disk_comes_back(ope
         dead.kill()
 
 
+@pytest.mark.soak
 def test_wrong_used_and_expired_tokens_are_rejected(operated: Operated) -> None:
     operation, joining = operated.begin("add", "node-4")
     wrong = joining._replace(token=replace(parse(joining.token), secret=bytes(32)).text)

@@ -25,6 +25,7 @@ def serves_any(node, receipts):
     return False
 
 
+@pytest.mark.soak
 def test_a_restarted_node_serves_shards_with_a_leader_and_lets_programs_start_when_it_is_alone(tmp_path):
     with Cluster.create(tmp_path, 4, SETTINGS) as cluster:
         cluster.start()

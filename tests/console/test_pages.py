@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_chromium]
 MARKED_UP = {"body": MARKUP, "key": MARKUP, "tag": MARKUP, "headers": {MARKUP: MARKUP}}
 
 
+@pytest.mark.soak
 def test_a_topic_is_created_changed_paused_and_deleted(console, api):
     console.open("/console/topics?q=invoices")
     console.shows("No topic matches")
@@ -151,6 +152,7 @@ def test_a_transaction_is_rolled_back_and_the_first_decision_wins(console, api):
     console.fails(409, "ALREADY_COMMITTED")
 
 
+@pytest.mark.soak
 def test_a_group_is_watched_paused_limited_reset_and_deleted(console, api):
     api.call("PUT /topics/events", queue_count=2)
     # The metadata leader learns of a group that a consumer has created only a moment later.
@@ -298,6 +300,7 @@ def test_the_keyboard_reaches_the_content_and_the_theme_is_remembered(console):
     expect(console.page.locator("body")).to_have_css("background-color", "rgb(15, 18, 25)")
 
 
+@pytest.mark.soak
 def test_the_cluster_is_shown_and_changed(console, cluster, api):
     console.open("/console/shard/transfer?shard=1")
     target = console.main.locator("select").input_value()
@@ -329,6 +332,7 @@ def test_the_cluster_is_shown_and_changed(console, cluster, api):
     expect(console.row("with node-5")).to_contain_text("cancelled")
 
 
+@pytest.mark.soak
 def test_a_user_signs_in_at_a_gateway_and_has_only_its_grants(browser, console, cluster, api):
     api.call("PUT /topics/payments", queue_count=1)
     api.call("PUT /topics/salaries", queue_count=1)
@@ -412,6 +416,7 @@ def use_grants(console, key):
     expect(console.main.locator("#actions a")).to_have_text(["Browse messages"])
 
 
+@pytest.mark.soak
 def test_a_node_that_is_down_is_marked_and_removed(console, cluster):
     """It is the last test, because it leaves two nodes."""
     cluster.node("node-3").kill()

@@ -206,7 +206,7 @@ PARTS = (("python", ""), ("testing", "testing"), ("site_project", "site_project"
 
 
 @pytest.mark.parametrize(("part", "path"), PARTS)
-@pytest.mark.sample(1)
+@pytest.mark.soak
 def test_users_code_that_follows_the_examples_is_clean_under_mypy_strict(users: Path, part: str, path: str) -> None:
     folders = ["site", *([path] if path else [])]
     environment = {"MYPYPATH": os.pathsep.join(folders), "PYTHONPATH": str(users / "site_project")}
@@ -226,6 +226,7 @@ def test_users_code_that_follows_the_examples_is_clean_under_pyright(users: Path
 
 
 @pytest.mark.needs_node
+@pytest.mark.soak
 def test_pyright_detects_wrong_usage(users: Path) -> None:
     code = 'from tallymq import Tally\n\nTally(groop="bank").publish("t", object())\n'
     (users / "wrong.py").write_text(code, encoding="utf-8")

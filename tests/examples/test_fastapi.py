@@ -9,7 +9,7 @@ import pytest
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "fastapi"
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_the_example_tests_pass():
     command = [sys.executable, "-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_shop.py"]
     ran = subprocess.run(command, cwd=EXAMPLE, capture_output=True, text=True, timeout=300, check=False)

@@ -40,6 +40,7 @@ def test_the_module_is_clean_and_computes_what_the_vectors_say() -> None:
         assert toolchains.run(EXAMPLE, "gofmt", "-l", ".") == ""
 
 
+@pytest.mark.soak
 def test_it_commits_rolls_back_answers_a_check_and_consumes(program: str, cluster: Cluster) -> None:
     # Run against each node twice: leftovers of an earlier run must not confuse the example.
     for address in [node.client_address for node in cluster.nodes] * 2:

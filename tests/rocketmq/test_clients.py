@@ -25,11 +25,14 @@ from tests.support.nodes import QUICK_CHECKS, Cluster
 from tests.support.ports import free_port
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.long
+
 SETTINGS = {
     "shards": 2, "check_after_ms": 1_000, "orphan_after_ms": 0, "segment_bytes": 8 << 20, "ballast_bytes": 0,
     "free_bytes_min": 0,
 }  # fmt: skip
-MARKS = {"python": (), "node": pytest.mark.needs_npm, "java": pytest.mark.needs_java}
+MARKS = {"python": [], "node": [pytest.mark.needs_npm], "java": [pytest.mark.needs_java]}
+SOAK = {(language, "open"): [pytest.mark.soak] for language in ("node", "java")}
 TOPICS = {"orders": {}, "fifo": {"order": "key"}, "later": {}, "urgent": {"priority": True}, "halves": {}, "jobs": {}}
 NUMBERS = count()
 
@@ -136,8 +139,8 @@ class World:
 @pytest.fixture(
     scope="module",
     params=[
-        pytest.param((language, mode), id=f"{language}-{mode}", marks=marks or extra)
-        for mode, extra in (("open", ()), ("signed", pytest.mark.long))
+        pytest.param((language, mode), id=f"{language}-{mode}", marks=[*marks, *SOAK.get((language, mode), ())])
+        for mode in ("open", "signed")
         for language, marks in MARKS.items()
     ],
 )
@@ -263,7 +266,7 @@ def test_another_producer_decides_for_one_that_was_killed(world):
     assert [each["id"] for each in world.receive("heirs", 1)] == [orphan["id"]]
 
 
-@pytest.mark.parametrize("language", [pytest.param(each, marks=MARKS[each] or pytest.mark.long) for each in MARKS])
+@pytest.mark.parametrize("language", [pytest.param(each, marks=MARKS[each]) for each in MARKS])
 def test_a_wrong_secret_and_another_namespace_are_rejected(signed_deployment, tmp_path, language):
     own = signed_deployment.configurations[language]
     with Tally(signed_deployment.cluster.url, **signed_deployment.credential) as tally:
@@ -280,7 +283,7 @@ def test_a_wrong_secret_and_another_namespace_are_rejected(signed_deployment, tm
         assert error in attempt(changed) + "".join(each.read_text() for each in tmp_path.glob("logs/*_python/*"))
 
 
-@pytest.mark.parametrize("language", [pytest.param(each, marks=MARKS[each] or pytest.mark.long) for each in MARKS])
+@pytest.mark.parametrize("language", [pytest.param(each, marks=MARKS[each]) for each in MARKS])
 @pytest.mark.sample(1)
 def test_no_transaction_is_lost_or_doubled_when_a_leader_is_killed(open_deployment, tmp_path, language):
     cluster, topic = open_deployment.cluster, f"failover-{language}"
@@ -318,7 +321,6 @@ def test_no_transaction_is_lost_or_doubled_when_a_leader_is_killed(open_deployme
     assert len(set(ids)) == len(ids) >= 60
 
 
-@pytest.mark.long
 async def test_a_clients_calls_may_each_reach_another_server(open_deployment):
     cluster = open_deployment.cluster
     cluster.create_topic("spread")

@@ -13,6 +13,7 @@ GROWING = Shape(chaos_us=12 * SECOND_US, producers=1, consumers=2, think_us=600_
 
 
 @pytest.mark.parametrize(("seed", "shape"), [(1, GROWING), (2, replace(GROWING, nodes=4, shards=3, copies=3))])
+@pytest.mark.sample(1)
 def test_a_topic_that_grows_loses_nothing_and_keeps_key_order(seed, shape):
     report = run_with(seed, shape, draw_faults(seed, shape))
     assert (report.violation, report.figures.faults > 0) == ("", True)

@@ -20,6 +20,8 @@ from tests.simulator.shape import SECOND_US, Fault, Shape
 from tests.simulator.watch import Violation
 from tests.simulator.world import World
 
+pytestmark = pytest.mark.long
+
 Break = Callable[[pytest.MonkeyPatch], None]
 SHARD = 1
 

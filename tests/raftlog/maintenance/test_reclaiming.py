@@ -5,6 +5,8 @@ import pytest
 from tallymq.raftlog.maintenance import entry_locations
 from tests.support.reclaim_machine import ReclaimMachine
 
+pytestmark = pytest.mark.long
+
 CUTS = {"freed": 0, "carried": 0, "skipped": 0}
 
 

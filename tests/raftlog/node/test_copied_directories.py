@@ -26,6 +26,8 @@ from tests.raftlog.node.traffic import settings_for
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 def refusals(cluster: Growing, *names: str) -> int:
     return sum(cluster.hosts[name]._links.refused_count for name in names)
@@ -71,7 +73,6 @@ async def was_rejected(cluster: Growing, folder: Path, name: str, *by: str, is_a
 
 
 @pytest.mark.parametrize("is_of_this_start", [False, True])
-@pytest.mark.long
 async def test_a_second_process_on_a_copied_directory_is_rejected_while_the_node_runs(
     tmp_path: Path, is_of_this_start: bool
 ) -> None:
@@ -92,7 +93,6 @@ async def test_a_second_process_on_a_copied_directory_is_rejected_while_the_node
 
 
 @pytest.mark.parametrize("starts_alone", [0, 1, 5])
-@pytest.mark.long
 async def test_a_stale_directory_is_rejected_even_while_the_node_is_down(tmp_path: Path, starts_alone: int) -> None:
     """Every start counts, even one that meets no peer, so from its second start the copy has the higher number."""
     async with growing(tmp_path) as cluster:
@@ -128,7 +128,6 @@ async def test_a_dialled_duplicate_is_notified_and_exits_if_it_cannot_record_tha
         assert copy._opened.start.run not in heard
 
 
-@pytest.mark.long
 async def test_only_members_may_report_a_duplicate_directory(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         before = (tmp_path / "n1" / STARTS_FILE).read_bytes()
@@ -137,7 +136,6 @@ async def test_only_members_may_report_a_duplicate_directory(tmp_path: Path) -> 
         assert (tmp_path / "n1" / STARTS_FILE).read_bytes() == before
 
 
-@pytest.mark.long
 async def test_a_directory_copied_before_the_node_was_readded_is_rejected(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         await cluster.stop("n1")
@@ -213,7 +211,6 @@ async def test_messages_for_the_new_member_never_reach_the_old_one(tmp_path: Pat
         assert [shard.last_index for shard in old.shards.values()] == lasts
 
 
-@pytest.mark.long
 async def test_a_node_that_is_added_again_with_its_own_directory_goes_on(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         load = Load(cluster)

@@ -19,8 +19,9 @@ from tests.raftlog.snapshot.test_three_nodes_snapshot import filled, forget
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 async def test_three_become_five_and_three_again_under_proposals(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         load = Load(cluster)
@@ -62,7 +63,6 @@ async def test_a_node_removed_before_all_shards_added_it_is_notified(tmp_path: P
         assert [joiner.membership(shard) for shard in SHARDS] == ["none"] * 4
 
 
-@pytest.mark.long
 async def test_a_learner_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         await filled(cluster, 30)
@@ -81,7 +81,6 @@ async def test_a_learner_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path
         assert cluster.hosts["n4"].snapshots.installed == 0
 
 
-@pytest.mark.long
 async def test_a_node_without_space_gets_the_metadata_at_once_and_other_shards_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -137,7 +136,6 @@ async def test_a_removed_leader_transfers_leadership_and_is_notified(tmp_path: P
         await load.end()
 
 
-@pytest.mark.long
 async def test_a_dead_node_is_replaced_by_one_of_another_name(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         load = Load(cluster)
@@ -163,7 +161,7 @@ async def test_a_dead_node_is_replaced_by_one_of_another_name(tmp_path: Path) ->
         await cluster.stop("n2")
 
 
-@pytest.mark.long
+@pytest.mark.soak
 async def test_a_node_that_lost_its_disk_comes_back_under_its_name_as_another_member(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         load = Load(cluster)
@@ -187,7 +185,7 @@ async def test_a_node_that_lost_its_disk_comes_back_under_its_name_as_another_me
         await cluster.agree()
 
 
-@pytest.mark.long
+@pytest.mark.soak
 async def test_restarted_nodes_use_the_membership_in_their_logs_over_old_settings(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         await cluster.join("n4", "n5")
@@ -210,7 +208,6 @@ async def test_restarted_nodes_use_the_membership_in_their_logs_over_old_setting
 
 
 @pytest.mark.parametrize("claimed", ["", "n0+999999"], ids=["honest", "claims to be added"])
-@pytest.mark.long
 async def test_a_non_member_with_a_cluster_certificate_receives_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, claimed: str
 ) -> None:
@@ -232,7 +229,6 @@ async def test_a_non_member_with_a_cluster_certificate_receives_nothing(
         await load.end()
 
 
-@pytest.mark.long
 async def test_a_node_that_moves_is_found_at_its_new_address(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         await cluster.stop("n3")

@@ -165,6 +165,7 @@ def subsets(names: str, low: int, high: int) -> list[frozenset[str]]:
 
 @pytest.mark.parametrize("before", [set("a"), set("ab"), set("abc"), set("abcd"), set("abcde")])
 @pytest.mark.long
+@pytest.mark.sample(1)
 def test_every_desired_state_is_reached_by_allowed_steps_without_losing_a_quorum(before: set[str]) -> None:
     cases = itertools.product(subsets("abcdefg", 1, 5), subsets("abcdefg", 0, 2), (True, False))
     for desired, lost, waits in cases:

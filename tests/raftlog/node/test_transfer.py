@@ -117,7 +117,7 @@ async def test_a_read_behind_a_barrier_sees_what_was_acknowledged(tmp_path: Path
             follower.read_barrier()
 
 
-@pytest.mark.long
+@pytest.mark.soak
 async def test_membership_changes_go_through_the_leader_and_survive_a_restart(tmp_path: Path) -> None:
     async with stable_cluster(tmp_path) as cluster:
         handle = await with_peers(cluster, 1)

@@ -16,6 +16,8 @@ from tests.raftlog.raft.test_rejoin import lose, promises, regained, started
 from tests.raftlog.raft.test_safety import disturb
 from tests.raftlog.raft.world import SHARD, Node, World
 
+pytestmark = pytest.mark.long
+
 
 def step_toward(world: World, desired: set[str]) -> None:
     """Make the next change toward these members, if one is possible now."""

@@ -26,6 +26,8 @@ from tests.raftlog.snapshot.pair import (
     started,
 )
 
+pytestmark = pytest.mark.long
+
 
 def pass_time(node: Node, count: int) -> None:
     """Append dead entries."""

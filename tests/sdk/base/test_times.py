@@ -22,6 +22,8 @@ from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.long
+
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 # The whole range of the wire's int64, which far exceeds that of datetime.
 UNIX_MS = st.integers(-(2**63), 2**63 - 1)

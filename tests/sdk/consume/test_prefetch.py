@@ -12,6 +12,8 @@ from tallymq._consume.handlers import ConsumerSpec
 from tests.sdk.conftest import balance
 from tests.support.waiting import until, wait_for
 
+pytestmark = pytest.mark.long
+
 LONG_LEASE_S = 3_600
 
 

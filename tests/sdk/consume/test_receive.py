@@ -220,7 +220,7 @@ def test_a_held_message_outlives_its_lease(cluster, topic):
         message.ack()
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_loop_keeps_key_order_while_a_leader_dies(tmp_path):
     with Cluster.create(tmp_path) as cluster:
         cluster.start()

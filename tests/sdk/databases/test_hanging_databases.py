@@ -21,6 +21,8 @@ from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.long
+
 
 def option(connection: Any, name: int) -> int:
     """Return an option of the connection's socket."""
@@ -65,13 +67,11 @@ def shipped(cluster: Cluster, topic: str, hanging: Hanging) -> list[int]:
             hanging.moves.set()
 
 
-@pytest.mark.long
 def test_the_outbox_is_shipped_over_another_connection(cluster: Cluster, topic: str, hanging: Hanging) -> None:
     assert shipped(cluster, topic, hanging) == [1]
     assert hanging.hangs.is_set()
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("quick_marker_deletion")
 def test_markers_are_deleted_over_another_connection(cluster: Cluster, topic: str, hanging: Hanging) -> None:
     with Tally(cluster.url, group="bank", checker=hanging) as tally:

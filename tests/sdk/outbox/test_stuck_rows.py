@@ -27,6 +27,8 @@ from tests.sdk.transactions.test_fence import Database, begin, checker, database
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.long
+
 
 def test_no_transaction_of_a_relay_is_over_several_shards(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
@@ -54,7 +56,6 @@ def test_no_transaction_of_a_relay_is_over_several_shards(
     assert parts == []
 
 
-@pytest.mark.long
 def test_a_shipment_with_an_unknown_outcome_blocks_only_its_own_topics(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,8 @@ from tests.sdk.transactions.test_transactions import received
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.long
+
 
 def test_threads_share_frames_without_doing_anything(cluster: Cluster, topic: str) -> None:
     with Tally(cluster.url) as tally:
@@ -36,7 +38,6 @@ def test_threads_share_frames_without_doing_anything(cluster: Cluster, topic: st
     assert frames < 800
 
 
-@pytest.mark.long
 def test_what_is_published_while_the_service_restarts_is_stored_once(tmp_path: Path) -> None:
     with Cluster.create(tmp_path / "node", node_count=1) as cluster:
         cluster.start()

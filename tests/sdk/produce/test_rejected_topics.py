@@ -337,7 +337,7 @@ def delete(cluster: Cluster, topic: str) -> None:
     wait_for("the end of the topic", is_gone)
 
 
-@pytest.mark.long
+@pytest.mark.soak
 async def test_a_program_goes_on_with_one_topic_while_another_that_it_publishes_to_is_deleted(
     three: Cluster, bank: Bank
 ) -> None:

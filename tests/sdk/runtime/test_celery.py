@@ -60,7 +60,7 @@ def worker(
         kill_process_tree(process)
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_tally_made_before_celery_forks_publishes_once_from_each_process(
     cluster: Cluster, topic: str, caller: Celery, worker: subprocess.Popen[bytes], lilei: Path, tmp_path: Path
 ) -> None:

@@ -23,6 +23,8 @@ from tests.sdk.consume.test_consuming import all_acknowledged
 from tests.support.nodes import Cluster
 from tests.support.waiting import until, wait_for
 
+pytestmark = pytest.mark.long
+
 SIGNALLED = Path(__file__).parents[1] / "signalled_program.py"
 SIGNALS = pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 CLIENTS = pytest.mark.parametrize("client", ["Tally", "AsyncTally"])
@@ -64,7 +66,6 @@ def attempts_seen(cluster: Cluster, topic: str, group: str, count: int) -> list[
 
 @CLIENTS
 @SIGNALS
-@pytest.mark.sample(1, rest="long")
 def test_a_signal_lets_the_handler_finish(
     cluster: Cluster, topic: str, tmp_path: Path, number: int, client: str
 ) -> None:
@@ -79,7 +80,6 @@ def test_a_signal_lets_the_handler_finish(
 
 @CLIENTS
 @SIGNALS
-@pytest.mark.sample(1, rest="long")
 def test_a_signal_ends_a_program_whose_handler_never_does(
     cluster: Cluster, topic: str, tmp_path: Path, number: int, client: str
 ) -> None:
@@ -222,7 +222,6 @@ async def test_an_async_handler_that_outlasts_its_time_is_cancelled_and_its_mess
     assert await asyncio.to_thread(attempts_seen, cluster, topic, "cancelled", 1) == [1]
 
 
-@pytest.mark.long
 async def test_an_async_handler_that_refuses_to_be_cancelled_is_not_waited_for(cluster: Cluster, topic: str) -> None:
     started, finish, finished = asyncio.Event(), asyncio.Event(), asyncio.Event()
     tally = AsyncTally(cluster.url, shutdown_timeout_s=0.5)
@@ -245,7 +244,6 @@ async def test_an_async_handler_that_refuses_to_be_cancelled_is_not_waited_for(c
         await finished.wait()
 
 
-@pytest.mark.long
 async def test_a_message_still_in_an_async_handler_is_not_released(cluster: Cluster, topic: str) -> None:
     started, finish = asyncio.Event(), asyncio.Event()
     tally = AsyncTally(cluster.url, shutdown_timeout_s=0.5)

@@ -11,6 +11,8 @@ from tallymq.memory import Broker
 from tallymq.proto.broker_logic.priorities import STARVATION_LIMIT, PriorityScheduler
 from tests.support.waiting import until, wait_for
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(params=["memory", "node"])
 def url(request):

@@ -20,6 +20,8 @@ from tests.sdk.conftest import Bank, balance
 from tests.sdk.cross_shard import WAIT_S, WITHDRAW, runtime_of, transfer
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(params=["memory", "node"])
 def place(request: pytest.FixtureRequest) -> Iterator[Place]:

@@ -21,6 +21,8 @@ from tests.sdk.transactions.test_transactions import transactions
 from tests.support.nodes import Cluster
 from tests.support.waiting import DEADLINE_S, until, wait_for
 
+pytestmark = pytest.mark.long
+
 HANGING = 6
 """More than the number of check threads."""
 UNKNOWN = "0" * 32
@@ -182,7 +184,6 @@ async def test_a_database_that_takes_no_more_connections_does_not_count_as_back(
 
 
 @pytest.mark.parametrize("database_hangs", [True, False])
-@pytest.mark.sample(1, rest="long")
 def test_check_functions_and_database_checks_do_not_block_each_other(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch, database_hangs: bool
 ) -> None:

@@ -34,6 +34,8 @@ from tests.sdk.transactions.test_transactions import received, transactions, wai
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.long
+
 COMMITTED = admin_pb2.TRANSACTION_STATE_COMMITTED
 
 

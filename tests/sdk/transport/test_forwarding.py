@@ -244,6 +244,7 @@ def publish_while(tally: Tally, topic: str, fault) -> list[str]:
 
 
 @pytest.mark.parametrize("victim_forwards", [True, False])
+@pytest.mark.sample(1)
 def test_a_leader_killed_under_load_loses_and_duplicates_nothing(
     hidden: Hidden, topic: str, victim_forwards: bool
 ) -> None:
@@ -268,6 +269,7 @@ def test_another_address_of_the_url_takes_over_the_forwarding(hidden: Hidden, to
 
 
 @pytest.mark.parametrize("fault", ["kill", "stop", "freeze"])
+@pytest.mark.sample(1)
 def test_a_dead_leader_causes_no_fallback(
     hidden: Hidden, topic: str, fault: str, caplog: pytest.LogCaptureFixture
 ) -> None:

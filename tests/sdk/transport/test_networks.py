@@ -31,6 +31,8 @@ from tests.support.ports import free_port
 from tests.support.tcp_proxy import TcpProxy, serve_name
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 NAME = "nodes.example"
 
 

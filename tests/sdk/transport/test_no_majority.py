@@ -74,7 +74,7 @@ async def test_without_a_quorum_callers_soon_learn_that_there_is_no_leader(three
 
 
 @pytest.mark.parametrize("survivor", ["leader", "follower"])
-@pytest.mark.sample(1)
+@pytest.mark.soak
 async def test_without_a_majority_transactions_wait_once_and_go_on_by_the_outbox(
     three: Cluster, survivor: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -87,7 +87,7 @@ def test_a_publish_in_flight_when_its_leader_dies_is_stored_once_and_consumed(th
     assert {queue for queue, _offset in places} == {2}
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_half_prepared_with_one_leader_is_decided_with_the_next_and_after_the_first_is_back(three: Cluster) -> None:
     key = key_of_queue(1)
     seen: list[str] = []

@@ -89,7 +89,7 @@ def test_a_foreign_authority_is_reported_in_both_logs(
         said(second, "it may not accept this node's certificate")
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_certificate_of_a_foreign_authority_is_reported_at_the_start_too(
     tmp_path: Path, authority: Authority, stranger: Authority
 ) -> None:
@@ -100,7 +100,7 @@ def test_a_certificate_of_a_foreign_authority_is_reported_at_the_start_too(
         said(second, "its certificate is not accepted here: ")
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_an_expired_certificate_is_reported_in_both_logs(tmp_path: Path, authority: Authority) -> None:
     old = authority.issue("node-2", "node-2-old", days=-1)
     with pair(tmp_path, authority.issue("node-1"), old) as (first, second):

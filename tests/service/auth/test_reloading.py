@@ -25,6 +25,8 @@ from tests.service.running import SECONDS, running
 from tests.support.certificates import Authority
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def quick(monkeypatch):

@@ -163,7 +163,7 @@ async def test_a_failed_transfer_ends_the_balancing_pass(leading: Running) -> No
     assert await look(leading) == {"node-1": 4}, "each such try lets a shard stand still"
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_node_that_was_down_leads_its_share_again(tmp_path: Path) -> None:
     with Cluster.create(tmp_path, settings={"balance_interval_ms": 200}) as cluster:
         cluster.start()

@@ -39,6 +39,8 @@ from tests.service.bootstrapped import (
 from tests.service.running import SECONDS, Running, error_info, running
 from tests.support.certificates import Authority
 
+pytestmark = pytest.mark.long
+
 
 async def refusal_of(node: Running, **changes: object) -> str:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -310,7 +312,6 @@ async def test_a_node_with_an_unreachable_address_is_rejected(tmp_path: Path) ->
 @pytest.mark.parametrize(
     "host", ["node-2", "NODE-2", "bank.example.org", "a..b", "*.example.org", "b nk", "-a", "0.0.0.0", "[::]"]
 )
-@pytest.mark.sample(3, rest="long")
 async def test_no_certificate_is_issued_for_another_nodes_host(first: Running, host: str) -> None:
     await first.host.shards[0].propose(commands.PutNode("node-3", "Bank.example.org:7370", "127.0.0.1", 7371, ""))
     await add(first)

@@ -31,6 +31,8 @@ from tests.service.bad_streams import STREAMS
 from tests.service.running import Running, batch, bodies, error_info
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 M = messaging_pb2
 
 
@@ -54,7 +56,6 @@ CASES = {"messaging": TABLE, "admin": ADMIN, "any": ANY}
 
 
 @pytest.mark.parametrize("table", CASES)
-@pytest.mark.sample(2, rest="long")
 async def test_every_bad_request_is_refused_by_name_and_changes_nothing(node: Running, table: str) -> None:
     known = await known_things(node)
     before = node.state()
@@ -86,7 +87,6 @@ async def test_the_state_does_change_when_the_request_is_good(node: Running) -> 
     assert node.state() != before
 
 
-@pytest.mark.long
 @pytest.mark.sample(1)
 async def test_what_grpc_itself_finds_too_large_is_ended_by_it_and_changes_nothing(node: Running) -> None:
     """gRPC rejects a request above twice the frame limit before any handler sees it, as docs/errors.md describes."""

@@ -102,6 +102,7 @@ def test_it_follows_the_cluster_after_its_only_configured_node_was_replaced(tmp_
             assert consume(gateway, 4) == ["a"] * 4
 
 
+@pytest.mark.soak
 def test_a_local_cluster_takes_a_gateway_without_certificates(tmp_path):
     port, gateway = free_port_before(1, 2, 3, 100, 101, 103, 200, 201, 203), Node("gateway", tmp_path)
     gateway.arguments = ["--gateway", "--server", f"127.0.0.1:{port}", "--listen", gateway.client_address]

@@ -21,6 +21,8 @@ from tests.service.core.transactions.test_cross_shard import Transaction, commit
 from tests.service.running import Running, batch, bodies
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 RULES = Path(__file__).resolve().parents[3] / "packaging/prometheus/tallymq.rules.yaml"
 RULE = re.compile(r"- alert: (\w+)\n +expr: (.+(?:\n {10}.+)*)\n(?: +for: \w+\n)?"
                   r" +labels:\n +severity: (?:page|ticket)\n"
@@ -58,7 +60,6 @@ def holding(node: Running) -> set[str]:
     return held
 
 
-@pytest.mark.long
 async def test_unanswered_checks_alert_until_a_producer_answers(instant_eager: Running) -> None:
     node = instant_eager
     clock = Clock(node)

@@ -31,6 +31,8 @@ from tests.service.running import SECONDS, Running, error_info, running
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 NAMES = ("node-1", "node-2", "node-3", "node-4")
 MEMBERS = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70" for name in NAMES)
 AWAY = 3

@@ -24,7 +24,7 @@ def said(node: Node) -> list[str]:
     return [line for line in text[: text.rfind("\n") + 1].splitlines() if line.startswith("TallyMQ ")]
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_node_prints_the_peers_it_waits_for_and_then_the_next_command(tmp_path: Path) -> None:
     with Cluster.create(tmp_path, settings={"shards": 2}) as cluster:
         first, second, third = cluster.nodes

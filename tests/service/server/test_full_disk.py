@@ -79,6 +79,7 @@ def test_a_full_disk_at_start_is_a_clear_error_and_a_failure(disk: LoopFileSyste
 
 
 @pytest.mark.parametrize("free_bytes_min", [512 << 20, 0])
+@pytest.mark.sample(1)
 def test_a_full_disk_rejects_writes_by_name_serves_reads_and_recovers_with_space(
     cluster: Cluster, disk: LoopFileSystem, free_bytes_min: int
 ) -> None:
@@ -137,6 +138,7 @@ def hand_to(cluster: Cluster, shard: int, node: Node) -> str:
     return ""
 
 
+@pytest.mark.soak
 def test_a_leader_with_a_full_disk_transfers_to_a_node_with_space(
     tmp_path: Path, disk: LoopFileSystem, other_disk: LoopFileSystem
 ) -> None:

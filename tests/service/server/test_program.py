@@ -27,6 +27,8 @@ from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb
 from tests.service.running import SECONDS, batch, bodies
 from tests.support.ports import free_port, free_ports
 
+pytestmark = pytest.mark.long
+
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("TALLYMQ_")}
 
 
@@ -85,7 +87,6 @@ def assert_one_sentence(ended: subprocess.CompletedProcess[str], code: int, what
     assert ended.stdout == ""
 
 
-@pytest.mark.long
 def test_what_was_stored_is_there_after_a_drain_and_after_a_kill(tmp_path: Path) -> None:
     with program(tmp_path) as first, grpc.insecure_channel(first.address) as channel:
         admin_pb2_grpc.AdminStub(channel).CreateTopic(
@@ -127,7 +128,6 @@ def test_health_metrics_and_reflection_are_there(tmp_path: Path) -> None:
             pool.FindMessageTypeByName("tallymq.frames.v1.Batch")
 
 
-@pytest.mark.long
 def test_startup_objects_are_frozen_for_the_garbage_collector(tmp_path: Path) -> None:
     with program(tmp_path) as running:
         _, text = running.page("/metrics")
@@ -156,7 +156,6 @@ def test_sigterm_lets_a_waiting_call_end_and_streams_are_closed_by_name(tmp_path
         assert running.process.wait(SECONDS) == 0
 
 
-@pytest.mark.long
 def test_sigterm_ends_a_waiting_browse_with_what_there_is(tmp_path: Path) -> None:
     with (
         program(tmp_path, "--set", "drain_ms_max=600000") as running,
@@ -181,7 +180,6 @@ def iter_then_wait(first: messaging_pb2.SessionRequest, running: Program) -> Ite
     running.process.wait()
 
 
-@pytest.mark.long
 def test_without_an_argument_it_is_ready_soon_and_says_what_to_type_next(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -225,7 +223,6 @@ sys.exit(program.main(sys.argv[1:]))
 """
 
 
-@pytest.mark.long
 def test_a_second_signal_exits_at_once(tmp_path: Path) -> None:
     arguments = ["--listen", "127.0.0.1:0", "--listen-metrics", "127.0.0.1:0", "--set", "free_bytes_min=0"]
     running = subprocess.Popen(
@@ -250,7 +247,6 @@ def test_a_second_signal_exits_at_once(tmp_path: Path) -> None:
         running.stdout.close()
 
 
-@pytest.mark.long
 def test_a_watcher_of_the_health_does_not_hold_up_the_end(tmp_path: Path) -> None:
     with (
         program(tmp_path, "--set", "drain_ms_max=600000") as running,
@@ -263,7 +259,7 @@ def test_a_watcher_of_the_health_does_not_hold_up_the_end(tmp_path: Path) -> Non
         assert running.process.wait(SECONDS) == 0
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_port_in_use_is_a_clear_error(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -277,7 +273,6 @@ def test_a_port_in_use_is_a_clear_error(tmp_path: Path) -> None:
     assert not (tmp_path / "tallymq-data").exists()
 
 
-@pytest.mark.long
 def test_a_data_directory_in_use_or_of_another_node_is_a_clear_error(tmp_path: Path) -> None:
     free = ("--listen", "127.0.0.1:0", "--listen-metrics", "127.0.0.1:0", "--set", "free_bytes_min=0")
     with program(tmp_path) as running:
@@ -289,7 +284,6 @@ def test_a_data_directory_in_use_or_of_another_node_is_a_clear_error(tmp_path: P
     assert_one_sentence(ended, 2, "belongs to node 'node-1'")
 
 
-@pytest.mark.long
 def test_a_full_disk_at_start_is_a_clear_error(tmp_path: Path) -> None:
     ended = refused(
         tmp_path, "--listen", "127.0.0.1:0", "--listen-metrics", "127.0.0.1:0", "--set", f"free_bytes_min={1 << 50}"
@@ -297,7 +291,6 @@ def test_a_full_disk_at_start_is_a_clear_error(tmp_path: Path) -> None:
     assert_one_sentence(ended, 1, "free")
 
 
-@pytest.mark.long
 def test_wrong_settings_are_a_clear_error_and_nothing_is_made(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text('node = "a"\nshardz = 3\n', encoding="utf-8")
     assert_one_sentence(refused(tmp_path, "--config", "node.toml"), 2, "node.toml, line 2: unknown key 'shardz'")

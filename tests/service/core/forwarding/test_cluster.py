@@ -12,6 +12,8 @@ from tallymq.proto import messaging_pb2 as pb
 from tests.service.running import SECONDS, batch, bodies, error_info
 from tests.support.nodes import Cluster
 
+pytestmark = pytest.mark.long
+
 FORWARD = {"metadata": ((FORWARD_KEY, "leader"),), "timeout": SECONDS}
 SETTINGS = {"shards": 3, "balance_interval_ms": 0, "segment_bytes": 8 << 20, "ballast_bytes": 0, "free_bytes_min": 0}
 NUMBERS = count()
@@ -204,7 +206,6 @@ async def test_the_leader_s_errors_reach_the_client_unchanged(stubs, topic):
     assert await fetch(stubs[0], topic) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fault", ["freeze", "kill", "stop"])
 async def test_calls_outlast_the_loss_of_a_leader_and_store_once(stubs, topic, cluster, fault):
     lost, sent, received = cluster.nodes[2], [], []

@@ -31,6 +31,8 @@ from tests.service.core.simple.calls import (
 from tests.service.running import SECONDS, batch, bodies
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 SOON = {"check_after_ms": 1_000}
 
 

@@ -98,9 +98,8 @@ async def test_every_call_works_through_every_address(stubs, topic, cluster):
     await asyncio.gather(*map(visit, range(len(stubs))))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("at", [0, GATEWAY])
-@pytest.mark.sample(1)
+@pytest.mark.soak
 async def test_a_backlog_of_checks_drains_although_some_are_never_answered(stubs, topic, at):
     # More than the session has slots.
     ignored = {each.id for each in await prepare_apart(stubs[1], 70, topic, topic)}

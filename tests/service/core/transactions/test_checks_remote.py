@@ -26,6 +26,8 @@ from tests.service.running import Running
 from tests.support.other_node import OtherNode
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.long
+
 E = admin_pb2
 HOUR_MS = 3_600_000
 

@@ -103,6 +103,7 @@ def largest_chunk(url):
     return max(url.glob("chunks/*"), key=lambda path: path.stat().st_size)
 
 
+@pytest.mark.soak
 def test_a_later_backup_reads_only_new_bodies_and_outlives_the_earlier_ones(cli, url, tmp_path):
     first, *_, listed = [cli(*words) for words in commands("Take a backup", url)]
     assert [each["id"] for each in listed] == [first["id"]]
@@ -230,6 +231,7 @@ def test_the_backups_of_two_clusters_are_not_mixed(cli, url):
 
 
 @pytest.mark.parametrize("stride", [12, pytest.param(1, marks=pytest.mark.soak)])
+@pytest.mark.soak
 def test_a_backup_or_restore_that_is_killed_at_any_sync_can_be_run_again(cli, source, url, tmp_path, stride):
     for step in count(stride, stride):
         shutil.rmtree(url, ignore_errors=True)

@@ -85,6 +85,7 @@ def test_a_consumer_fails_over_and_back_with_its_database(sites, run, tmp_path):
     assert json.loads(run("tallymq --server $TOKYO mirror list -o json")) == []
 
 
+@pytest.mark.soak
 def test_a_mirror_reads_a_secured_source_as_its_user(sites, run, tmp_path):
     authority = Authority(tmp_path / "certs")
     files = authority.issue("node-1")

@@ -38,6 +38,7 @@ def call(method: str, url: str, body: bytes | None = None, tls: ssl.SSLContext |
 
 
 @pytest.mark.needs_curl
+@pytest.mark.soak
 def test_the_commands_of_the_guide_work_through_a_gateway_and_any_node(tmp_path: Path) -> None:
     script = "".join(re.findall(r"```sh\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL))
     with Cluster.create(tmp_path, 3) as cluster:
