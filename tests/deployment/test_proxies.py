@@ -63,7 +63,9 @@ class Proxy(NamedTuple):
     def reflect(self, channel):
         """Open a stream in both directions, and return a function that tells whether it still answers."""
         requests = queue.SimpleQueue()
-        replies = reflection_pb2_grpc.ServerReflectionStub(channel).ServerReflectionInfo(iter(requests.get, None))
+        replies = reflection_pb2_grpc.ServerReflectionStub(channel).ServerReflectionInfo(
+            iter(requests.get, None), metadata=[("authorization", f"Bearer {self.site.credential}")]
+        )
         replies.add_done_callback(lambda _: requests.put(None))
 
         def answers():

@@ -93,6 +93,12 @@ class Forwardable(grpc.GenericRpcHandler):  # type: ignore[type-arg]
         return handler
 
 
+async def principal_of(context: Context, core: Core) -> Principal:
+    """Authenticate a call from its metadata and its connection. Raises Refused."""
+    headers, caller = check_metadata(context, core.cluster_name), caller_of(context)
+    return await core.authenticator.authenticate(caller, headers) if headers else certified_principal(caller)
+
+
 async def read_first(
     context: Context, request_type: type[_Request], bytes_max: int = WAITING_REQUEST_BYTES_MAX
 ) -> _Request:
@@ -240,10 +246,8 @@ class Calls:
         return grpc.method_handlers_generic_handler(self._service, self._methods)
 
     async def _identify(self, context: Context) -> Principal:
-        core = self._core
-        headers, caller = check_metadata(context, core.cluster_name), caller_of(context)
-        principal = await core.authenticator.authenticate(caller, headers) if headers else certified_principal(caller)
-        if not (self._serves_strangers and core.standing.turns_away(principal)):
+        principal = await principal_of(context, self._core)
+        if not (self._serves_strangers and self._core.standing.turns_away(principal)):
             await self._intake.admit(context, principal)
         return principal
 

@@ -120,7 +120,7 @@ class GrpcFront:
         listener = await asyncio.to_thread(listener_at, self.address.host, self.address.port)
         core.clients.grpc_limits[listener] = self._connections_max
         handlers = tuple(service.handler(core) for service in self._services)
-        self._server.add_generic_rpc_handlers(handlers + self._standard.handlers())
+        self._server.add_generic_rpc_handlers(handlers + self._standard.handlers(core))
         await self._server.start()
         await self.set_serving(True)
 

@@ -7,6 +7,7 @@ their servicers are used, and requests are decoded here, with the same checks as
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 import grpc
@@ -20,9 +21,10 @@ from grpc_health.v1 import health, health_pb2
 from grpc_reflection.v1alpha import _async as reflection_aio
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
-from tallymq.service.core.errors import Error, from_exception
+from tallymq.service.core.api import Core
+from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.shares.pool import Shares
-from tallymq.service.fronts.grpc.calls import GenericHandler, serialize
+from tallymq.service.fronts.grpc.calls import GenericHandler, principal_of, serialize
 from tallymq.service.fronts.grpc.fields import WAITING_REQUEST_BYTES_MAX, decode
 from tallymq.service.fronts.grpc.intake import END, Context, StrangerReads
 from tallymq.service.fronts.grpc.status import abort
@@ -32,6 +34,7 @@ Status = int
 ERROR_FILES = (any_pb2.DESCRIPTOR, duration_pb2.DESCRIPTOR, status_pb2.DESCRIPTOR, error_details_pb2.DESCRIPTOR)
 """The types of an error's details, dependencies first. Tools such as grpcurl look them up by reflection."""
 WATCHES_MAX = 10_000
+REFLECTIONS_MAX = 1_024
 
 log = structlog.get_logger("tallymq.service")
 
@@ -42,6 +45,7 @@ class Standard:
     def __init__(self, names: tuple[str, ...], files: Sequence[FileDescriptor]) -> None:
         self._names = names
         self._reads = StrangerReads()
+        self._reflection_reads = StrangerReads()
         self._watches = Shares(WATCHES_MAX, "health watches", Error.TOO_MANY_STREAMS)
         self._health = health_aio.HealthServicer()
         self._statuses: dict[str, Status] = {}
@@ -57,16 +61,15 @@ class Standard:
             self._statuses[service] = status
             await self._health.set(service, status)
 
-    def handlers(self) -> tuple[GenericHandler, ...]:
+    def handlers(self, core: Core) -> tuple[GenericHandler, ...]:
         """Return the handlers to register with a gRPC server."""
         of_health = {
             "Check": grpc.stream_unary_rpc_method_handler(_guarded(self._check), None, serialize),
             "List": grpc.stream_unary_rpc_method_handler(_guarded(self._list), None, serialize),
             "Watch": grpc.stream_stream_rpc_method_handler(_guarded(self._watch), None, serialize),
         }
-        of_reflection = {
-            "ServerReflectionInfo": grpc.stream_stream_rpc_method_handler(_guarded(self._reflect), None, serialize)
-        }
+        reflect = _guarded(partial(self._reflect, core))
+        of_reflection = {"ServerReflectionInfo": grpc.stream_stream_rpc_method_handler(reflect, None, serialize)}
         return (
             grpc.method_handlers_generic_handler(health.SERVICE_NAME, of_health),
             grpc.method_handlers_generic_handler(reflection.SERVICE_NAME, of_reflection),
@@ -93,9 +96,22 @@ class Standard:
             )
             await self._health.Watch(request, context)
 
-    async def _reflect(self, _requests: object, context: Context) -> None:
+    async def _reflect(self, core: Core, _requests: object, context: Context) -> None:
+        """Tools keep this stream open while they make their calls, so only a stranger's can be displaced."""
+        try:
+            principal = await principal_of(context, core)
+        except Refused:
+            principal = None
+        if principal is None or core.standing.turns_away(principal):
+            await self._answer(partial(self._reflection_reads.read, context), context)
+            return
+        streams = core.pools.get("grpc_reflection", REFLECTIONS_MAX, "reflection streams", Error.TOO_MANY_STREAMS)
+        with streams.hold(principal.name):
+            await self._answer(context.read, context)
+
+    async def _answer(self, read: Callable[[], Awaitable[Any]], context: Context) -> None:
         async def parsed() -> AsyncIterator[reflection_pb2.ServerReflectionRequest]:
-            while (raw := await self._reads.read(context)) is not END:
+            while (raw := await read()) is not END:
                 yield decode(reflection_pb2.ServerReflectionRequest, raw)
 
         async for reply in self._reflection.ServerReflectionInfo(parsed(), context):
