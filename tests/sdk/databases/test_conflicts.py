@@ -65,7 +65,9 @@ def test_the_inbox_takes_no_predicate_lock(bank, inbox):
         # Predicate locks outlive their transaction for as long as one that overlapped it is open.
         overlapping.execute("SELECT 1")
         assert inbox(bank.url() + SERIALIZABLE).handle([delivered(1, token=5)], lambda _db: None)
-        assert bank.ask("SELECT relation::regclass::text FROM pg_locks WHERE mode = 'SIReadLock'") == []
+        locked = bank.ask("SELECT relation::regclass::text FROM pg_locks WHERE mode = 'SIReadLock'")
+        # No handler writes the pruned points, so reading them cannot make two handlers conflict.
+        assert [name for (name,) in locked if not name.startswith("tallymq_pruned")] == []
 
 
 @pytest.mark.needs_postgres

@@ -30,7 +30,7 @@ def caller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Celery]:
     for name in ("tasks", "control", "results"):
         (tmp_path / "celery" / name).mkdir(parents=True)
     monkeypatch.setenv("CELERY_FOLDER", str(tmp_path / "celery"))
-    monkeypatch.syspath_prepend(str(Path(__file__).parents[1]))
+    monkeypatch.syspath_prepend(str(Path(__file__).parent))
     with Celery("caller") as app:
         app.config_from_object("celery_settings", force=True)
         yield app
@@ -49,7 +49,7 @@ def worker(
     command = [sys.executable, "-m", "celery", "-A", "celery_program", "worker", "--pool", "prefork"]
     command += ["--concurrency", str(PROCESSES), "--without-gossip", "--without-mingle", "--without-heartbeat"]
     environment = {**os.environ, "BANK_URL": cluster.url, "BANK_TOPIC": topic, "BANK_DATABASE": str(lilei)}
-    environment["PYTHONPATH"] = str(Path(__file__).parents[1])
+    environment["PYTHONPATH"] = str(Path(__file__).parent)
     with (tmp_path / "worker.txt").open("wb") as log:
         process = subprocess.Popen(
             command, cwd=tmp_path, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log

@@ -85,9 +85,8 @@ async def world(tmp_path):
     async with running(tmp_path, instant=True, listen_mqtt=f"127.0.0.1:{ports[0]}") as started:
         await started.create_topic("t")
         world, address = World(started.node, ports), Address("127.0.0.1", ports[1])
-        other = MqttFront(
-            replace(started.node.settings, of_features={"listen_mqtt": address, "mqtt_catch_all": "none"}), 3
-        )
+        features = {**started.node.settings.of_features, "listen_mqtt": address, "mqtt_catch_all": "none"}
+        other = MqttFront(replace(started.node.settings, of_features=features), 3)
         await other.bind()
         await other.start(world.core)
         yield world
