@@ -80,6 +80,7 @@ def test_end_to_end_mode_receives_the_published_messages(node: Tallymq) -> None:
     assert topics(node) == before
 
 
+@pytest.mark.soak
 def test_text_output_has_one_line_per_run(bare: Tallymq, cluster: Cluster) -> None:
     words = ("--server", cluster.addresses, "bench", "publish", *BRIEFLY, "--in-flight", "2", "--repeats", "3")
     ran = bare(*words)
@@ -103,6 +104,7 @@ def test_ctrl_c_stops_it_and_deletes_its_topic(node: Tallymq, cluster: Cluster) 
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.soak
 def test_a_signal_stops_its_processes_and_deletes_its_topic(node: Tallymq, cluster: Cluster, number: int) -> None:
     before = topics(node)
     words = ("--server", cluster.addresses, "bench", "publish", "--rate", "1e-320", "--duration", "1h")
@@ -188,6 +190,7 @@ def test_it_says_what_is_missing_before_it_makes_a_topic(node: Tallymq, cluster:
     assert topics(node) == before
 
 
+@pytest.mark.soak
 def test_a_node_that_dies_is_reported(bare: Tallymq, tmp_path: Path) -> None:
     with Cluster.create(tmp_path, node_count=1) as mortal:
         mortal.start()
@@ -202,6 +205,7 @@ def test_a_node_that_dies_is_reported(bare: Tallymq, tmp_path: Path) -> None:
     assert said.split()[-1].rstrip(".") in err
 
 
+@pytest.mark.soak
 def test_its_result_and_the_running_node_can_be_planned_with(node: Tallymq, tmp_path: Path) -> None:
     def measured() -> Outcome | None:
         # A node that stalls for seconds misses the short timeout of its report.

@@ -56,6 +56,7 @@ def expect_all_commands_to_work(run: Tallymq, monkeypatch: pytest.MonkeyPatch) -
         assert (line, done.code, len(done.err.splitlines()) <= 1) == (line, 0, True), done
 
 
+@pytest.mark.soak
 def test_all_commands_work_through_a_load_balancer(
     bare: Tallymq, hidden: Hidden, monkeypatch: pytest.MonkeyPatch
 ) -> None:

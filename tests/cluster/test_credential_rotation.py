@@ -65,6 +65,7 @@ class Load:
 
 
 @pytest.mark.parametrize("rotations", [3, pytest.param(20, marks=pytest.mark.soak)])
+@pytest.mark.soak
 async def test_rotations_under_load_fail_no_call(tmp_path, rotations):
     keys, file, issuers = tmp_path / "jwks", tmp_path / "key", [Issuer("0")]
     keys.write_text(jwks(*issuers))

@@ -104,6 +104,7 @@ class Ledger:
 @pytest.mark.parametrize(
     "in_full", [pytest.param(False, marks=pytest.mark.long), pytest.param(True, marks=pytest.mark.soak)]
 )
+@pytest.mark.soak
 def test_one_survivor_of_three_serves_again_after_three_commands(tmp_path, in_full):
     """In full, a gateway stays running too, and the cluster grows back."""
     with operating(tmp_path, **SMALL) as operated, ExitStack() as stack:

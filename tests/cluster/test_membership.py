@@ -146,7 +146,7 @@ def test_an_operation_can_be_cancelled_after_its_cli_was_killed_with_the_token(
 
 
 @pytest.mark.parametrize("step", ["begun", "leaving"])
-@pytest.mark.sample(1)
+@pytest.mark.soak
 async def test_a_removal_completes_whichever_node_is_killed_meanwhile(operated: Operated, step: str) -> None:
     async with load(operated):
         await asyncio.to_thread(remove_among_kills, operated, step)

@@ -27,7 +27,6 @@ def start_client(stack, code, url, group):
     return client
 
 
-@pytest.mark.soak
 def test_running_clients_follow_added_queues_and_priorities(tmp_path):
     released = export(FIRST_RELEASE, tmp_path / "release")
     with Cluster.create(tmp_path, 3, SMALL, tls=False) as cluster, ExitStack() as stack:

@@ -24,7 +24,6 @@ def outcome(method, request):
         return None
 
 
-@pytest.mark.soak
 def test_it_fails_by_name_during_a_rolling_upgrade_and_loses_nothing(tmp_path):
     with Cluster.create(tmp_path, 3, SETTINGS) as cluster:
         entry, old, _ = cluster.nodes

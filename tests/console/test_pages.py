@@ -94,6 +94,7 @@ def search(console, text, **fields):
         console.click("Keep searching")
 
 
+@pytest.mark.soak
 def test_a_transaction_is_checked_committed_and_followed_to_each_group(console, api):
     api.call("PUT /topics/transfers", queue_count=1)
     prepared = api.prepare("transfers", "bank-a", **MARKED_UP)

@@ -124,6 +124,7 @@ def browser():
         yield browser
 
 
+@pytest.mark.soak
 def test_the_largest_messages_pass_through_one_grpc_stream(proxy, caplog):
     topic, _ = proxy.new_topic()
     bodies = [os.urandom(LARGEST_BODY_BYTES) for _ in range(3)]

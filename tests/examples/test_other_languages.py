@@ -23,8 +23,8 @@ from tests.workloads.transaction_states import is_anything_in_doubt
 pytestmark = [pytest.mark.needs_postgres, pytest.mark.needs_haproxy]
 
 LANGUAGES = [
-    pytest.param(toolchains.build_go, id="go", marks=pytest.mark.needs_go),
-    pytest.param(toolchains.build_java, id="java", marks=pytest.mark.needs_java),
+    pytest.param(toolchains.build_go, id="go", marks=[pytest.mark.needs_go, pytest.mark.soak]),
+    pytest.param(toolchains.build_java, id="java", marks=[pytest.mark.needs_java, pytest.mark.soak]),
     pytest.param(toolchains.build_node, id="node", marks=pytest.mark.needs_npm),
 ]
 RUN_S = 120

@@ -29,6 +29,7 @@ def test_the_guide_shows_the_examples_code() -> None:
 
 @pytest.mark.needs_postgres
 @pytest.mark.needs_npm
+@pytest.mark.soak
 def test_psql_a_trigger_and_node_publish_with_an_insert(tmp_path: Path) -> None:
     with Postgres() as postgres, Cluster.create(tmp_path, node_count=1) as cluster:
         cluster.start()

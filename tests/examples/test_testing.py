@@ -40,7 +40,7 @@ def test_the_example_tests_pass(copy: Path) -> None:
     assert "5 passed" in ran.stdout
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_in_their_own_folder_they_need_no_plugin_of_this_repository() -> None:
     ran = run(EXAMPLE, "-p", "no:asyncio")
     assert ran.returncode == 0, ran.stdout + ran.stderr
@@ -65,7 +65,7 @@ NO_INBOX = [
     ],
     ids=["beside", "no-inbox"],
 )
-@pytest.mark.long
+@pytest.mark.soak
 def test_the_example_tests_fail_for_an_incorrect_program(copy: Path, changes: list[tuple[str, str]], seen: str) -> None:
     bank = copy / "bank.py"
     code = bank.read_text(encoding="utf-8")

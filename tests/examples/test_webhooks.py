@@ -30,6 +30,7 @@ def sql(statement, *values):
         return [row[0] for row in db.execute(statement, values)]
 
 
+@pytest.mark.soak
 async def test_the_guide_works_as_written(tmp_path, monkeypatch):
     async def run(block):
         command = ["sh", "-ec", block.replace("127.0.0.1:8000", address)]

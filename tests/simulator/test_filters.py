@@ -23,6 +23,7 @@ def test_a_group_gets_what_matches_while_its_filter_changes_and_nodes_fail():
     assert sum(isinstance(each, Selected) for each in world.history) >= 5
 
 
+@pytest.mark.soak
 def test_a_lease_under_an_old_filter_is_noticed(monkeypatch):
     monkeypatch.setattr(lease, "has_current_filter", lambda *_: True)
     assert any("filter-" in run_with(seed, SHAPE, []).violation for seed in range(8))

@@ -80,7 +80,7 @@ def test_a_node_may_end_before_and_after_whatever_it_stores_or_sends(with_power:
     assert ended == [f"{name} {point} {'power cut' if with_power else 'process'}" for name, point in ends]
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_members_come_and_go_and_a_lost_machine_is_replaced() -> None:
     """Replace a bootstrap member and restore it, with a lost disk and leadership transfers in between.
 
@@ -104,7 +104,7 @@ def test_members_come_and_go_and_a_lost_machine_is_replaced() -> None:
         assert world.roster.disk_of(shard, configuration.member_on("b")) == 1
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_partially_replicated_shards_move_with_membership_and_return() -> None:
     """A machine leaves and rejoins while another one crashes; then a third loses its disk."""
     shape = replace(SHORT, nodes=4, shards=4, copies=3, is_tended=True, chaos_us=20 * SECOND_US)
@@ -132,7 +132,7 @@ def test_partially_replicated_shards_move_with_membership_and_return() -> None:
     assert [*replicas_left(leaders)] == [f"{outside} keeps what it got of shard 1, of which it is no member"]
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_five_of_seven_nodes_vote_on_the_metadata_through_disk_loss_and_corruption() -> None:
     """A learner among the bootstrap members is promoted, then demoted while it leads, so it must transfer first."""
     shape = replace(SHORT, nodes=7, copies=3, is_tended=True, chaos_us=14 * SECOND_US)
@@ -183,7 +183,7 @@ def test_a_replica_being_rebuilt_stays_until_its_replacement_is_ready() -> None:
     assert {place.node for place in world.roster.newest(1).voters} == set("cde")
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_delayed_message_comes_in_time_also_where_a_shard_is_an_hour_ahead_of_another() -> None:
     """Two clocks are an hour ahead when a shard changes leader, and the shard takes the majority's time (seed 147)."""
     faults = [

@@ -22,6 +22,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.soak
 async def test_three_become_five_and_three_again_under_proposals(tmp_path: Path) -> None:
     async with growing(tmp_path) as cluster:
         load = Load(cluster)

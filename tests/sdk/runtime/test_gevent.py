@@ -10,7 +10,7 @@ from tests.support.nodes import Cluster
 
 
 @pytest.mark.needs_fork
-@pytest.mark.long
+@pytest.mark.soak
 def test_django_publishing_checks_and_consumers_work_under_gevent(cluster: Cluster, topic: str, path: Path) -> None:
     program = Path(__file__).parents[1] / "gevent_program.py"
     command = [sys.executable, "-P", str(program), cluster.url, topic, str(path)]

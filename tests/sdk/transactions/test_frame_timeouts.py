@@ -36,7 +36,7 @@ async def stored(node: Node) -> list[bytes]:
     return [body for body in await asyncio.to_thread(browse_all, node.client_address, TOPIC, 0) if body != b"perhaps"]
 
 
-@pytest.mark.long
+@pytest.mark.soak
 async def test_a_timeout_in_a_frame_that_continues_has_an_unknown_outcome(absent: Absent) -> None:
     tally, node = absent
     impatient = asyncio.create_task(tally.publish(TOPIC, b"impatient", timeout_s=0.5))

@@ -259,6 +259,7 @@ def test_a_leader_killed_under_load_loses_and_duplicates_nothing(
         collector.expect(publish_while(tally, topic, leader.kill))
 
 
+@pytest.mark.soak
 def test_another_address_of_the_url_takes_over_the_forwarding(hidden: Hidden, topic: str) -> None:
     with Tally(hidden.cluster.url, timeout_s=PATIENCE_S) as tally:
         collector = Collector(tally, topic, lease_s=3)

@@ -80,7 +80,7 @@ def test_another_nodes_certificate_is_a_clear_error_and_nothing_is_made(tmp_path
     assert not (tmp_path / "tallymq-data").exists()
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_foreign_authority_is_reported_in_both_logs(
     tmp_path: Path, authority: Authority, stranger: Authority
 ) -> None:

@@ -87,7 +87,7 @@ async def test_the_state_does_change_when_the_request_is_good(node: Running) -> 
     assert node.state() != before
 
 
-@pytest.mark.sample(1)
+@pytest.mark.soak
 async def test_what_grpc_itself_finds_too_large_is_ended_by_it_and_changes_nothing(node: Running) -> None:
     """gRPC rejects a request above twice the frame limit before any handler sees it, as docs/errors.md describes."""
     known = await known_things(node)

@@ -42,6 +42,7 @@ def gateways_of(node):
     return [each.gateway for each in report.gateways]
 
 
+@pytest.mark.soak
 async def test_a_session_outlives_its_node_and_a_killed_gateway_loses_nothing(tmp_path):
     with Cluster.create(tmp_path, 3, SMALL, operator="ann") as cluster:
         cluster.start()

@@ -60,6 +60,7 @@ def holding(node: Running) -> set[str]:
     return held
 
 
+@pytest.mark.soak
 async def test_unanswered_checks_alert_until_a_producer_answers(instant_eager: Running) -> None:
     node = instant_eager
     clock = Clock(node)

@@ -61,6 +61,7 @@ def publish(node: Node, text: str) -> str:
     return info.reason
 
 
+@pytest.mark.soak
 def test_a_full_disk_at_start_is_a_clear_error_and_a_failure(disk: LoopFileSystem) -> None:
     disk.fill()
     command = [sys.executable, "-m", "tallymq.service", "--data", str(disk.folder / "data")]

@@ -24,6 +24,7 @@ def gone(nodes: dict[str, psutil.Process]) -> bool:
     return not any(node.is_running() and node.status() != psutil.STATUS_ZOMBIE for node in nodes.values())
 
 
+@pytest.mark.soak
 def test_one_command_starts_a_cluster_that_heals_and_restarts(tmp_path: Path) -> None:
     port = free_port_before(1, 2, 3, 100, 101, 103, 200, 201, 203)
     with machine(tmp_path, port, 3) as first:

@@ -254,6 +254,7 @@ def test_a_backup_or_restore_that_is_killed_at_any_sync_can_be_run_again(cli, so
 
 
 @pytest.mark.needs_rclone
+@pytest.mark.soak
 def test_s3_holds_backups_as_documented(cli, tmp_path, monkeypatch):
     url = "s3://acme/tallymq"
     with s3_server(tmp_path / "s3", "acme", monkeypatch):
