@@ -271,6 +271,18 @@ def insert_inbox(dialect: str, rows: Sequence[Sequence[object]]) -> tuple[str, l
     return f"{verb} tallymq_inbox ({columns}) VALUES {_rows(len(rows), 6)}{ending}", values
 
 
+def look_up_inbox(dialect: str, group: str, ids: Sequence[str]) -> tuple[str, list[object]]:
+    """Like `select_inbox`, for hundreds of ids.
+
+    PostgreSQL has no statistics just after a restore, and would then read all of the group's rows for a list of ids.
+    """
+    if dialect != "postgresql":
+        return select_inbox(group, ids)
+    row = "SELECT 1 FROM tallymq_inbox WHERE consumer_group = ? AND message_id = CAST(wanted.id AS CHAR(32))"
+    values = ", ".join(["(?)"] * len(ids))
+    return f"SELECT id FROM (VALUES {values}) AS wanted (id) WHERE ({row}) = 1", [*ids, group]  # noqa: S608 - only "?"
+
+
 def select_inbox(group: str, ids: Sequence[str]) -> tuple[str, list[object]]:
     """Return the query for those of these ids that a group has claimed."""
     marks = ", ".join("?" * len(ids))

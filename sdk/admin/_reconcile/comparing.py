@@ -65,7 +65,7 @@ class Comparison:
         group, topic = self._request.group, self._request.topic
         await self._read_topic()
         await self._call(pb.GetGroupRequest(name=group), pb.GetGroupReply)
-        await self._inbox.run(lambda _dialect: _present(group, ["0" * 32]))
+        await self._inbox.run(lambda dialect: _present(dialect, group, ["0" * 32]))
         for queue in range(len(self._topic.queue_shards)):
             state = await self._scan(queue, END)
             self._total += max(state.stop_offset - state.first_offset, 0)
@@ -185,14 +185,14 @@ class Comparison:
         names = [inbox_id(getattr(each, field).hex(), each.replay_epoch) for each in messages]
         if not (wanted := [name for name in names if name]):
             return messages
-        present = await self._inbox.run(lambda _dialect: _present(self._request.group, wanted))
+        present = await self._inbox.run(lambda dialect: _present(dialect, self._request.group, wanted))
         return [each for each, name in zip(messages, names, strict=True) if name not in present]
 
 
-def _present(group: str, names: Sequence[str]) -> Generator[Statement, Rows, set[str]]:
+def _present(dialect: str, group: str, names: Sequence[str]) -> Generator[Statement, Rows, set[str]]:
     """Return those of these ids that have an inbox row."""
     found: set[str] = set()
     for start in range(0, len(names), schema.IDS_MAX):
-        rows = yield Statement(*schema.select_inbox(group, names[start : start + schema.IDS_MAX]))
+        rows = yield Statement(*schema.look_up_inbox(dialect, group, names[start : start + schema.IDS_MAX]))
         found.update([text(row[0]) for row in rows.rows])
     return found

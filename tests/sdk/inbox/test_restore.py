@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tallymq import Tally
+from tallymq.databases import schema
 from tests.sdk import adapters
 from tests.support.servers import Postgres
 from tests.support.waiting import wait_for
@@ -69,3 +70,18 @@ def test_every_transfer_is_credited_once_after_a_restore_and_a_repair_under_load
             wait_for("all transfers", lambda: len(credited()) == len(sent))
             assert sorted(receiver.ask("SELECT id FROM credit")) == sent
             assert reconcile(sent_query="SELECT id FROM transfer", sent_from=sender.connect).is_consistent
+
+
+def test_rows_are_found_by_their_keys_in_a_restored_table_that_has_no_statistics():
+    with Postgres() as server:
+        adapters.postgres_bank(server).prepare()
+        with server.connect() as connection:
+            connection.execute("ALTER TABLE tallymq_inbox SET (autovacuum_enabled = false)")
+            rows = "SELECT 'g', lpad(n::text, 32, '0'), 't', 0, n, 1 FROM generate_series(1, 60000) AS n"
+            connection.execute(f"INSERT INTO tallymq_inbox {rows}")
+            ids = [f"{number:032}" for number in range(schema.IDS_MAX)]
+            sql, values = schema.look_up_inbox("postgresql", "g", ids)
+            sql = sql.replace("?", "%s")
+            assert {found for (found,) in connection.execute(sql, values)} == set(ids[1:])
+            plan = [line for (line,) in connection.execute(f"EXPLAIN {sql}", values)]
+    assert any("Index Cond" in line and "message_id" in line for line in plan), plan
