@@ -102,6 +102,7 @@ def test_as_many_handlers_run_at_once_as_was_asked_and_no_more(cluster: Cluster,
 
 
 def test_closing_while_32_threads_publish_leaves_no_waiter_and_no_thread(cluster: Cluster, topic: str) -> None:
+    others = set(threading.enumerate())
     tally = Tally(cluster.url)
     tally.publish(topic, b"first")
     enough = threading.Semaphore(0)
@@ -123,7 +124,7 @@ def test_closing_while_32_threads_publish_leaves_no_waiter_and_no_thread(cluster
         for future in running:
             future.result(60)
     assert len({receipt.id for receipt in receipts}) == len(receipts)
-    assert [thread.name for thread in threading.enumerate() if thread.name == "tallymq"] == []
+    assert [thread for thread in set(threading.enumerate()) - others if thread.name == "tallymq"] == []
     with pytest.raises(ClosedError):
         tally.publish(topic, b"")
 
