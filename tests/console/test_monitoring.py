@@ -21,7 +21,6 @@ def reload_until(console, path, locator):
     wait_for(str(locator), lambda: console.open(path) or locator.count(), 120, pause_s=1)
 
 
-@pytest.mark.soak
 def test_empty_pages_say_what_to_do(console):
     console.open("/")
     console.shows("There is no traffic yet")
@@ -35,7 +34,6 @@ def test_empty_pages_say_what_to_do(console):
     console.fails(400, "choose one of 5, 15, 60")
 
 
-@pytest.mark.soak
 def test_the_map_shows_flows_and_failures_and_its_switches_work(console, cluster):
     cluster.create_topic("orders")
     with Tally(cluster.url, timeout_s=60) as tally:
