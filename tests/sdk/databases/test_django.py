@@ -155,7 +155,7 @@ def test_inbox_keep_prunes_the_inbox(world: World, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(upkeep, "PASS_MS_MIN", 50)
     told = {"DATABASE": world.alias, "URL": world.place.url, "INBOX_KEEP": "1ms"}
     with override_settings(TALLYMQ=told):
-        consumer("transfers", group="pruned")(lambda _message: world.take())
+        consumer("transfers", group="pruned")(lambda _message, _db: world.take())
         publish("transfers", "one")
         world.tally.start()
         wait_for("its row to go", lambda: world.balance() == 900 and not world.ask("SELECT 1 FROM tallymq_inbox"))
