@@ -13,6 +13,7 @@ from tallymq.service.core.identity.standing import administers_cluster
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.shares.pool import holder_of
 from tallymq.service.core.tasks import Tasks
+from tallymq.txn.metadata.tenant import is_tenant
 from tallymq.txn.model.access import AuthMode
 
 KNOWN_S = 10.0
@@ -36,7 +37,7 @@ class RemoteStanding:
     def turns_away(self, principal: Principal) -> bool:
         """See `Standing`. A tenant's principal is neither anonymous nor an administrator, so no node is asked."""
         name = principal.name
-        if not holder_of(name).endswith("/") and monotonic() >= self._asked_s.get(name, -KNOWN_S) + KNOWN_S:
+        if not is_tenant(holder_of(name)) and monotonic() >= self._asked_s.get(name, -KNOWN_S) + KNOWN_S:
             self._asked_s[name] = monotonic()
             self._asked_s.move_to_end(name)
             if len(self._asked_s) > KNOWN_MAX:

@@ -17,6 +17,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.clients import sockets
 from tallymq.service.core.shares.pool import holder_of
 from tallymq.service.core.tasks import Tasks
+from tallymq.txn.metadata.tenant import is_tenant
 
 SWEEP_S = 1.0
 PAUSE_FACTOR = 50
@@ -113,7 +114,7 @@ class Clients:
 
     def add_call(self, address: str, principal: Principal) -> None:
         """Register the current task as a gRPC call. The task lasts until gRPC has sent the call's last bytes."""
-        if (holder := holder_of(principal.name)).endswith("/") and (task := asyncio.current_task()):
+        if is_tenant(holder := holder_of(principal.name)) and (task := asyncio.current_task()):
             self._calls[task] = holder, address
             task.add_done_callback(self._calls.pop)
 
@@ -195,7 +196,7 @@ class Clients:
     def _newest_of_busiest(self, addresses: set[str], most: int) -> set[str]:
         by_tenant = defaultdict[str, list[str]](list)
         for (address, kind), client in self._open.items():
-            if kind == GRPC and address in addresses and (holder := holder_of(client.principal.name)).endswith("/"):
+            if kind == GRPC and address in addresses and is_tenant(holder := holder_of(client.principal.name)):
                 by_tenant[holder].append(address)
         count = len(addresses) - int(most * (CROWDED if len(by_tenant) > 1 else CROWDED_ALONE))
         # Each tenant keeps its first connection.

@@ -11,8 +11,9 @@ from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import unquote
 
+from tallymq.service.config.addresses import ANYWHERE
+
 _OPEN_FILES = "/dev/fd"
-_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - they are only compared
 
 
 class Listener(NamedTuple):
@@ -23,7 +24,7 @@ class Listener(NamedTuple):
 
     def has_accepted(self, host: str, port: int) -> bool:
         """Return whether a socket with this local address is one of its connections."""
-        return port == self.port and not self.hosts.isdisjoint((_host_text(host), *_WILDCARDS))
+        return port == self.port and not self.hosts.isdisjoint((_host_text(host), *ANYWHERE))
 
 
 def listener_at(host: str, port: int) -> Listener:

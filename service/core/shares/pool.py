@@ -157,8 +157,8 @@ class TenantShares(Shares):
         super().__init__(max(hard_limit * 3 // 4, 1), f"{what} for tenants", error)
 
     def _allows(self, name: str, amount: int) -> bool:
-        return not holder_of(name).endswith("/") or super()._allows(name, amount)
+        return not is_tenant(holder_of(name)) or super()._allows(name, amount)
 
     def _add(self, holder: str, amount: int) -> None:
-        if holder.endswith("/"):
+        if is_tenant(holder):
             super()._add(holder, amount)

@@ -10,6 +10,7 @@ import structlog
 from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
 from tallymq.raftlog.transport.tls import why
 from tallymq.service.auth.reloading import FileGroup
+from tallymq.service.config.addresses import ANYWHERE
 from tallymq.service.config.loading import SettingsError
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
@@ -20,7 +21,6 @@ from tallymq.service.features.remoting.front.connection import Connection
 from tallymq.service.features.remoting.front.requests import Requests
 from tallymq.service.fronts.listening import listen_failure, tls_context
 
-ANY_HOST = ("0.0.0.0", "::")  # noqa: S104 - compared, not listened on
 HANDSHAKE_S = 10.0
 UNIDENTIFIED_MAX = 1_024
 """For each of TLS handshakes and connections before their first admitted request. The busiest host loses its oldest."""
@@ -46,7 +46,7 @@ class RemotingFront:
         """Take the port. Raises StartFailedError or SettingsError."""
         listen = self._settings.feature_listeners[LISTEN.key]
         advertised = ADVERTISE.of(self._settings)
-        if advertised and (not advertised.port or advertised.host in ANY_HOST):
+        if advertised and (not advertised.port or advertised.host in ANYWHERE):
             raise SettingsError(f"{ADVERTISE.key} is {advertised}, which no client can dial")
         self._use_tls(self._tls_context())
         try:
