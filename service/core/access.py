@@ -40,7 +40,10 @@ class Principal(NamedTuple):
     expires_ms: int = 0
     """When the credential expires, in Unix milliseconds; 0 for never."""
     issued_ms: int = 0
-    """When its certificate was issued, in Unix milliseconds; 0 without one."""
+    """When its certificate was issued, in Unix milliseconds; 0 without one.
+
+    A webhook gives its revision here, because older servers reject a principal with a new field.
+    """
 
     def over_mqtt(self) -> Principal:
         """Return the caller for whom the MQTT front has checked its grants on MQTT topics. No client can be it."""
@@ -60,7 +63,7 @@ SYSTEM = Principal("tallymq:node", credential="system")
 WEBHOOK_CREDENTIAL = "webhook"
 """The credential of a webhook that acts as its owner."""
 
-_NOT_KEYS = frozenset({"", "jwt", "certificate", WEBHOOK_CREDENTIAL})
+_NOT_KEYS = frozenset({"", "jwt", "certificate"})
 _FOR_OPERATORS = (Action.CHANGE_NODES, Action.FORCE_DECISION, Action.MANAGE_ACCESS)
 _STATUS = (Action.DISCOVER, Action.DESCRIBE)
 _STREAMS = (Action.CONSUME, Action.DECIDE)
@@ -235,6 +238,9 @@ class Authorizer:
         """Return whether the credential that a front accepted has neither expired nor been deleted since."""
         if principal.expires_ms and principal.expires_ms <= time.time() * 1_000:
             return False
+        if principal.credential == WEBHOOK_CREDENTIAL:
+            # Its worker learns of the owner's deletion only with a heartbeat, when the name may be in use again.
+            return not 0 < principal.issued_ms < self.policy.deleted_at.get(principal.name, 0)
         if principal.credential in _NOT_KEYS:
             return principal.credential != "certificate" or not self.is_revoked(principal.name, principal.issued_ms)
         found = self.policy.find_key(principal.credential)

@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 
 from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX, topic_of_reserved
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
-from tallymq.txn.metadata import access
+from tallymq.txn.metadata import access, deletions
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState
 from tallymq.txn.model.draft import reading
@@ -97,11 +97,17 @@ class Policy:
     """The mode, users and grants at one revision. The default is that of a new cluster."""
 
     def __init__(
-        self, mode: AuthMode = AuthMode.OFF, users: Mapping[str, UserState] | None = None, revision: int = 0
+        self,
+        mode: AuthMode = AuthMode.OFF,
+        users: Mapping[str, UserState] | None = None,
+        revision: int = 0,
+        deleted_at: Mapping[str, int] | None = None,
     ) -> None:
         self.mode = mode
         self.users = users or {}
         self.revision = revision
+        self.deleted_at = deleted_at or {}
+        """For each user, the index of the entry that deleted the last user of its name, or 0."""
         self._keys = {key.id: (name, key) for name, user in self.users.items() for key in user.keys}
         self.suspended = frozenset(name for name, user in self.users.items() if user.suspended_ms)
         self._decisions: dict[tuple[str, Action, Resource], bool] = {}
@@ -111,8 +117,9 @@ class Policy:
     def read(cls, view: View) -> Policy:
         """Return the policy that a replica of the metadata shard holds."""
         draft = reading(view)
-        state = access.state(draft)
-        return cls(AuthMode(state.mode), access.users(draft), state.revision)
+        state, users = access.state(draft), access.users(draft)
+        deleted_at = {name: deletions.last(draft, tenant_subject(name), name).index for name in users}
+        return cls(AuthMode(state.mode), users, state.revision, deleted_at)
 
     def find_key(self, key_id: str) -> tuple[str, AccessKey] | None:
         """Return the name of a key's user, and the key."""

@@ -88,7 +88,9 @@ class Run:
     @property
     def principal(self) -> Principal:
         """The owner. The webhook depends on its grants, but not on any of its keys."""
-        return Principal(self.webhook.owner, credential=WEBHOOK_CREDENTIAL if self.webhook.owner else "")
+        if not self.webhook.owner:
+            return Principal()
+        return Principal(self.webhook.owner, credential=WEBHOOK_CREDENTIAL, issued_ms=self.webhook.revision)
 
     def count(self, reply: Reply, began_s: float) -> None:
         """Record a request that began at this monotonic time."""
