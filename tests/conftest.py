@@ -18,7 +18,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
-import hypothesis
 import pytest
 
 # Debian keeps servers out of the PATH of ordinary users.
@@ -150,14 +149,20 @@ def hide_contexts(config: pytest.Config) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Set up the environment that the programs started by tests inherit."""
     hide_contexts(config)
-    # Property tests are seeded, and a busy machine does not fail them.
-    hypothesis.settings.register_profile(
-        "tallymq", derandomize=True, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
-    )
-    hypothesis.settings.load_profile("tallymq")
     # A shell's background jobs inherit SIGINT as ignored.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_pycollect_makemodule(module_path: Path) -> None:
+    """Seed the property tests, and keep a busy machine from failing them. Other files skip the slow import."""
+    if b"hypothesis" in module_path.read_bytes():
+        from hypothesis import HealthCheck, settings
+
+        settings.register_profile(
+            "tallymq", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+        )
+        settings.load_profile("tallymq")
 
 
 @pytest.fixture

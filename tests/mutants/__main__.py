@@ -1,58 +1,81 @@
-"""`make mutants`: lets each deliberate bug in, one at a time, and says what noticed it. A survivor fails the run."""
+"""`make mutants`: applies each deliberate bug and says which test caught it. A survivor fails the run.
+
+The tests that caught one then run on the unmodified source, because a test that always fails proves nothing.
+"""
 
 from __future__ import annotations
 
 import argparse
+import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from queue import SimpleQueue
+from typing import NamedTuple, TypeVar
 
 from tests.mutants.catalogue import ROOT, Mutant, load
 from tests.mutants.site import Site
 
 AIMED_SECONDS = 300.0
 """The timeout for one mutant's targeted tests, about ten times what the slowest take."""
+TESTS_PER_BATCH = 20
+"""How many tests share a process, and so their servers, in the run on the unmodified source."""
+FAILED_TEST = re.compile(r"^(?:FAILED|ERROR) (tests/\S+::.+?)(?: - (.*))?$", re.MULTILINE)
+"""Matches a test and its reason in pytest's summary."""
 BROKEN_SEED = re.compile(r"^seed (\d+): ", re.MULTILINE)
 """Matches the simulator's report of a failing seed."""
 
+Job = TypeVar("Job")
+Result = TypeVar("Result")
+
+
+class Verdict(NamedTuple):
+    """What killed a mutant ("" if it survived), and the tests that must therefore pass without it."""
+
+    text: str
+    tests: tuple[str, ...] = ()
+
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Return 0 if every mutant is killed and the unmodified source passes the same tests."""
+    """Return 0 if every mutant is killed and the unmodified source passes the tests that killed them."""
     options = _options(arguments)
     mutants = choose(load(), options.only, options.sample, _commits())
     with tempfile.TemporaryDirectory(prefix="mutants-") as folder:
-        site = Site(Path(folder))
-        print(f"{len(mutants)} mutants: {', '.join(mutant.name for mutant in mutants)}", flush=True)
-        if not _sound(site, mutants):
-            return 1
-        verdicts = {mutant.name: _verdict(site, mutant, options.minutes) for mutant in mutants}
-    survivors = [name for name, verdict in verdicts.items() if not verdict]
-    if survivors:
-        print(f"SURVIVED: {', '.join(survivors)}")
-        return 1
-    print(f"all {len(mutants)} killed")
-    return 0
+        sites = [Site(Path(folder, str(number))) for number in range(min(options.jobs, len(mutants)))]
+        print(f"{len(mutants)} mutants, {len(sites)} at a time", flush=True)
+        verdicts = _spread(sites, mutants, lambda site, mutant: _try(site, mutant, options.minutes))
+        tests = sorted({test for verdict in verdicts for test in verdict.tests})
+        batches = [tests[first : first + TESTS_PER_BATCH] for first in range(0, len(tests), TESTS_PER_BATCH)]
+        is_sound = all(_spread(sites, batches, _passes_unmodified))
+    survivors = [mutant.name for mutant, verdict in zip(mutants, verdicts, strict=True) if not verdict.text]
+    print(f"SURVIVED: {','.join(survivors)}" if survivors else f"all {len(mutants)} killed")
+    if not is_sound:
+        print("UNSOUND: a test above also fails without its mutant")
+    return 0 if is_sound and not survivors else 1
 
 
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make mutants", description=__doc__)
-    parser.add_argument("--only", default="", help="names, or groups, with commas between them")
+    parser.add_argument("--only", default="", help="names, groups or promises, with commas between them")
     parser.add_argument("--sample", type=int, default=0, help="so many, another set for every commit")
-    parser.add_argument("--minutes", type=float, default=10.0, help="of seeds, for a mutant its aimed tests let live")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="so many at a time (one per core)")
+    parser.add_argument("--minutes", type=float, default=0.0, help="of simulator seeds for each survivor (none)")
     return parser.parse_args(arguments)
 
 
 def choose(mutants: Sequence[Mutant], only: str, sample: int, commits: int) -> list[Mutant]:
     """Return the requested mutants, rotating the sample with `commits`. Raises ValueError for an unknown name."""
     wanted = {name for name in only.split(",") if name}
-    unknown = wanted - {mutant.name for mutant in mutants} - {mutant.group for mutant in mutants}
+    labels = {mutant: {mutant.name, mutant.group, *mutant.breaks} for mutant in mutants}
+    unknown = wanted.difference(*labels.values())
     if unknown:
-        raise ValueError(f"no such mutant or group: {', '.join(sorted(unknown))}")
-    chosen = [mutant for mutant in mutants if not wanted or mutant.name in wanted or mutant.group in wanted]
+        raise ValueError(f"no such mutant, group or promise: {', '.join(sorted(unknown))}")
+    chosen = [mutant for mutant in mutants if not wanted or wanted & labels[mutant]]
     if not 0 < sample < len(chosen):
         return chosen
     first = commits * sample % len(chosen)
@@ -69,41 +92,44 @@ def _commits() -> int:
     return int(counted.stdout) if counted.returncode == 0 else 0
 
 
-def _sound(site: Site, mutants: Sequence[Mutant]) -> bool:
-    tests = sorted({test for mutant in mutants for test in mutant.aimed})
-    code, output, seconds = site.run_tests(tests, 4 * AIMED_SECONDS)
-    print(f"without any of them: {'sound' if code == 0 else output} ({seconds:.0f} s)", flush=True)
+def _spread(sites: Sequence[Site], jobs: Sequence[Job], work: Callable[[Site, Job], Result]) -> list[Result]:
+    """Do each job in the next free site, and return the results in the order of the jobs."""
+    free: SimpleQueue[Site] = SimpleQueue()
+    for site in sites:
+        free.put(site)
+
+    def run(job: Job) -> Result:
+        site = free.get()
+        try:
+            return work(site, job)
+        finally:
+            free.put(site)
+
+    with ThreadPoolExecutor(len(sites)) as pool:
+        return list(pool.map(run, jobs))
+
+
+def _passes_unmodified(site: Site, tests: Sequence[str]) -> bool:
+    code, output, seconds = site.run_tests(tests, AIMED_SECONDS * len(tests))
+    print(f"{len(tests)} tests without a mutant: {'passed' if code == 0 else output} ({seconds:.0f} s)", flush=True)
     return code == 0
 
 
-def _verdict(site: Site, mutant: Mutant, minutes: float) -> str:
-    """Return what killed the mutant, or "" if it survived."""
-    site.put(mutant)
-    try:
-        verdict, seeds, seconds = _judge(site, mutant, minutes)
-    finally:
-        site.restore(mutant)
-    verdict = verdict or _by_seed(site, seeds)
-    print(f"{mutant.group:12} {mutant.name:32} {verdict or 'SURVIVED'} ({seconds:.0f} s): {mutant.says}", flush=True)
-    return verdict
-
-
-def _judge(site: Site, mutant: Mutant, minutes: float) -> tuple[str, str, float]:
-    """Return the targeted tests' verdict, the simulator's output if they passed and it failed, and the seconds."""
-    code, output, seconds = site.run_tests(mutant.aimed, AIMED_SECONDS)
-    if code == 1:
-        failed = [line.split()[1] for line in output.splitlines() if line.startswith("FAILED ")]
-        return f"killed by {failed[0].rpartition('::')[2] if failed else 'its tests'}", "", seconds
+def _try(site: Site, mutant: Mutant, minutes: float) -> Verdict:
+    """Run the mutant's tests, and if they pass, `minutes` of seeds."""
+    with site.mutated(mutant):
+        code, output, seconds = site.run_tests(mutant.aimed, AIMED_SECONDS)
+        seeds = site.run_seeds(minutes) if code == 0 and minutes else ""
     if code is None:
-        return "killed by standing still", "", seconds
-    if code != 0:
-        # The tests could not run, which says nothing about the mutant.
-        print(output)
-        return "", "", seconds
-    code, output, more = site.run_seeds(minutes)
-    if code not in (0, 1):
-        print(output)
-    return "", output if code == 1 else "", seconds + more
+        verdict = Verdict("killed by a timeout", mutant.aimed)
+    elif code == 1 and (failed := FAILED_TEST.search(output)):
+        verdict = Verdict(f"killed by {failed[1].partition('::')[2]}: {failed[2]}", (failed[1],))
+    else:
+        if code != 0:
+            print(output)  # The tests could not run, which says nothing about the mutant.
+        verdict = Verdict(_by_seed(site, seeds))
+    print(f"{mutant.group:12} {mutant.name} ({seconds:.0f} s) {verdict.text or f'SURVIVED: {mutant.says}'}", flush=True)
+    return verdict
 
 
 def _by_seed(site: Site, output: str) -> str:

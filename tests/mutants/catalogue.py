@@ -1,7 +1,7 @@
 """Load the mutants from the TOML files in this folder, one table per mutant.
 
 A mutant replaces a piece of source text that must occur exactly once in its file. `aimed` lists the tests that should
-catch it; simulator seeds are the fallback.
+catch it. `breaks` names the promises of docs/promises.md that it breaks; each of them must list all of those tests.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ class Mutant(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     find: str
     replace: str
     aimed: tuple[str, ...]
+    breaks: tuple[str, ...] = ()
 
     def source(self, root: Path) -> str:
         """Return the mutated file. Raises ValueError unless `find` occurs exactly once."""

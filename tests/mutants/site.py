@@ -8,13 +8,15 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from tests.mutants.catalogue import ROOT, Mutant
 
 PACKAGES = ("proto", "raftlog", "service", "txn")
 COPIED = (*PACKAGES, "benchmarks", "sdk", "tests", "pyproject.toml")
+# Without the other plugins and pytest's own tracebacks, which cost more than most of the tests.
+PYTEST = ("pytest", "-q", "--tb=native", "--disable-plugin-autoload", "-p", "asyncio", "-p", "no:cacheprovider")
 
 
 def withheld_s(process: int) -> float:
@@ -31,11 +33,11 @@ class Site:
     def __init__(self, folder: Path) -> None:
         self.root = folder / "project"
         self._packages = folder / "packages"
-        ignored = shutil.ignore_patterns("__pycache__")
         for name in COPIED:
             source, target = ROOT / name, self.root / name
             if source.is_dir():
-                shutil.copytree(source, target, ignore=ignored)
+                # With its cached bytecode, which stays valid because the copies keep their mtimes.
+                shutil.copytree(source, target, ignore=shutil.ignore_patterns("node_modules", "target", "*.pyc.*"))
             else:
                 target.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(source, target)
@@ -46,13 +48,15 @@ class Site:
         for name in PACKAGES:
             (package / name).symlink_to(self.root / name)
 
-    def put(self, mutant: Mutant) -> None:
-        """Apply a mutant."""
-        self._write(mutant.file, mutant.source(ROOT))
-
-    def restore(self, mutant: Mutant) -> None:
-        """Restore the original file."""
-        self._write(mutant.file, (ROOT / mutant.file).read_text(encoding="utf-8"))
+    @contextlib.contextmanager
+    def mutated(self, mutant: Mutant) -> Iterator[None]:
+        """Apply a mutant for the duration of the block."""
+        original = (self.root / mutant.file).read_text(encoding="utf-8")
+        self._write(mutant.file, mutant.source(self.root))
+        try:
+            yield
+        finally:
+            self._write(mutant.file, original)
 
     def _write(self, file: str, source: str) -> None:
         """Write a file with a later mtime. Python reuses cached bytecode if the size and the second are unchanged."""
@@ -73,6 +77,8 @@ class Site:
             # Cache bytecode: recompiling everything for each mutant takes longer than most of the tests.
             "PYTHONDONTWRITEBYTECODE": "",
             "PYTHONHASHSEED": "0",
+            # pytest cuts the reason for a failure to this width.
+            "COLUMNS": "300",
         }
         began = time.monotonic()
         process = subprocess.Popen(
@@ -95,9 +101,9 @@ class Site:
 
     def run_tests(self, tests: Sequence[str], seconds: float) -> tuple[int | None, str, float]:
         """Run tests until the first that fails."""
-        return self.run(("pytest", "-x", "-q", "-p", "no:cacheprovider", *tests), seconds)
+        return self.run((*PYTEST, "-x", *tests), seconds)
 
-    def run_seeds(self, minutes: float) -> tuple[int | None, str, float]:
-        """Run the simulator: code 0 if it found nothing, 1 if it did, anything else if it could not run."""
-        code, output, seconds = self.run(("tests.simulator", "--minutes", str(minutes)), 60 * minutes + 600)
-        return (2 if code == 1 and "seed" not in output.lower() else code), output, seconds
+    def run_seeds(self, minutes: float) -> str:
+        """Run the simulator, and return its output if it failed."""
+        code, output, _ = self.run(("tests.simulator", "--minutes", str(minutes)), 60 * minutes + 600)
+        return output if code else ""

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from collections import Counter
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -96,9 +97,8 @@ def test_a_mutant_is_applied_and_restored_despite_cached_bytecode(tmp_path: Path
         return site.run(("timeit", "-n1", "-r1", program), 60.0)[1].split()[0]
 
     assert first_word() == "Consumer"
-    site.put(HARMLESS)
-    assert first_word() == "consumer"
-    site.restore(HARMLESS)
+    with site.mutated(HARMLESS):
+        assert first_word() == "consumer"
     assert first_word() == "Consumer"
 
 
@@ -115,8 +115,21 @@ def test_a_mutant_that_changes_nothing_is_a_survivor(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("tests.mutants.__main__.load", lambda: (HARMLESS,))
-    assert main(["--minutes", "0.02"]) == 1
+    assert main([]) == 1
     assert "SURVIVED: harmless" in capfd.readouterr().out
+
+
+def test_a_test_that_also_fails_without_the_mutant_fails_the_run(
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    # Fake the site, because no test fails on the unmodified source.
+    failure = (1, "FAILED tests/test_it.py::test_it[a b] - assert 1 == 2", 0.0)
+    site = SimpleNamespace(mutated=nullcontext, run_tests=lambda *_: failure)
+    monkeypatch.setattr("tests.mutants.__main__.Site", lambda _: site)
+    assert main(["--sample", "1"]) == 1
+    said = capfd.readouterr().out
+    assert "killed by test_it[a b]: assert 1 == 2" in said
+    assert "UNSOUND" in said
 
 
 @pytest.mark.parametrize(("failing", "verdict"), [({"7"}, "killed by seed 9"), ({"7", "9"}, "")])
