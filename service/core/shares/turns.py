@@ -1,7 +1,7 @@
 """Shares the event loop among tenants.
 
 A call takes several iterations of the loop, so its latency follows their length. While more than one tenant is active,
-each starts only a few calls in an iteration. The loop then iterates faster, and a quiet tenant's call does not wait
+each starts only one call in an iteration. The loop then iterates faster, and a quiet tenant's call does not wait
 behind all those of a busy one. The loop never idles while a call waits for its turn.
 """
 
@@ -13,9 +13,12 @@ from time import monotonic
 
 from tallymq.service.core.shares.pool import holder_of
 
-CALLS_PER_TURN = 2
-CALLS_PER_S_MIN = 1_000
-"""After a long iteration a turn is longer, so that the loop's other work cannot hold a tenant below this rate."""
+CALLS_PER_TURN = 1
+CALLS_PER_S_MIN = 250
+"""After a long iteration a turn is longer, so that the loop's other work cannot hold a tenant below this rate.
+
+It must lie well below what a slow machine can serve. Otherwise a flood's own calls keep the iterations long.
+"""
 CONTENDED_S = 1.0
 """Turns are taken for this long after one tenant's call has followed another's."""
 

@@ -4,7 +4,7 @@ import asyncio
 import os
 import subprocess
 from collections import Counter
-from itertools import count
+from itertools import count, pairwise
 from types import SimpleNamespace
 
 import pytest
@@ -108,10 +108,27 @@ async def test_long_iterations_do_not_starve_tenants(monkeypatch):
     monkeypatch.setattr("tallymq.service.core.shares.turns.monotonic", count(0, 0.05).__next__)
     turns = Turns()
     await turns.wait("bolt/app")
-    calls = [asyncio.create_task(turns.wait("acme/app")) for _ in range(40)]
+    calls = [asyncio.create_task(turns.wait("acme/app")) for _ in range(10)]
     for _ in range(4):
         await asyncio.sleep(0)
     assert all(each.done() for each in calls)
+
+
+async def test_a_flood_of_slow_calls_does_not_lengthen_its_own_turns(monkeypatch):
+    started, by_iteration = [], [0]
+    monkeypatch.setattr("tallymq.service.core.shares.turns.monotonic", lambda: len(started) * 0.002)
+    turns = Turns()
+
+    async def call():
+        await turns.wait("acme/app")
+        started.append(None)
+
+    await turns.wait("bolt/app")
+    calls = asyncio.gather(*(call() for _ in range(100)))
+    while not calls.done():
+        await asyncio.sleep(0)
+        by_iteration.append(len(started))
+    assert max(after - before for before, after in pairwise(by_iteration)) == CALLS_PER_TURN
 
 
 async def test_a_stream_takes_the_budget_as_it_grows_and_gives_it_back_when_idle(monkeypatch):
