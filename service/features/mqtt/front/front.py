@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -12,8 +11,7 @@ from functools import partial
 import structlog
 from aiohttp import web
 
-from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
-from tallymq.raftlog.transport.tls import why
+from tallymq.raftlog.transport.acceptor import first_of_busiest
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
@@ -30,10 +28,11 @@ from tallymq.service.features.mqtt.front.reasons import Reason, Violation
 from tallymq.service.features.mqtt.front.streams import Stream, Tcp, Transport, WebSocket
 from tallymq.service.features.mqtt.hub import Hub
 from tallymq.service.fronts.http.front import ServeWebSocket
-from tallymq.service.fronts.listening import certified_caller, listen_failure, tls_context
+from tallymq.service.fronts.listener import Listener
+from tallymq.service.fronts.listening import certified_caller
 
 HANDSHAKES_MAX = 1_024
-"""For each of TLS handshakes and connections before their CONNACK. Beyond it, the busiest host loses its oldest."""
+"""Connections before their CONNACK. Beyond it, the busiest host loses its oldest."""
 NO_CATCH_ALL = "none"
 POOL = "mqtt_connections"
 
@@ -46,7 +45,8 @@ class MqttFront:
     def __init__(self, settings: ServerSettings, connections_max: int) -> None:
         self._settings = settings
         self._connections_max = connections_max
-        self._acceptor = Acceptor(self._protocol, _log_handshake, None, CONNECT_S, handshakes_max=HANDSHAKES_MAX)
+        self._listener = Listener(settings, LISTEN.key, self._protocol, CONNECT_S, demands_certificate=True)
+        self._acceptor = self._listener.acceptor
         self._hub: Hub | None = None
         self._is_draining = False
         self._open: set[Connection] = set()
@@ -55,17 +55,11 @@ class MqttFront:
 
     async def bind(self) -> None:
         """Take the port. Raises StartFailedError or SettingsError."""
-        listen = self._settings.feature_listeners[LISTEN.key]
-        self._use_tls(self._tls_context())
-        try:
-            await self._acceptor.start(listen.host, listen.port)
-        except (OSError, UnicodeError) as error:
-            raise listen_failure(LISTEN.key, listen, error) from None
+        await self._listener.bind()
 
     def follow_certificates(self, files: FileGroup, /) -> None:
         """Use reloaded certificates for new connections."""
-        if self._acceptor.tls is not None:
-            files.add(self._tls_context, self._use_tls)
+        self._listener.follow_certificates(files)
 
     async def start(self, core: Core, /) -> None:
         """Serve clients."""
@@ -110,15 +104,6 @@ class MqttFront:
         # aiohttp cancels this handler when the client closes, but the client's last messages must still be stored.
         await asyncio.shield(self._tasks.start(self._serve(WebSocket(response), raw, caller, is_cross_origin)))
         return response
-
-    def _tls_context(self) -> ssl.SSLContext | None:
-        context = tls_context(self._settings, for_api=True)
-        if context is not None and self._settings.client_certificate_required:
-            context.verify_mode = ssl.CERT_REQUIRED
-        return context
-
-    def _use_tls(self, context: ssl.SSLContext | None) -> None:
-        self._acceptor.tls = context
 
     def _protocol(self) -> asyncio.BaseProtocol:
         return asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._accepted)
@@ -186,7 +171,3 @@ def build(settings: ServerSettings, connections: int, websockets: dict[str, Serv
     front = MqttFront(settings, connections)
     websockets["/mqtt"] = front.serve_websocket
     return front
-
-
-def _log_handshake(address: str, error: Exception) -> None:
-    log.debug("TLS handshake with an MQTT client failed", address=address, reason=why(error))

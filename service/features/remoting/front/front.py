@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 
 import structlog
 
-from tallymq.raftlog.transport.acceptor import Acceptor, first_of_busiest
-from tallymq.raftlog.transport.tls import why
+from tallymq.raftlog.transport.acceptor import first_of_busiest
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.addresses import ANYWHERE
 from tallymq.service.config.loading import SettingsError
@@ -19,11 +17,11 @@ from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.remoting import ADVERTISE, CONNECTIONS_MAX, LISTEN
 from tallymq.service.features.remoting.front.connection import Connection
 from tallymq.service.features.remoting.front.requests import Requests
-from tallymq.service.fronts.listening import listen_failure, tls_context
+from tallymq.service.fronts.listener import Listener
 
 HANDSHAKE_S = 10.0
 UNIDENTIFIED_MAX = 1_024
-"""For each of TLS handshakes and connections before their first admitted request. The busiest host loses its oldest."""
+"""Connections before their first admitted request. The busiest host loses its oldest."""
 
 log = structlog.get_logger("tallymq.service.features.remoting.front")
 
@@ -34,7 +32,8 @@ class RemotingFront:
     def __init__(self, settings: ServerSettings, connections_max: int) -> None:
         self._settings = settings
         self._connections_max = connections_max
-        self._acceptor = Acceptor(self._protocol, _log_handshake, None, HANDSHAKE_S, handshakes_max=UNIDENTIFIED_MAX)
+        self._listener = Listener(settings, LISTEN.key, self._protocol, HANDSHAKE_S)
+        self._acceptor = self._listener.acceptor
         self._requests: Requests | None = None
         self._open: set[Connection] = set()
         self._newest: dict[Connection, str] = {}
@@ -44,20 +43,14 @@ class RemotingFront:
 
     async def bind(self) -> None:
         """Take the port. Raises StartFailedError or SettingsError."""
-        listen = self._settings.feature_listeners[LISTEN.key]
         advertised = ADVERTISE.of(self._settings)
         if advertised and (not advertised.port or advertised.host in ANYWHERE):
             raise SettingsError(f"{ADVERTISE.key} is {advertised}, which no client can dial")
-        self._use_tls(self._tls_context())
-        try:
-            await self._acceptor.start(listen.host, listen.port)
-        except (OSError, UnicodeError) as error:
-            raise listen_failure(LISTEN.key, listen, error) from None
+        await self._listener.bind()
 
     def follow_certificates(self, files: FileGroup, /) -> None:
         """Use reloaded certificates for new connections."""
-        if self._acceptor.tls is not None:
-            files.add(self._tls_context, self._use_tls)
+        self._listener.follow_certificates(files)
 
     async def start(self, core: Core, /) -> None:
         """Serve clients."""
@@ -87,12 +80,6 @@ class RemotingFront:
         self._tasks.cancel()
         await self._tasks.wait()
 
-    def _tls_context(self) -> ssl.SSLContext | None:
-        return tls_context(self._settings, for_api=True)
-
-    def _use_tls(self, context: ssl.SSLContext | None) -> None:
-        self._acceptor.tls = context
-
     def _protocol(self) -> asyncio.BaseProtocol:
         return Connection(self._opened, self._closed)
 
@@ -100,9 +87,9 @@ class RemotingFront:
         """Take a connection, if need be at the cost of one that has not identified itself."""
         if self._requests is None or self._all_closed is not None:
             return None
-        if self._is_crowded():
+        if self._is_full():
             self._newest = {each: host for each, host in self._newest.items() if each.client.principal is None}
-        if self._is_crowded():
+        if self._is_full():
             if not self._newest:
                 self._requests.core.metrics.count_call("Remoting.Connect", Error.TOO_MANY_STREAMS)
                 return None
@@ -113,7 +100,7 @@ class RemotingFront:
         self._newest[connection] = connection.client.address
         return self._requests
 
-    def _is_crowded(self) -> bool:
+    def _is_full(self) -> bool:
         return len(self._open) >= self._connections_max or len(self._newest) >= UNIDENTIFIED_MAX
 
     def _closed(self, connection: Connection) -> None:
@@ -126,7 +113,3 @@ class RemotingFront:
 def build(settings: ServerSettings, connections: int, _websockets: object) -> RemotingFront:
     """Return the front."""
     return RemotingFront(settings, min(connections, CONNECTIONS_MAX.of(settings)))
-
-
-def _log_handshake(address: str, error: Exception) -> None:
-    log.debug("TLS handshake with a remoting client failed", address=address, reason=why(error))
