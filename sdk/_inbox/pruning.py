@@ -21,11 +21,11 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import inbox_id
 from tallymq.sagas import pruning as sagas
 
-SPARED_MAX = 100_000
-"""The most dead letters and redriven messages whose rows a pass can spare."""
+KEPT_MAX = 100_000
+"""The most dead letters and redriven messages whose rows a pass can keep."""
 RENEW_S = pruning.LEASE_MS / 1000 / 4
 BUSY = "another process is pruning it"
-TOO_MANY = f"the group has more than {SPARED_MAX:,} dead letters or redriven messages on it"
+TOO_MANY = f"the group has more than {KEPT_MAX:,} dead letters or redriven messages on it"
 
 
 class Bound(NamedTuple):
@@ -52,8 +52,8 @@ class Pruner:
         self._group, self._topic = group, topic
         self._owner = secrets.token_hex(16)
         self._renewed_s = 0.0
-        self._spared_ids: set[str] = set()
-        self._spared_places: set[tuple[int, int]] = set()
+        self._kept_ids: set[str] = set()
+        self._kept_places: set[tuple[int, int]] = set()
         self.bounds: dict[int, Bound] = {}
         self.deleted = 0
 
@@ -101,11 +101,11 @@ class Pruner:
         queues = [await self._scan(queue, END) for queue in range(len(topic.queue_shards))]
         finished_ms = min(min(each.floor_time_ms, each.time_ms) for each in queues)
         before_ms = max(1, min(finished_ms, database_ms) - self._keep_ms)
-        await self._spare_dead_letters()
+        await self._keep_dead_letters()
         for queue, earlier in enumerate(queues):
             now = await self._scan(queue, 0, before_ms)
             self.bounds[queue] = Bound(before_ms, min(now.start_offset, earlier.floor_offset), now.end_offset)
-            await self._spare_redriven(queue, earlier.floor_offset, now.redriven_until_offset)
+            await self._keep_redriven(queue, earlier.floor_offset, now.redriven_until_offset)
 
     async def _scan(self, queue: int, offset: int, since_ms: int = 0) -> pb.ScanGroupReply:
         request = pb.ScanGroupRequest(
@@ -113,27 +113,27 @@ class Pruner:
         )
         return await self._call(request, pb.ScanGroupReply)
 
-    async def _spare_dead_letters(self) -> None:
+    async def _keep_dead_letters(self) -> None:
         """A dead letter has a row if only its acknowledgements were lost. A redrive gives it a new time."""
         request = pb.BrowseDeadLettersRequest(group=self._group, topic=self._topic, limit=1_000)
         while True:
             page = await self._call(request, pb.BrowseDeadLettersReply)
-            self._spare([each.message_id.hex() for each in page.dead_letters])
+            self._keep([each.message_id.hex() for each in page.dead_letters])
             # In a replay epoch, the row has another key.
-            self._spared_places.update((each.queue, each.offset) for each in page.dead_letters)
+            self._kept_places.update((each.queue, each.offset) for each in page.dead_letters)
             if not page.next:
                 return
             request.after = page.next
 
-    async def _spare_redriven(self, queue: int, offset: int, until: int) -> None:
+    async def _keep_redriven(self, queue: int, offset: int, until: int) -> None:
         while offset < until:
             page = await self._scan(queue, offset)
-            self._spare([inbox_id(each.message_id.hex(), each.replay_epoch) for each in page.messages if each.redriven])
+            self._keep([inbox_id(each.message_id.hex(), each.replay_epoch) for each in page.messages if each.redriven])
             offset, until = page.next_offset, min(until, page.stop_offset)
 
-    def _spare(self, ids: list[str]) -> None:
-        self._spared_ids.update(ids)
-        if len(self._spared_ids) > SPARED_MAX:
+    def _keep(self, ids: list[str]) -> None:
+        self._kept_ids.update(ids)
+        if len(self._kept_ids) > KEPT_MAX:
             raise Skipped(TOO_MANY)
 
     async def _walk(self, *, dry_run: bool) -> None:
@@ -147,8 +147,8 @@ class Pruner:
                 row
                 for row in rows
                 if self.bounds.get(row.queue, other).covers(row)
-                and row.message_id not in self._spared_ids
-                and (row.queue, row.offset) not in self._spared_places
+                and row.message_id not in self._kept_ids
+                and (row.queue, row.offset) not in self._kept_places
             ]
             if dry_run:
                 self.deleted += len(rows)

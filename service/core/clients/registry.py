@@ -23,9 +23,9 @@ SWEEP_S = 1.0
 PAUSE_FACTOR = 50
 """A sweep is followed by a pause of this many times its duration, if that is longer than `SWEEP_S`."""
 PAUSE_S_MAX = 10.0
-CROWDED = 7 / 8
+HIGH_WATERMARK = 7 / 8
 """The part of a gRPC port's limit of connections above which some are closed, so that others can still connect."""
-CROWDED_ALONE = 0.99
+HIGH_WATERMARK_ALONE = 0.99
 """The same for the connections of a tenant while no other tenant has one."""
 GRPC = ""
 """Stands for the protocols on gRPC's ports, which one connection may mix."""
@@ -153,10 +153,10 @@ class Clients:
         found = [each for _, each in self._selected(selection) if each.address > after]
         return sorted(found, key=lambda each: each.address)[:limit]
 
-    async def close(self, selection: ConnectionFilter, spared: tuple[str, ...] = ()) -> int:
-        """Close the selected connections, except those with the addresses `spared`, and return how many."""
+    async def close(self, selection: ConnectionFilter, excluded: tuple[str, ...] = ()) -> int:
+        """Close the selected connections, except those with the addresses `excluded`, and return how many."""
         await self._scan()
-        keys = [key for key, each in self._selected(selection) if each.address not in spared]
+        keys = [key for key, each in self._selected(selection) if each.address not in excluded]
         await self._close(keys)
         return len(keys)
 
@@ -170,13 +170,13 @@ class Clients:
             with suppress(OSError):
                 files = sockets.open_file_count()
                 others = sum(client.close is not None for client in self._open.values())
-                may_be_crowded = any(files - others > CROWDED * most for most in self.grpc_limits.values())
-                if may_be_crowded or len(self._open) > files + STALE_MAX:
+                may_be_full = any(files - others > HIGH_WATERMARK * most for most in self.grpc_limits.values())
+                if may_be_full or len(self._open) > files + STALE_MAX:
                     await self.sweep()
             took_s = time.monotonic() - began_s
 
     async def sweep(self) -> None:
-        """On a crowded port, close the connections that have not identified themselves since the last sweep.
+        """On a nearly full port, close the connections that have not identified themselves since the last sweep.
 
         If that is not enough, close the newest connections of the tenants that have the most.
         """
@@ -185,7 +185,7 @@ class Clients:
         closing: set[str] = set()
         for listener, most in self.grpc_limits.items():
             here = {address for address, at in found.items() if at == listener}
-            if len(here) > int(CROWDED * most):
+            if len(here) > int(HIGH_WATERMARK * most):
                 silent = here & unidentified & self._unidentified
                 closing |= silent | self._newest_of_busiest(here - unidentified, most)
         self._unidentified = unidentified
@@ -198,7 +198,7 @@ class Clients:
         for (address, kind), client in self._open.items():
             if kind == GRPC and address in addresses and is_tenant(holder := holder_of(client.principal.name)):
                 by_tenant[holder].append(address)
-        count = len(addresses) - int(most * (CROWDED if len(by_tenant) > 1 else CROWDED_ALONE))
+        count = len(addresses) - int(most * (HIGH_WATERMARK if len(by_tenant) > 1 else HIGH_WATERMARK_ALONE))
         # Each tenant keeps its first connection.
         ranked = [(rank, each) for own in by_tenant.values() for rank, each in enumerate(own) if rank]
         return {address for _, address in sorted(ranked, reverse=True)[: max(count, 0)]}

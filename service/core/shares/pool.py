@@ -1,9 +1,9 @@
 """Divides a server's bounded resources among tenants, and keeps a reserve for administrators.
 
-Up to its limit, a pool serves whoever comes first. Once it is full, two margins open:
+Up to its limit, a pool is first come, first served. Once it is full, two margins open:
 
 - The *headroom*, a quarter of the limit. A holder may take from it for as long as it holds no more than would stay
-  free, like a queue under the dynamic thresholds of a network switch. So whoever has filled the pool gets nothing more,
+  free, like a queue under the dynamic thresholds of a network switch. So a holder that filled the pool gets no more,
   and each of the others leaves as much as it takes.
 - The *reserve*, a sixteenth, which only the cluster's administrators may use.
 

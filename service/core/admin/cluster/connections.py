@@ -86,8 +86,8 @@ class ConnectionAdmin:
         place = f"{found[limit - 1].server} {found[limit - 1].address}" if len(found) > limit else ""
         return ConnectionPage(found[:limit], place.encode(), _missing(servers, answers))
 
-    async def close_connections(self, principal: Principal, selection: ConnectionFilter, spared: str = "") -> Closed:
-        """Close the selected connections. `spared` is the address of the caller's own, which the reply needs."""
+    async def close_connections(self, principal: Principal, selection: ConnectionFilter, excluded: str = "") -> Closed:
+        """Close the selected connections. `excluded` is the address of the caller's own, which the reply needs."""
         _check(selection)
         if selection == ConnectionFilter():
             raise Refused(Error.MISSING_FIELD, "one of server, address, protocol, user, tenant and client_id")
@@ -96,7 +96,7 @@ class ConnectionAdmin:
             await change.before_local()
         selection = _scoped(selection, principal)
         servers = self._servers(selection)
-        counts = await asyncio.gather(*(self._ask(each, Clients.close, selection, (spared,)) for each in servers))
+        counts = await asyncio.gather(*(self._ask(each, Clients.close, selection, (excluded,)) for each in servers))
         return Closed(sum(filter(None, counts)), _missing(servers, counts))
 
     def _servers(self, selection: ConnectionFilter) -> list[str]:

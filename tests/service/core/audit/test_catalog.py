@@ -25,7 +25,7 @@ CHANGES = {
     *("recover_administrator", "claim_filter", "hold_filter"),
 }
 OMITTED = {
-    "spared",
+    "excluded",
     *("source", "tls_ca", "tls_certificate", "tls_key", "credential", "sealed_secrets", "session", "pause_ms"),
     *("token", "certificate_request", "format_version", "format_version_max", "has_joined", "machine_version"),
     *("topic_id", "offsets"),
