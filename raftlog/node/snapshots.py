@@ -284,4 +284,4 @@ class HostSnapshots:
 
     def _installed(self, shard: int) -> None:
         LOG.info("shard %d of this node was rebuilt from a snapshot", shard, extra={"shard": shard})
-        self._host.notices(shard, (MetadataChanged(),))
+        self._host.notices(shard, (MetadataChanged(everything=True),))

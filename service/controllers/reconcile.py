@@ -3,14 +3,13 @@
 Each shard's leader proposes EnsureQueue and PutGroup for what the shard lacks. The metadata leader adopts groups that
 were first created on another shard. `removal.py` handles deletions.
 
-Entries that were found in sync are rechecked only by a periodic sweep. Otherwise creating the ten-thousandth topic
-would wait for all the others to be compared.
+A change of the metadata is followed by comparing only the topics and groups that it names. A periodic sweep compares
+all.
 """
 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, field, replace
 
 import structlog
 from msgspec import structs
@@ -19,19 +18,20 @@ from tallymq.proto.broker_logic.layout import first_count
 from tallymq.proto.broker_logic.topics import ensure_command, is_in_sync
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.controllers.removal import Removal
+from tallymq.service.controllers.worklist import EVERYTHING, Worklist, changed_groups, changed_topics
 from tallymq.service.core import leaderless
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import copy_to_shard, is_unknown_to_metadata, put_group
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import group_pages, group_pages_of, has_group_remnants, topic_pages
+from tallymq.service.core.replica_queries import group_pages_of, has_group_remnants
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.topic_groups import groups_of, is_deleted
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.model.answers import GroupInfo, GroupRecord, TopicInfo
-from tallymq.txn.model.commands import Command, PutGroup, machine_version
-from tallymq.txn.model.types import NO_OPTIONS
+from tallymq.txn.model.commands import Command, EnsureQueue, PutGroup, machine_version
+from tallymq.txn.model.types import NO_OPTIONS, MetadataChanged
 from tallymq.txn.queries import lookup
 
 BEHIND_MS = 50
@@ -41,14 +41,6 @@ SWEEP_MS = 30_000
 PROPOSED_AT_ONCE = 64
 
 log = structlog.get_logger("tallymq.service.controllers.reconcile")
-
-
-@dataclass(frozen=True)
-class _Synced:
-    """Topics and groups as last found in sync on all led shards. Keyed by name, because settings can be reverted."""
-
-    topics: dict[str, TopicInfo] = field(default_factory=dict)
-    groups: dict[str, GroupRecord] = field(default_factory=dict)
 
 
 class Reconciler:
@@ -61,8 +53,8 @@ class Reconciler:
         self._cluster = cluster
         self._changes = Alarm(cluster.now_ms, self._compare_changes, log.bind(work="reconciling changes"))
         self._alarm = Alarm(cluster.now_ms, self._compare_all, log.bind(work="reconciling shards"))
-        self._synced = _Synced()
-        self.removal = Removal(cluster, on_removed=self._alarm.ring)
+        self._changed, self._changed_in_sweep = Worklist(), Worklist()
+        self.removal = Removal(cluster, on_removed=self._compare_soon)
 
     def start(self) -> None:
         """Start reconciling."""
@@ -81,53 +73,61 @@ class Reconciler:
         self._alarm.ring()
         self.removal.wake()
 
-    def metadata_changed(self) -> None:
-        """Apply the metadata changes and run a removal pass soon."""
+    def metadata_changed(self, changed: MetadataChanged) -> None:
+        """Compare what has changed, and remove what was deleted, soon."""
+        self._changed_in_sweep.add(changed)
+        self._compare_soon(changed)
+        self.removal.wake(changed)
+
+    def _compare_soon(self, changed: MetadataChanged) -> None:
+        self._changed.add(changed)
         self._changes.ring()
-        self.removal.wake()
 
     async def _compare_changes(self) -> None:
-        await self._compare(self._synced, self._changes)
+        changed, is_done = self._changed.take(), False
+        try:
+            is_done = await self._compare(changed, self._changes)
+        finally:
+            if not is_done:
+                self._changed.add(changed)
 
     async def _compare_all(self) -> None:
-        synced = _Synced()
-        await self._compare(synced, self._alarm)
-        # If a concurrent pass saw other settings for a group, it is unknown which of them reached a shard last.
-        before = self._synced.groups
-        groups = {name: record for name, record in synced.groups.items() if before.get(name) == record}
-        self._synced = replace(synced, groups=groups)
-        # Concurrent passes compared against the old synced state, where an aborted deletion looks like no change.
-        self._changes.ring()
+        self._changed_in_sweep.take()
+        try:
+            await self._compare(EVERYTHING, self._alarm)
+        finally:
+            # The sweep may have overwritten these changes with the settings that it had read before them.
+            self._compare_soon(self._changed_in_sweep.take())
         if self._cluster.metadata.is_leader:
             await asyncio.gather(*map(self._try_to_adopt, self._cluster.shards.values()))
         self._alarm.set_due(self._cluster.now_ms() + SWEEP_MS)
 
-    async def _compare(self, synced: _Synced, alarm: Alarm) -> None:
-        """Propose what the shards lack, skipping the entries in `synced` and adding those that are now in sync."""
+    async def _compare(self, changed: MetadataChanged, alarm: Alarm) -> bool:
+        """Propose what the shards lack. Return False, and set `alarm`, if the local metadata is too old for that."""
         try:
-            await self._compare_topics(synced, alarm)
-            await self._compare_groups(synced)
+            await self._compare_topics(changed)
+            await self._compare_groups(changed)
         except Refused as refused:
             if refused.name != Error.METADATA_BEHIND:
                 raise
             alarm.set_due(self._cluster.now_ms() + BEHIND_MS)
+            return False
+        return True
 
-    async def _compare_topics(self, synced: _Synced, alarm: Alarm) -> None:
+    async def _compare_topics(self, changed: MetadataChanged) -> None:
         slices = TimeSlices(SLICE_S)
-        for metadata_index, page in topic_pages(self._cluster.metadata):
-            topics = [topic for topic in page if not topic.deleting and synced.topics.get(topic.name) != topic]
+        for metadata_index, page in changed_topics(self._cluster.metadata, changed):
             commands: list[tuple[Shard, Command]] = []
-            for topic in list(topics):
+            for topic in page:
                 try:
-                    commands += await self._queue_commands(topic, metadata_index)
+                    commands += [] if topic.deleting else await self._queue_commands(topic, metadata_index)
                 except Refused as refused:
                     # Adding a queue needs the topic's other shards. Other topics must not wait for them.
                     log.debug("cannot create queues yet", topic=topic.name, error=refused.name)
-                    topics.remove(topic)
-                    alarm.set_due(self._cluster.now_ms() + RETRY_MS)
+                    self._changed.add(MetadataChanged(topics=(topic.name,)))
+                    self._changes.set_due(self._cluster.now_ms() + RETRY_MS)
                 await slices.pause()
             await self._propose_all(commands)
-            synced.topics.update({topic.name: topic for topic in topics})
             await asyncio.sleep(0)
 
     async def _queue_commands(self, topic: TopicInfo, metadata_index: int) -> list[tuple[Shard, Command]]:
@@ -149,21 +149,15 @@ class Reconciler:
                 # A group that was deleted meanwhile must not be created again.
                 if not is_deleted(self._cluster, group):
                     await copy_to_shard(self._cluster, shard, group)
+                    self.removal.wake(MetadataChanged(groups=(group,)))
             joined.add(number)
             commands.append((shard, ensure_command(topic, queue, metadata_index, groups)))
         # A queue can be split only once the queues that it splits into exist.
         return commands[::-1] if topic.earlier_counts else commands
 
-    async def _compare_groups(self, synced: _Synced) -> None:
-        for page in group_pages(self._cluster.metadata):
-            groups = {
-                record: record.info
-                for record in page
-                if record.info is not None and synced.groups.get(record.name) != record
-            }
-            for record in groups:
-                # These settings may reach only some shards before they are reverted to the old ones.
-                synced.groups.pop(record.name, None)
+    async def _compare_groups(self, changed: MetadataChanged) -> None:
+        for page in changed_groups(self._cluster.metadata, changed):
+            groups = {record: record.info for record in page if record.info is not None}
             for shard in self._cluster.led() if groups else ():
                 if shard.number != METADATA_SHARD:
                     differing = [
@@ -174,7 +168,6 @@ class Reconciler:
                         await enable_version(self._cluster, shard, machine_version(differing))
                     await self._propose_all([(shard, command) for command in differing])
                     await asyncio.sleep(0)
-            synced.groups.update({record.name: record for record in groups})
             await asyncio.sleep(0)
 
     async def _try_to_adopt(self, shard: Shard) -> None:
@@ -207,7 +200,9 @@ class Reconciler:
                 *(self._cluster.require(shard, command) for shard, command in part), return_exceptions=True
             )
             # What was just created may have been deleted meanwhile, when there was nothing to remove yet.
-            self.removal.wake()
+            topics = tuple(command.topic for _, command in part if isinstance(command, EnsureQueue))
+            groups = tuple(command.name for _, command in part if isinstance(command, PutGroup))
+            self.removal.wake(MetadataChanged(topics, groups))
             for result in results:
                 if isinstance(result, BaseException):
                     raise result

@@ -15,22 +15,22 @@ from collections.abc import Awaitable, Callable
 
 import structlog
 
+from tallymq.service.controllers.worklist import EVERYTHING, Worklist, changed_groups, changed_topics
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import (
     deletion_progress,
-    group_pages,
     has_group_remnants,
     has_queue,
     is_settled,
     shards_of,
-    topic_pages,
 )
 from tallymq.txn.model.answers import GroupRecord, TopicInfo
 from tallymq.txn.model.commands import Command, ConfirmDelete, DropGroup, DropQueue, RemoveTopic, UndeleteTopic
 from tallymq.txn.model.outcomes import GroupDropped, QueueDropped, Rejection
+from tallymq.txn.model.types import MetadataChanged
 
 REMOVED_AT_ONCE = 1_000
 SWEEP_MS = 30_000
@@ -45,46 +45,69 @@ log = structlog.get_logger("tallymq.service.controllers.removal")
 
 
 class Removal:
-    """Runs after each metadata or leadership change. Calls `on_removed` after removing a group or marking a queue."""
+    """Looks at what a change of the metadata names, and at everything periodically and after a leadership change.
 
-    def __init__(self, cluster: Cluster, on_removed: Callable[[], None]) -> None:
+    Calls `on_removed` after removing a group or marking a queue.
+    """
+
+    def __init__(self, cluster: Cluster, on_removed: Callable[[MetadataChanged], None]) -> None:
         self._cluster = cluster
         self._on_removed = on_removed
         self.alarm = Alarm(cluster.now_ms, self._remove, log.bind(work="removal"))
         self._pause_ms = POLL_MS
+        self._changed = Worklist()
+        self._swept_ms = -SWEEP_MS
 
-    def wake(self) -> None:
+    def wake(self, changed: MetadataChanged = EVERYTHING) -> None:
         """Run soon, because the metadata changed or this node has started to lead another shard."""
         self._pause_ms = POLL_MS
+        self._changed.add(changed)
         self.alarm.ring()
 
     async def _remove(self) -> None:
+        if not 0 <= self._cluster.now_ms() - self._swept_ms < SWEEP_MS:
+            self._swept_ms = self._cluster.now_ms()
+            self._changed.add(EVERYTHING)
+        changed = self._changed.take()
+        try:
+            await self._remove_topics(changed)
+            await self._remove_groups(changed)
+        except BaseException:
+            self._changed.add(changed)
+            raise
+        self.alarm.set_due(self._swept_ms + SWEEP_MS)
+
+    async def _remove_topics(self, changed: MetadataChanged) -> None:
         """Remove what can be removed here, and poll again while a topic's other queues are pending."""
         pause_ms, self._pause_ms = self._pause_ms, min(self._pause_ms * 2, RETRY_MS)
-        for metadata_index, page in topic_pages(self._cluster.metadata):
+        for metadata_index, page in changed_topics(self._cluster.metadata, changed):
             for topic in page:
                 if topic.deleting:
                     await self._try(self._remove_topic(topic, metadata_index))
+                    self._changed.add(MetadataChanged(topics=(topic.name,)))
                     self.alarm.set_due(self._cluster.now_ms() + pause_ms)
             await asyncio.sleep(0)
-        for entries in group_pages(self._cluster.metadata):
+
+    async def _remove_groups(self, changed: MetadataChanged) -> None:
+        for entries in changed_groups(self._cluster.metadata, changed):
             deleted = [entry for entry in entries if entry.deletion]
             for shard in self._cluster.led() if deleted else ():
                 for entry in deleted:
-                    if has_group_remnants(shard, entry):
-                        await self._try(self._remove_group(shard, entry))
+                    if has_group_remnants(shard, entry) and not await self._try(self._remove_group(shard, entry)):
+                        self._changed.add(MetadataChanged(groups=(entry.name,)))
                 await asyncio.sleep(0)
             await asyncio.sleep(0)
-        self.alarm.set_due(self._cluster.now_ms() + SWEEP_MS)
 
-    async def _try(self, work: Awaitable[None]) -> None:
-        """Run one removal. If it fails, retry in a second without blocking the others."""
+    async def _try(self, work: Awaitable[None]) -> bool:
+        """Run one removal and return whether it succeeded. If not, run again in a second; the others go on."""
         try:
             await work
         except Refused as refused:
             # Debug level: a leaderless shard can make this repeat every second for days.
             log.debug("removal failed and will be retried", error=refused.name)
             self.alarm.set_due(self._cluster.now_ms() + RETRY_MS)
+            return False
+        return True
 
     async def _remove_topic(self, topic: TopicInfo, metadata_index: int) -> None:
         for queue, number in enumerate(topic.queue_shards):
@@ -105,7 +128,7 @@ class Removal:
             log.debug("could not mark a queue for deletion", topic=topic.name, queue=queue, error=result.value)
             return
         # The deletion may have been aborted meanwhile. Reconciliation then reopens the queue.
-        self._on_removed()
+        self._on_removed(MetadataChanged(topics=(topic.name,)))
 
     async def _drop(self, shard: Shard, topic: TopicInfo, queue: int, metadata_index: int) -> None:
         """Remove a queue in chunks."""
@@ -143,4 +166,4 @@ class Removal:
         while not is_gone:
             result = await self._cluster.require(shard, command)
             is_gone = not isinstance(result, GroupDropped) or result.complete
-        self._on_removed()
+        self._on_removed(MetadataChanged(groups=(entry.name,)))

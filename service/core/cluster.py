@@ -25,6 +25,7 @@ from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Command, machine_version
 from tallymq.txn.model.layout import Layout
 from tallymq.txn.model.outcomes import Result
+from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries import cross_shard, lookup
 
 Given = TypeVarTuple("Given")
@@ -349,9 +350,10 @@ class Cluster:
         except raftlog_errors.RaftLogError as error:
             raise self.error_of(shard, error) from error
 
-    def metadata_changed(self) -> None:
-        """Clear the topic cache and wake the calls that wait for a topic."""
-        self._topics.clear()
+    def metadata_changed(self, changed: MetadataChanged) -> None:
+        """Drop the changed topics from the cache, and wake the calls that wait for a topic."""
+        for name in list(self._topics) if changed.everything else changed.topics:
+            self._topics.pop(name, None)
         self._metadata_changed.set()
         self._metadata_changed = asyncio.Event()
 

@@ -104,7 +104,7 @@ class BackgroundWork:
             elif isinstance(effect, ChecksDue):
                 self._at(shard, "checks", effect.due_ms)
             elif isinstance(effect, MetadataChanged) and shard == METADATA_SHARD:
-                self.service.metadata_changed()
+                self.service.metadata_changed(effect)
 
     def role(self, shard: int, is_leader: bool) -> None:
         if is_leader:

@@ -17,7 +17,7 @@ from tallymq.service.core.errors import from_exception
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.wiring import Parts
-from tallymq.txn.model.types import STATE_MACHINE_VERSION
+from tallymq.txn.model.types import STATE_MACHINE_VERSION, MetadataChanged
 from tests.simulator.handle import Handle
 from tests.simulator.network import SERVICE
 
@@ -85,10 +85,10 @@ class Service:
         self.broker, self.cluster = parts.broker, self._cluster
         self._reconcile = parts.reconcile
 
-    def metadata_changed(self) -> None:
+    def metadata_changed(self, changed: MetadataChanged) -> None:
         """Reconcile the shards with the changed metadata."""
-        self._cluster.metadata_changed()
-        self._reconcile.metadata_changed()
+        self._cluster.metadata_changed(changed)
+        self._reconcile.metadata_changed(changed)
         self._parts.resets.wake()
 
     def leadership(self, shard: int, is_leader: bool) -> None:

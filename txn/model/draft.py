@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
@@ -248,13 +249,17 @@ class Draft:
         ]
         effects.extend(self._grown)
         if self._metadata_changed:
-            effects.append(MetadataChanged())
+            effects.append(MetadataChanged(_names(written, keys.TOPICS), _names(written, keys.GROUPS)))
         effects.extend(ChecksDue(due_ms, *who) for who, due_ms in self._checks_ms.items())
         if self._cross_shard_ms:
             effects.append(CrossShardDue(self._cross_shard_ms))
         if self._timer_ms:
             effects.append(TimersDue(self._timer_ms))
         return tuple(effects)
+
+
+def _names(written: Iterable[bytes], prefix: bytes) -> tuple[str, ...]:
+    return tuple(sorted(key[1:].decode() for key in written if key[:1] == prefix))
 
 
 def reading(view: View) -> Draft:

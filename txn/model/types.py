@@ -320,7 +320,14 @@ class GroupChanged(Struct, frozen=True):
 
 
 class MetadataChanged(Struct, frozen=True):
-    """Effect: topics, groups, nodes or operations of the metadata shard changed."""
+    """Effect: topics, groups, nodes or operations of the metadata shard changed.
+
+    It names the topics and groups, so that nobody has to read the others. With `everything`, any may have changed.
+    """
+
+    topics: tuple[str, ...] = ()
+    groups: tuple[str, ...] = ()
+    everything: bool = False
 
 
 class ChecksDue(Struct, frozen=True):

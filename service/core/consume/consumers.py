@@ -39,6 +39,7 @@ from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.upgrade import require_support
 from tallymq.txn.consumption.lease import KEY_RECORDS_MAX
 from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries.offsets import excludes_leases
 
 GATHER_S = 0.25
@@ -142,9 +143,9 @@ class Consumers:
         loop = asyncio.get_running_loop()
         self._stall_timer = loop.call_later(STALL_SCAN_S, self._end_stalled) if self._subscriptions else None
 
-    def metadata_changed(self) -> None:
+    def metadata_changed(self, changed: MetadataChanged) -> None:
         """End the subscriptions and fetches of deleted topics, and extend the others to added queues."""
-        self.watches.end_all()
+        self.watches.metadata_changed(changed)
         for subscription in list(self._subscriptions):
             if self._is_gone(subscription.member.topic, subscription.topic_id):
                 subscription.end(Refused(Error.UNKNOWN_TOPIC, subscription.member.topic))

@@ -10,6 +10,7 @@ from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
+from tallymq.txn.model.types import MetadataChanged
 
 
 class _Watch(NamedTuple):
@@ -62,9 +63,14 @@ class Watches:
         for topic in self._open:
             self.grew(shard, topic, group)
 
-    def end_all(self) -> None:
-        """End all watches, because topics or leaders have changed."""
-        for watches in self._open.values():
-            for news in watches:
-                if not news.done():
+    def metadata_changed(self, changed: MetadataChanged) -> None:
+        """End the watches of changed topics and groups. The others go on, because each would cause a fetch."""
+        topics, groups = set(changed.topics), set(changed.groups)
+        for topic, watches in self._open.items():
+            for news, watch in watches.items():
+                if (changed.everything or topic in topics or watch.group in groups) and not news.done():
                     news.set_result(None)
+
+    def end_all(self) -> None:
+        """End all watches, because leaders have changed."""
+        self.metadata_changed(MetadataChanged(everything=True))

@@ -47,7 +47,7 @@ def test_an_entry_is_one_write_batch_with_effects_location_and_applied_index() -
     assert decode_applied(store.batches[0][applied_key(0)]) == 1
     assert log.location_pair(0, 1)[0] in store.batches[0]
     assert lookup.topic(replica.view, "orders") is not None
-    assert MetadataChanged() in heard
+    assert MetadataChanged(topics=("orders",)) in heard
 
 
 def test_an_empty_entry_moves_the_applied_index_and_nothing_else() -> None:

@@ -89,6 +89,7 @@ async def test_groups_are_compared_on_one_shard_at_a_time(instant: Running, look
     for group in groups:
         await instant.host.shards[0].propose(DeleteGroup(group.name))
     await comparing.removal._remove()
+    comparing.removal.wake()
     compared.clear()
     assert await most_in_one_iteration(compared, comparing.removal._remove()) == GROUPS
     assert len(compared) >= 3 * GROUPS

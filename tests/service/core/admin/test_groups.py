@@ -262,13 +262,14 @@ async def test_settings_reverted_during_a_sweep_reach_every_shard(
     reconcile._alarm.stop()
     monkeypatch.setattr(reconcile, "_try_to_adopt", settled_at_once)
 
-    async def compare_while_they_change(settled: object, alarm: object) -> None:
-        await compare(settled, alarm)  # type: ignore[arg-type]
+    async def compare_while_they_change(settled: object, alarm: object) -> bool:
+        is_done = await compare(settled, alarm)  # type: ignore[arg-type]
         if alarm is reconcile._alarm and lookup.group(shards[0].view, GROUP) == lookup.group(shards[1].view, GROUP):
             await shards[0].propose(other)
             await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
             # The full reconciliation ends in this same loop iteration.
             shards[0]._apply(SETTINGS, ())
+        return is_done
 
     await shards[0].propose(SETTINGS)
     await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)

@@ -117,7 +117,7 @@ async def test_a_concurrent_prepare_aborts_a_deletion_and_offsets_continue(insta
     assert queue_infos(node) == []
 
 
-async def test_a_queue_that_cannot_be_marked_triggers_no_sweep(
+async def test_a_queue_that_cannot_be_marked_triggers_no_comparison(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The step is retried every second, possibly for days, while a deletion waits for a leaderless shard."""
@@ -125,9 +125,9 @@ async def test_a_queue_that_cannot_be_marked_triggers_no_sweep(
     await node.create_topic(TOPIC, QUEUES)
     await prepare_on(node, 1)
     compared: list[str] = []
-    monkeypatch.setattr(removal, "_on_removed", lambda: compared.append("all"))
+    monkeypatch.setattr(removal, "_on_removed", lambda changed: compared.extend(changed.topics))
     deleting = replace(topic(node), deleting=True, deletion=1)
-    for shard, expected in ((1, []), (2, ["all"])):
+    for shard, expected in ((1, []), (2, [TOPIC])):
         (info,) = lookup.queues(node.host.shards[shard].view, "", 0, 100)
         await removal._mark(node.host.shards[shard], deleting, info.queue, 1 << 40)
         assert compared == expected
@@ -222,12 +222,10 @@ async def test_a_queue_reopens_if_its_deletion_is_aborted_during_a_sweep(
     instant.host.lead(number, "node-1")
     await comparing.wait()
     metadata._apply(UndeleteTopic(TOPIC, deleted.topic_id), ())
-    # Changes are reconciled meanwhile, topics before groups.
-    metadata._apply(default_group("bank-b"), ())
-    await until(lambda: lookup.group(other.view, "bank-b") is not None)
     assert any(info.dropping for info in queue_infos(instant))
-    landing.set_result(shard._apply(group, ()))
+    # The sweep has passed the topic, and is still waiting.
     await until(lambda: not any(info.dropping for info in queue_infos(instant)))
+    landing.set_result(shard._apply(group, ()))
 
 
 async def test_a_lagging_replica_does_not_free_a_name_too_early(instant: Running) -> None:

@@ -1,0 +1,111 @@
+"""What a node reads for one change, one request or an idle scan does not grow with the other topics and groups."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from tallymq.proto import admin_pb2 as pb
+from tallymq.service.controllers import worklist
+from tallymq.txn.consumption.group import default_group
+from tallymq.txn.model import keys
+from tallymq.txn.model.commands import CreateTopic, DeleteGroup
+from tallymq.txn.model.types import MetadataChanged
+from tallymq.txn.queries import lookup
+from tests.service.running import SECONDS, Running
+from tests.support.waiting import until
+
+OTHERS = 20
+
+
+@pytest.fixture
+async def reads(instant: Running, monkeypatch: pytest.MonkeyPatch) -> Counter[bytes]:
+    """Add other topics and groups, and from then on count how often each key is read."""
+    found = Counter[bytes]()
+    for number in range(OTHERS):
+        await instant.host.shards[0].propose(CreateTopic(f"other-{number}", (1,), 3_600_000, 0))
+        await instant.host.shards[0].propose(default_group(f"other-{number}"))
+    await settle(instant)
+    for shard in instant.host.shards.values():
+
+        def get(key: bytes, plain=shard.view.get) -> bytes | None:
+            found[key] += 1
+            return plain(key)
+
+        def scan(start: bytes, end: bytes, limit: int, plain=shard.view.range) -> list[tuple[bytes, bytes]]:
+            pairs = plain(start, end, limit)
+            found.update(key for key, _ in pairs)
+            return pairs
+
+        monkeypatch.setattr(shard.view, "get", get)
+        monkeypatch.setattr(shard.view, "range", scan)
+    return found
+
+
+async def settle(node: Running) -> None:
+    """Finish the reconciler's work, and stop the periodic scans that would be counted with the test's reads."""
+    parts = node.node.parts
+    await node.create_topic("last", 1)
+    await node.admin.PutGroup(pb.PutGroupRequest(name="last"), timeout=SECONDS)
+    parts.reconcile.removal._swept_ms = parts.cluster.now_ms()
+    scans = parts.group_lags, parts.dead_letter_counts, parts.group_expiry
+    for each in (parts.retention, parts.dead_letters, parts.reconcile._alarm, *(scan.alarm for scan in scans)):
+        each.stop()
+
+
+def of_others(reads: Counter[bytes]) -> list[bytes]:
+    return [key for key in reads if b"other-" in key]
+
+
+async def test_a_topic_and_a_group_come_and_go_without_a_look_at_the_others(
+    instant: Running, reads: Counter[bytes]
+) -> None:
+    cluster = instant.node.parts.cluster
+    cluster.topic("other-0")
+    reads.clear()
+    await instant.create_topic("mine")
+    await instant.admin.PutGroup(pb.PutGroupRequest(name="mine"), timeout=SECONDS)
+    await instant.admin.DeleteGroup(pb.DeleteGroupRequest(name="mine"), timeout=SECONDS)
+    await instant.admin.DeleteTopic(pb.DeleteTopicRequest(name="mine"), timeout=SECONDS)
+    assert cluster.topic("other-0")
+    assert cluster.find_topic("mine") is None
+    assert keys.topic_key("mine") in reads
+    assert not of_others(reads)
+
+
+async def test_after_a_snapshot_everything_counts_as_changed(instant: Running) -> None:
+    metadata, parts = instant.host.shards[0], instant.node.parts
+    await instant.admin.PutGroup(pb.PutGroupRequest(name="deleted"), timeout=SECONDS)
+    await settle(instant)
+    listener, instant.host.listener = instant.host.listener, None
+    metadata._apply(CreateTopic("created", (1,), 0, 0), ())
+    metadata._apply(DeleteGroup("deleted"), ())
+    parts.cluster._topics["gone"] = parts.cluster.topic("last")
+    instant.host.listener = listener
+    parts.effects(0, [MetadataChanged(everything=True)])
+    assert parts.cluster.find_topic("gone") is None
+    view = instant.host.shards[1].view
+    await until(lambda: lookup.queue(view, "created", 0) is not None and lookup.group(view, "deleted") is None)
+
+
+async def test_a_change_ends_only_the_watches_of_its_topic_or_group(instant: Running) -> None:
+    watches, metadata = instant.node.parts.consumers.watches, instant.host.shards[0]
+    pairs = [("new", "old"), ("old", "new"), ("old", "old")]
+    *changed, unchanged = [asyncio.ensure_future(watches.wait(*pair, [0], 30_000)) for pair in pairs]
+    await until(lambda: watches.count("old") == 2)
+    await metadata.propose(default_group("new"))
+    await metadata.propose(CreateTopic("new", (1,), 0, 0))
+    await asyncio.gather(*changed)
+    assert watches.count("old") == 1
+    unchanged.cancel()
+
+
+def test_a_worklist_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worklist, "NAMES_MAX", 2)
+    changes = worklist.Worklist()
+    for name in "abcde":
+        changes.add(MetadataChanged(groups=(name,)))
+    assert changes.take() == MetadataChanged(groups=("a", "b", "c"), everything=True)
+    assert changes.take() == MetadataChanged()
