@@ -248,7 +248,7 @@ def test_every_folder_of_code_is_a_package() -> None:
 
 
 def test_the_tests_listed_for_promises_exist() -> None:
-    promised = set(re.findall(r"`(test_\w+)`", (ROOT / "docs" / "promises.md").read_text(encoding="utf-8")))
+    promised = set(re.findall(r"`(test_\w+)[`[]", (ROOT / "docs" / "promises.md").read_text(encoding="utf-8")))
     there = {function.name for path in files("tests") for function in functions(tree(path))}
     assert promised
     assert promised <= there, f"no such test: {sorted(promised - there)}"

@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.mutants.catalogue import ROOT, Mutant
 
 PACKAGES = ("proto", "raftlog", "service", "txn")
-COPIED = (*PACKAGES, "benchmarks", "sdk", "tests", "pyproject.toml")
+COPIED = (*PACKAGES, "benchmarks", "docs", "examples", "sdk", "tests", "pyproject.toml")
 # Without the other plugins and pytest's own tracebacks, which cost more than most of the tests.
 PYTEST = ("pytest", "-q", "--tb=native", "--disable-plugin-autoload", "-p", "asyncio", "-p", "no:cacheprovider")
 
@@ -32,7 +32,6 @@ class Site:
 
     def __init__(self, folder: Path) -> None:
         self.root = folder / "project"
-        self._packages = folder / "packages"
         for name in COPIED:
             source, target = ROOT / name, self.root / name
             if source.is_dir():
@@ -41,8 +40,9 @@ class Site:
             else:
                 target.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(source, target)
-        package = self._packages / "tallymq"
-        package.mkdir(parents=True)
+        # In the root, because tests start programs with only that in PYTHONPATH. They would run the installed code.
+        package = self.root / "tallymq"
+        package.mkdir()
         for entry in (self.root / "sdk").iterdir():
             (package / entry.name).symlink_to(entry)
         for name in PACKAGES:
@@ -72,13 +72,13 @@ class Site:
         """
         environment = {
             **os.environ,
-            "PYTHONPATH": os.pathsep.join((str(self._packages), str(self.root))),
+            "PYTHONPATH": str(self.root),
             "PYTHONSAFEPATH": "1",
             # Cache bytecode: recompiling everything for each mutant takes longer than most of the tests.
             "PYTHONDONTWRITEBYTECODE": "",
             "PYTHONHASHSEED": "0",
             # pytest cuts the reason for a failure to this width.
-            "COLUMNS": "300",
+            "COLUMNS": "240",
         }
         began = time.monotonic()
         process = subprocess.Popen(

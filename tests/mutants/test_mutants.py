@@ -1,5 +1,6 @@
 """The mutants apply to the current source, are numerous enough, and are killed."""
 
+import re
 import subprocess
 import sys
 from collections import Counter
@@ -18,6 +19,11 @@ from tests.simulator.run import Report
 from tests.simulator.world import Figures
 
 MUTANTS = load()
+PROMISES = {
+    number: set(re.findall(r"`(test_[^`]+)`", row))
+    for number, row in re.findall(r"^\| (P\d+) \|(.*)", (ROOT / "docs/promises.md").read_text("utf-8"), re.MULTILINE)
+}
+"""The tests that each promise lists: whole functions, or single cases such as `test_raft_scenario[read_index]`."""
 HARMLESS = Mutant(
     name="harmless",
     group="queues",
@@ -60,6 +66,23 @@ def test_every_aimed_test_exists() -> None:
     assert collected.returncode == 0, [line for line in collected.stdout.splitlines() if "ERROR" in line]
 
 
+def test_every_promise_has_a_mutant() -> None:
+    assert PROMISES
+    assert {promise for mutant in MUTANTS for promise in mutant.breaks} == set(PROMISES)
+
+
+def test_a_mutant_is_aimed_only_at_tests_of_the_promises_that_it_breaks() -> None:
+    """A run stops at the first failure, so a test outside the promise could hide that those within it pass."""
+    unlisted = [
+        (mutant.name, promise, case)
+        for mutant in MUTANTS
+        for promise in mutant.breaks
+        for case in (test.rpartition("::")[2] for test in mutant.aimed)
+        if PROMISES[promise].isdisjoint({case, case.partition("[")[0]})
+    ]
+    assert unlisted == []
+
+
 def test_every_raft_scenario_has_a_mutant_aimed_at() -> None:
     aimed = {test for mutant in MUTANTS for test in mutant.aimed}
     files = sorted((ROOT / "tests/scenarios/raft").glob("*.txt"))
@@ -93,7 +116,9 @@ def test_a_mutant_is_applied_and_restored_despite_cached_bytecode(tmp_path: Path
     site = Site(tmp_path)
 
     def first_word() -> str:
-        program = "import tallymq.txn.consumption.group as group; print(group.__doc__)"
+        inner = ["-c", "import tallymq.txn.consumption.group as group; print(group.__doc__)"]
+        # A program that a test starts sees the mutant too.
+        program = f"import os, sys; os.execve(sys.executable, [sys.executable, *{inner}], dict(PYTHONPATH='.'))"
         return site.run(("timeit", "-n1", "-r1", program), 60.0)[1].split()[0]
 
     assert first_word() == "Consumer"

@@ -48,6 +48,14 @@ def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[RelayLease, 
     return lease, work[0]
 
 
+@pytest.mark.parametrize("held_back", [(), ("other",)])
+def test_the_oldest_rows_of_a_backlog_are_shipped_first(connection, monkeypatch, held_back) -> None:
+    monkeypatch.setattr(outbox, "ROWS_MAX", 4)
+    put(connection, "led", 9)
+    lease, _ = claim(connection, *held_back)
+    assert [row.number for row in lease.rows] == [1, 2, 3, 4]
+
+
 def test_a_relay_pass_costs_the_same_however_many_rows_wait(connection: sqlite3.Connection) -> None:
     works = []
     for count in (FEW, MANY):

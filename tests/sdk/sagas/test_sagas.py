@@ -75,6 +75,17 @@ def test_an_action_that_ran_after_its_timeout_is_compensated(world):
     assert (world.effects, world.ends) == (["a", "a.undo"], ["failed"])
 
 
+def test_a_repeated_reply_does_not_count_for_the_next_step(world):
+    world.declare(step("a"), step("b"))
+    world.serve("a")
+    world.start()
+    world.shop.admin.reset_group("shop", REPLIES, to="earliest", reapply=True)
+    world.settle()
+    assert (world.effects, world.ends) == (["a"], [])
+    world.serve("b")
+    assert (world.effects, world.ends) == (["a", "b"], ["done"])
+
+
 def test_a_replay_of_commands_and_replies_changes_nothing(world):
     world.errors = {"b": Decline()}
     world.declare(step("a"), step("b"))

@@ -140,8 +140,11 @@ async def test_during_an_upgrade_records_wait_in_a_bounded_queue(instant, monkey
     monkeypatch.setattr(outbox, "RETRY_S_MAX", 0.01)
     outdated = {"node-2"}
     monkeypatch.setattr(instant.node.parts.cluster, "members_without_version", lambda *_: outdated)
-    for name in "abc":
-        await instant.create_topic(name)
+    with capture_logs() as lines:
+        for name in "abc":
+            await instant.create_topic(name)
+    logged = [(each["resource"], each["result"]) for each in lines if each["event"] == "audit"]
+    assert logged == [(name, result) for name in "abc" for result in ("STARTED", "OK")]
     assert not any(isinstance(each, RecordAudit) for each in instant.host.shards[0].commands)
     outdated.clear()
     found = [(each.action, each.resource, each.count) for each in await flushed(instant)]
@@ -157,7 +160,7 @@ async def test_denials_and_failed_logins_are_counted_without_their_secrets(insta
         with pytest.raises(grpc.aio.AioRpcError) as denied:
             await instant.admin.DeleteTopic(pb.DeleteTopicRequest(name="orders"), metadata=metadata)
         assert error_info(denied.value).reason == "UNAUTHENTICATED"
-    records = await flushed(instant)
+        records = await flushed(instant)
     assert [(each.action, each.resource, each.credential, each.count, each.denied) for each in records] == [
         ("delete_topic", "orders", "", 3, True),
         ("login", "ann", key_id, 2, True),

@@ -88,6 +88,15 @@ async def test_a_message_returns_when_its_invisible_time_ends_whatever_the_group
     assert again.system_properties.delivery_attempt == 2
 
 
+async def test_a_push_consumers_failure_is_retried_after_its_delay(client):
+    await client.store(message())
+    (failed,) = await client.receive(auto_renew=True)
+    assert (await client.change(handle_of(failed), 1_000)).status.code == pb.OK
+    assert (await client.ack(handle_of(failed))).status.code == pb.INVALID_RECEIPT_HANDLE
+    (again,) = await client.receive(auto_renew=True)
+    assert again.system_properties.delivery_attempt == 2
+
+
 async def test_a_message_group_waits_for_its_earlier_message(client):
     for body in (b"first", b"second"):
         await client.store(message("accounts", body, message_type=pb.FIFO, message_group="lilei"))
