@@ -118,7 +118,7 @@ def _passes_unmodified(site: Site, tests: Sequence[str]) -> bool:
 def _try(site: Site, mutant: Mutant, minutes: float) -> Verdict:
     """Run the mutant's tests, and if they pass, `minutes` of seeds."""
     with site.mutated(mutant):
-        code, output, seconds = site.run_tests(mutant.aimed, AIMED_SECONDS)
+        code, output, seconds = site.run_tests(("--exitfirst", *mutant.aimed), AIMED_SECONDS)
         seeds = site.run_seeds(minutes) if code == 0 and minutes else ""
     if code is None:
         verdict = Verdict("killed by a timeout", mutant.aimed)

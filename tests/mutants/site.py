@@ -100,8 +100,8 @@ class Site:
         return None, output, time.monotonic() - began
 
     def run_tests(self, tests: Sequence[str], seconds: float) -> tuple[int | None, str, float]:
-        """Run tests until the first that fails."""
-        return self.run((*PYTEST, "-x", *tests), seconds)
+        """Run pytest with these tests and options."""
+        return self.run((*PYTEST, *tests), seconds)
 
     def run_seeds(self, minutes: float) -> str:
         """Run the simulator, and return its output if it failed."""
