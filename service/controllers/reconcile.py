@@ -18,11 +18,12 @@ from tallymq.proto.broker_logic.layout import first_count
 from tallymq.proto.broker_logic.topics import ensure_command, is_in_sync
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.controllers.removal import Removal
+from tallymq.service.controllers.tombstones import Tombstones
 from tallymq.service.controllers.worklist import EVERYTHING, Worklist, changed_groups, changed_topics
 from tallymq.service.core import leaderless
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.consume.groups import copy_to_shard, is_unknown_to_metadata, put_group
+from tallymq.service.core.consume.groups import copy_to_shard, is_unknown_to_metadata, put_group, require_deletions_seen
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import group_pages_of, has_group_remnants
@@ -55,22 +56,26 @@ class Reconciler:
         self._alarm = Alarm(cluster.now_ms, self._compare_all, log.bind(work="reconciling shards"))
         self._changed, self._changed_in_sweep = Worklist(), Worklist()
         self.removal = Removal(cluster, on_removed=self._compare_soon)
+        self.tombstones = Tombstones(cluster)
 
     def start(self) -> None:
         """Start reconciling."""
         self.removal.alarm.start()
+        self.tombstones.alarm.start()
         self._changes.start()
         self._alarm.start()
 
     def stop(self) -> None:
         """Stop reconciling."""
         self.removal.alarm.stop()
+        self.tombstones.alarm.stop()
         self._changes.stop()
         self._alarm.stop()
 
     def wake(self) -> None:
         """Run a full sweep and a removal pass soon, because this node has started to lead another shard."""
         self._alarm.ring()
+        self.tombstones.alarm.ring()
         self.removal.wake()
 
     def metadata_changed(self, changed: MetadataChanged) -> None:
@@ -156,10 +161,12 @@ class Reconciler:
         return commands[::-1] if topic.earlier_counts else commands
 
     async def _compare_groups(self, changed: MetadataChanged) -> None:
+        metadata_index = self._cluster.metadata.applied_index
         for page in changed_groups(self._cluster.metadata, changed):
             groups = {record: record.info for record in page if record.info is not None}
             for shard in self._cluster.led() if groups else ():
                 if shard.number != METADATA_SHARD:
+                    require_deletions_seen(shard, metadata_index)
                     differing = [
                         _sync_command(shard, record, info) for record, info in groups.items() if _differs(shard, record)
                     ]
@@ -215,7 +222,9 @@ def _differs(shard: Shard, record: GroupRecord) -> bool:
     """
     own = lookup.group_record(shard.view, record.name)
     return own is None or (
-        own.info != record.info and own.deletion <= record.deletion and not has_group_remnants(shard, record)
+        own.info != record.info
+        and own.deletion <= max(record.deletion, own.forgotten)
+        and not has_group_remnants(shard, record)
     )
 
 

@@ -14,6 +14,7 @@ import structlog
 from tallymq.proto.broker_logic.resets import queue_command
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.groups import require_deletions_seen
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import has_reset
@@ -61,6 +62,7 @@ class Resets:
         cluster, reset = self._cluster, pending.reset
         topic, record = cluster.find_topic(reset.topic), lookup.group_record(cluster.metadata.view, pending.group)
         is_live = record is not None and record.info is not None and record.deletion == pending.deletion
+        metadata_index = cluster.metadata.applied_index
         by_shard = defaultdict[int, list[QueueTarget]](list)
         if is_live and topic is not None and topic.topic_id == pending.topic_id:
             for target in pending.targets:
@@ -69,6 +71,7 @@ class Resets:
         async def advance_shard(shard: Shard) -> bool:
             targets = by_shard[shard.number]
             if shard.is_leader:
+                require_deletions_seen(shard, metadata_index)
                 await self._carry_out(shard, pending, targets)
                 return True
             arguments = (pending.group, pending.topic_id, [each.queue for each in targets], reset.time_ms)

@@ -122,7 +122,9 @@ def is_created(shard: Shard, topic: TopicInfo, queue: int) -> bool:
 def has_group_remnants(shard: Shard, record: GroupRecord) -> bool:
     """Return whether a shard still has state of a group that was deleted on the metadata shard."""
     own = lookup.group_record(shard.view, record.name)
-    return own is not None and (own.leaving or (own.info is not None and own.deletion < record.deletion))
+    if own is None:
+        return False
+    return own.leaving or (own.info is not None and max(own.deletion, own.forgotten) < record.deletion)
 
 
 async def count_dead_letters(shards: Iterable[Shard]) -> Counter[str]:
@@ -169,6 +171,11 @@ def topic_queues(shard: Shard, topic: TopicInfo) -> list[QueueInfo]:
 def group_record(shard: Shard, name: str) -> GroupRecord | None:
     """Return a shard's entry for a group name: the group, its tombstone, or None."""
     return lookup.group_record(shard.view, name)
+
+
+def forgotten_index(shard: Shard) -> int:
+    """Return the index of the metadata shard up to which a shard has removed the tombstones of groups."""
+    return lookup.forgotten_index(shard.view)
 
 
 def group_page(shard: Shard, after: str) -> list[GroupRecord]:
@@ -298,6 +305,7 @@ QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("applied_index", applied_index),
     ("reset_plans", reset_plans),
     ("has_reset", has_reset),
+    ("forgotten_index", forgotten_index),
     ("access_revision", access_revision),
 )
 """Each query with its wire name, which must never change."""

@@ -13,7 +13,7 @@ from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.model.commands import PutGroup, PutTopicPolicy
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
-from tallymq.txn.model.state import CursorState, GroupState, QueueState, TopicState
+from tallymq.txn.model.state import CursorState, Forgotten, GroupState, QueueState, TopicState
 
 ATTEMPTS_MAX_DEFAULT = 16
 LEASE_MS_DEFAULT = 30_000
@@ -33,21 +33,33 @@ def default_group(name: str) -> PutGroup:
     )
 
 
+def forgotten(draft: Draft) -> int:
+    """Return the index up to which this shard has forgotten deletions. They no longer tell two groups apart."""
+    return (draft.get(keys.FORGOTTEN, Forgotten) or Forgotten()).index
+
+
+def predates(draft: Draft, deletion: int, other: int) -> bool:
+    """Return whether a group that followed `deletion` was deleted by `other`, and is not the one that followed that."""
+    return deletion < other and forgotten(draft) < other
+
+
 def put_group(draft: Draft, command: PutGroup) -> Done | Rejection:
     """Create a group or update its settings. A proposer that has not seen the name's last deletion is rejected."""
     key = keys.group_key(command.name)
     known = draft.get(key, GroupState) or _NONE
     if known.number:
-        if known.leaving or known.deletion < command.deletion:
+        if known.leaving or predates(draft, known.deletion, command.deletion):
             return Rejection.GROUP_DELETING
         if command.new_only:
             return Done()
-    if command.deletion < known.deletion:
+    if predates(draft, command.deletion, known.deletion):
         return Rejection.METADATA_BEHIND
     if known is _NONE:
         count_group_name(draft, command.name)
-    number = known.number
+    number, deletion = known.number, known.deletion
     if not number:
+        # A shard that is added later would take a forgotten deletion in the metadata for a new one.
+        deletion = 0 if draft.metadata_shard and command.deletion <= forgotten(draft) else command.deletion
         counts = draft.counts()
         number = counts.group_number_next
         draft.put_counts(replace(counts, group_number_next=number + 1))
@@ -56,7 +68,7 @@ def put_group(draft: Draft, command: PutGroup) -> Done | Rejection:
     wanted = GroupState(
         number,
         *settings,
-        deletion=command.deletion,
+        deletion=deletion,
         policies=policies,
         options=known.options,
         options_version=known.options_version,

@@ -3,22 +3,23 @@
 The metadata shard's log orders the deletion. Each shard then removes the group's state in chunks, so that no command
 runs long. Meanwhile the group cannot lease, and its name is free on a shard only once the removal is complete. A
 tombstone keeps the index of the deletion, so that a stale proposer cannot bring the group back and a new group of the
-same name is not mistaken for the old one.
+same name is not mistaken for the old one. Later, one index per shard replaces the tombstones up to it.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption.group import present
+from tallymq.txn.consumption.group import forgotten, predates, present
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.consumption.in_flight import has_in_flight
 from tallymq.txn.consumption.removal import OF_GROUP, remove
+from tallymq.txn.metadata.tenant import release_group_name
 from tallymq.txn.model import keys
-from tallymq.txn.model.commands import DeleteGroup, DropGroup, ExpireGroup
+from tallymq.txn.model.commands import DeleteGroup, DropGroup, ExpireGroup, ForgetGroups
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, GroupDropped, Rejection
-from tallymq.txn.model.state import CursorState, GroupState
+from tallymq.txn.model.state import CursorState, Forgotten, GroupState
 
 
 def delete(draft: Draft, command: DeleteGroup) -> Done | Rejection:
@@ -51,7 +52,7 @@ def drop(draft: Draft, command: DropGroup) -> GroupDropped:
     """Remove the state of a group that predates the deletion: at most `limit` keys, reading at most as many cursors."""
     key = keys.group_key(command.name)
     known = draft.get(key, GroupState)
-    if known is None or not known.number or (known.deletion >= command.deletion and not known.leaving):
+    if known is None or not _is_remnant(draft, known, command.deletion):
         return GroupDropped(complete=True)
     leaving = replace(known, deletion=max(known.deletion, command.deletion), leaving=True)
     left_from = _leave(draft, leaving, max(command.limit, 1))
@@ -61,6 +62,24 @@ def drop(draft: Draft, command: DropGroup) -> GroupDropped:
         draft.put(key, GroupState(0, 0, 0, 0, 0, deletion=leaving.deletion))
         draft.metadata_changed()
     return GroupDropped(complete=not left_from)
+
+
+def forget(draft: Draft, command: ForgetGroups) -> Done | Rejection:
+    """Remove the tombstones of deletions that have all been carried out here."""
+    found = [(each, known) for each in command.groups if (known := draft.get(keys.group_key(each.name), GroupState))]
+    if any(_is_remnant(draft, known, each.deletion) for each, known in found):
+        return Rejection.GROUP_DELETING
+    for each, known in found:
+        if not known.number and known.deletion <= command.until:
+            draft.delete(keys.group_key(each.name))
+            release_group_name(draft, each.name)
+    if command.until > forgotten(draft):
+        draft.put(keys.FORGOTTEN, Forgotten(command.until))
+    return Done()
+
+
+def _is_remnant(draft: Draft, group: GroupState, deletion: int) -> bool:
+    return group.number > 0 and (group.leaving or predates(draft, group.deletion, deletion))
 
 
 def _leave(draft: Draft, group: GroupState, limit: int) -> bytes:

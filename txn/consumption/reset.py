@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import dead_letter, growth, key_lock, removal, unhandled
-from tallymq.txn.consumption.group import present
+from tallymq.txn.consumption.group import predates, present
 from tallymq.txn.consumption.in_flight import has_in_flight, watermark_of
 from tallymq.txn.consumption.replay_epoch import with_epoch
 from tallymq.txn.messages.queue import find_by_id
@@ -26,7 +26,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
     group = present(draft, command.group)
     if isinstance(group, Rejection):
         return group
-    if group.deletion != command.deletion:
+    if predates(draft, *sorted((group.deletion, command.deletion))):
         return Rejection.UNKNOWN_GROUP
     queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
     if isinstance(queue, Rejection):

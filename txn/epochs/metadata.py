@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from tallymq.txn.consumption.group import forgotten, predates
 from tallymq.txn.epochs.repairs import Repairs
 from tallymq.txn.epochs.shard import PAGE, StoppedShard
 from tallymq.txn.epochs.transactions import force
@@ -47,6 +48,7 @@ def reconcile(shards: Sequence[StoppedShard], repairs: Repairs) -> None:
 def highest_index(shards: Sequence[StoppedShard]) -> int:
     """Return the highest metadata index that any shard has seen. It would reject commands built on a lower one."""
     followed = [reading(shard.view).counts().metadata_index for shard in shards]
+    followed += [forgotten(reading(shard.view)) for shard in shards]
     deletions = [group.deletion for _, group in shards[0].scan(keys.GROUPS, GroupState)]
     return max([shards[0].last_index, *followed, *deletions])
 
@@ -61,10 +63,12 @@ def _limit_reset(metadata: StoppedShard, key: bytes, pending: PendingReset, queu
 
 def _adopt_group(metadata: StoppedShard, key: bytes, group: GroupState) -> None:
     known = metadata.get(key, GroupState) or GroupState(0, 0, 0, 0, 0)
-    if group.deletion > known.deletion:
+    view = reading(metadata.view)
+    is_same = not predates(view, group.deletion, known.deletion)
+    if predates(view, known.deletion, group.deletion):
         with metadata.edit() as draft:
             draft.put(key, replace(known, deletion=group.deletion, leaving=bool(known.number)))
-    elif known.number and group.deletion == known.deletion and group.options_version > known.options_version:
+    elif known.number and is_same and group.options_version > known.options_version:
         with metadata.edit() as draft:
             draft.put(key, replace(known, options=group.options, options_version=group.options_version))
 

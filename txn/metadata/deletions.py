@@ -32,14 +32,24 @@ def id_of_name(draft: Draft, tenant: str, name: str) -> int:
 
 
 def record(draft: Draft, scope: str, name: str) -> None:
-    """Note a deletion. Beyond `NAMES_MAX`, forget the oldest whose name is unused."""
+    """Note a deletion. Beyond `NAMES_MAX`, forget the oldest whose name is unused, and a tenant with its users."""
     prefix = _prefix(scope)
     for key in (keys.DELETIONS, prefix + name.encode()):
         draft.put(key, Deletion(draft.index, draft.stamped_ms))
     known = draft.range(prefix, keys.end_of(prefix), NAMES_MAX + 1, Deletion)
     if len(known) > NAMES_MAX:
         oldest_first = (key for key, _ in sorted(known, key=lambda pair: pair[1].index))
-        draft.delete(next(key for key in oldest_first if not _is_used(draft, scope, key.removeprefix(prefix))))
+        oldest = next(key for key in oldest_first if not _is_used(draft, scope, key.removeprefix(prefix)))
+        draft.delete(oldest)
+        if scope == TENANTS:
+            _forget_users(draft, oldest.removeprefix(prefix).decode())
+
+
+def _forget_users(draft: Draft, tenant: str) -> None:
+    prefix = _prefix(tenant)
+    for key, _ in draft.range(prefix, keys.end_of(prefix), NAMES_MAX, Deletion):
+        if not _is_used(draft, tenant, key.removeprefix(prefix)):
+            draft.delete(key)
 
 
 def _is_used(draft: Draft, scope: str, name: bytes) -> bool:

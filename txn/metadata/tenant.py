@@ -53,11 +53,17 @@ def is_full(draft: Draft, name: str) -> bool:
 
 
 def count_group_name(draft: Draft, name: str) -> None:
-    """Count the first use of a group name against its tenant. It counts for good, because a tombstone stays."""
+    """Count a group name against its tenant, until its tombstone is removed."""
     tenant = tenant_subject(name)
     exists = bool(tenant) and draft.get(keys.quota_key(tenant), Quotas) is not None
     if exists and versioning.known(draft) >= MACHINE_VERSION_12:
         usage.add(draft, keys.group_names_key(tenant), GROUP_NAME_BYTES + len(name))
+
+
+def release_group_name(draft: Draft, name: str) -> None:
+    """Stop counting a group name. One from before version 12 or from an earlier tenant was never counted."""
+    key = keys.group_names_key(tenant_subject(name))
+    usage.add(draft, key, -min(GROUP_NAME_BYTES + len(name), usage.read(draft, key)))
 
 
 def put_quotas(draft: Draft, command: PutQuotas) -> Done | Rejection:

@@ -59,17 +59,18 @@ class GroupInfo(Struct, frozen=True, repr_omit_defaults=True):
     options_version: int = 0
 
 
-class GroupRecord(Struct, frozen=True):
+class GroupRecord(Struct, frozen=True, repr_omit_defaults=True):
     """One shard's record of a group name. `info` holds the group's settings, or None if it was deleted.
 
     `deletion` is the metadata shard index of the name's last deletion (0: none). `leaving` means that the deleted
-    group's state is still being removed from this shard.
+    group's state is still being removed from this shard. Deletions up to `forgotten` no longer count on this shard.
     """
 
     name: str
     info: GroupInfo | None
     deletion: int
     leaving: bool
+    forgotten: int = 0
 
 
 class QueueInfo(Struct, frozen=True, repr_omit_defaults=True):

@@ -738,6 +738,25 @@ class DropGroup(BaseCommand, frozen=True, tag=33):
     frees_space = True
 
 
+class DeletedGroup(Struct, frozen=True):
+    """A group name, and the index of its last deletion in the metadata shard."""
+
+    name: str
+    deletion: int
+
+
+class ForgetGroups(BaseCommand, frozen=True, tag=43):
+    """Any shard: remove the tombstones of the groups that were deleted up to index `until` of the metadata shard.
+
+    `groups` lists all those deletions since the last such command. It is rejected if one has not been carried out here.
+    """
+
+    until: int
+    groups: tuple[DeletedGroup, ...]
+
+    frees_space = True
+
+
 class DropDeadLetters(BaseCommand, frozen=True, tag=34):
     """Any shard: delete a group's dead letters on a queue that were dead-lettered by `until_ms`.
 
@@ -1162,6 +1181,7 @@ Command = (
     | RaiseVersion
     | DeleteGroup
     | DropGroup
+    | ForgetGroups
     | CancelDelayed
     | DiscardDeadLetters
     | RedriveDeadLetters
@@ -1271,6 +1291,7 @@ _SINCE: dict[type[Struct], int] = {
     CommitOffset: MACHINE_VERSION_12,
     SendBack: MACHINE_VERSION_12,
     LockQueue: MACHINE_VERSION_12,
+    ForgetGroups: MACHINE_VERSION_12,
     RecordAudit: MACHINE_VERSION_11,
     EndReset: MACHINE_VERSION_11,
     BeginReset: MACHINE_VERSION_11,

@@ -77,7 +77,7 @@ class Draft:
     def __init__(self, view: View, index: int, stamped_ms: int, *, metadata_shard: bool) -> None:
         self.index = index
         self.stamped_ms = stamped_ms
-        self._metadata_shard = metadata_shard
+        self.metadata_shard = metadata_shard
         self.visible: dict[bytes, int] = {}
         self.freed: dict[tuple[int, int], Freed] = {}
         self.freed_count = 0
@@ -220,7 +220,7 @@ class Draft:
 
     def metadata_changed(self) -> None:
         """Note that topics, groups, nodes or operations changed."""
-        self._metadata_changed = self._metadata_changed or self._metadata_shard
+        self._metadata_changed = self._metadata_changed or self.metadata_shard
 
     def check_set(self, due_ms: int, producer_group: str, principal: str) -> None:
         """Note that a check for this producer group was scheduled for `due_ms`."""

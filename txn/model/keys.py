@@ -30,6 +30,8 @@ _LAST = b"\xff" * 64
 COUNTS = b"Z"
 TOPICS = b"T"
 GROUPS = b"G"
+FORGOTTEN = b"k"
+"""A single key: the index of the metadata shard up to which deleted groups need no tombstone here."""
 QUEUES = b"Q"
 ENTRIES = b"E"
 DELAYED = b"Y"

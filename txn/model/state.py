@@ -116,6 +116,12 @@ class GroupState(Struct, frozen=True):
     kept_until_ms: int = 0
 
 
+class Forgotten(Struct, frozen=True):
+    """The index of the metadata shard up to which this shard has carried out every deletion of a group."""
+
+    index: int = 0
+
+
 class QuotaSummary(Struct, frozen=True):
     """Metadata shard: the index of the last change of a quota, and how many tenants and users have a record."""
 

@@ -16,8 +16,8 @@ is stamped with the lowest version that can apply it (`commands.machine_version`
 nodes and operations; 4, check recipients and answers (CheckSent); 5, key-ordered topics; 6, cross-shard transactions;
 7, several messages of a key per lease, and group deletion; 8, lease tokens that keep increasing when a queue is
 recreated, once all members support it; 9, more than five nodes; 10, dead-letter expiry; 11, refunded attempts,
-JoinGroup, per-topic retry policies and request ids; 12, kept dead letters, the accounting of all stored data, and
-consuming by offsets."""
+JoinGroup, per-topic retry policies and request ids; 12, kept dead letters, the accounting of all stored data,
+consuming by offsets, and the removal of tombstones."""
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
 shard's first such command, which also raises the state format."""

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import growth, key_lock
+from tallymq.txn.consumption.group import forgotten
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import entries_at, overlapping, watermark_of, within
 from tallymq.txn.consumption.lease import leased_run, next_due_ms
@@ -59,6 +60,7 @@ __all__ = [
     "checks_due",
     "dead_letter_counts",
     "dead_letters",
+    "forgotten_index",
     "group",
     "group_records",
     "group_record",
@@ -145,14 +147,19 @@ def is_settled(view: View, topic: str, topic_id: int, queue: int, deletion: int)
 
 def group(view: View, name: str) -> GroupInfo | None:
     """Return a consumer group as this shard knows it."""
-    record = group_record(view, name)
-    return None if record is None else record.info
+    state = reading(view).get(keys.group_key(name), GroupState)
+    return None if state is None else _group_info(name, state)
 
 
 def group_record(view: View, name: str) -> GroupRecord | None:
     """Return this shard's record of a group name, even if the group was deleted."""
     state = reading(view).get(keys.group_key(name), GroupState)
-    return None if state is None else _group_record(name, state)
+    return None if state is None else _group_record(name, state, forgotten_index(view))
+
+
+def forgotten_index(view: View) -> int:
+    """Return the index of the metadata shard up to which this shard has removed the tombstones of groups."""
+    return forgotten(reading(view))
 
 
 def kept_until_ms(view: View, name: str) -> int:
@@ -165,14 +172,18 @@ def group_records(view: View, after: str, limit: int) -> list[GroupRecord]:
     """Return this shard's records of at most `limit` group names that sort after `after`, in name order."""
     start = keys.group_key(after) + b"\0"
     pairs = reading(view).range(start, keys.end_of(keys.GROUPS), limit, GroupState)
-    return [_group_record(key[1:].decode(), state) for key, state in pairs]
+    index = forgotten_index(view)
+    return [_group_record(key[1:].decode(), state, index) for key, state in pairs]
 
 
-def _group_record(name: str, state: GroupState) -> GroupRecord:
+def _group_record(name: str, state: GroupState, index: int) -> GroupRecord:
+    return GroupRecord(name, _group_info(name, state), state.deletion, state.leaving, index)
+
+
+def _group_info(name: str, state: GroupState) -> GroupInfo | None:
     settings = (state.attempts_max, state.lease_ms, state.backoff_ms_min, state.backoff_ms_max)
     is_there = state.number > 0 and not state.leaving
-    info = GroupInfo(name, *settings, state.policies, state.options, state.options_version) if is_there else None
-    return GroupRecord(name, info, state.deletion, state.leaving)
+    return GroupInfo(name, *settings, state.policies, state.options, state.options_version) if is_there else None
 
 
 def queue(view: View, topic: str, queue: int) -> QueueInfo | None:

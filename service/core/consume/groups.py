@@ -8,6 +8,7 @@ needs it, and `controllers.reconcile` later adopts it into the metadata shard.
 from __future__ import annotations
 
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.consumption.group import default_group
@@ -29,8 +30,17 @@ def put_group(info: GroupInfo | PutGroup, deletion: int, *, new_only: bool = Fal
 
 def is_unknown_to_metadata(metadata: Shard, record: GroupRecord) -> bool:
     """Return whether a shard's group is one that the metadata shard neither has nor has deleted."""
+    if record.forgotten < lookup.forgotten_index(metadata.view):
+        # A replica this far behind may still have a group whose tombstone is gone.
+        return False
     known = lookup.group_record(metadata.view, record.name)
     return known is None or (known.info is None and not known.leaving and record.deletion >= known.deletion)
+
+
+def require_deletions_seen(shard: Shard, metadata_index: int) -> None:
+    """Raise Refused METADATA_BEHIND if metadata read at that index may have a group that a led shard has forgotten."""
+    if metadata_index < lookup.forgotten_index(shard.view):
+        raise Refused(Error.METADATA_BEHIND, "deleted groups")
 
 
 def deletion_of(metadata: Shard, name: str) -> int:
@@ -64,6 +74,7 @@ async def ensure_on_shard(cluster: Cluster, shard: Shard, name: str) -> None:
 async def copy_to_shard(cluster: Cluster, shard: Shard, name: str) -> None:
     """The same for a group that some shard already has, and that therefore needs no admission."""
     if lookup.group(shard.view, name) is None:
+        require_deletions_seen(shard, cluster.metadata.applied_index)
         known = lookup.group(cluster.metadata.view, name) or default_group(name)
         command = put_group(known, deletion_of(cluster.metadata, name), new_only=True)
         if known.policies or known.options_version:

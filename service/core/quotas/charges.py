@@ -29,7 +29,7 @@ from tallymq.txn.queries import quotas as queries
 WILL_BYTES_FREE = 4 << 10
 """A client with a will up to this size can connect beyond the quota, so that it can still consume."""
 GROUP_NAME_BYTES_FREE_MIN = 16 << 20
-"""Nobody can delete a tombstone. So a tenant may have as much of group names as its quota, and at least this."""
+"""A tenant cannot delete a tombstone. So a tenant may have as much of group names as its quota, and at least this."""
 ADOPTION_S = 60.0
 """How long a group that was created here counts although the metadata shard does not have it yet."""
 

@@ -15,7 +15,7 @@ _UNITS = {
     "connections": "connections per node or gateway",
     "in_doubt": "transactions in doubt",
     "groups": "consumer groups",
-    "group_names": "bytes of group names, also of deleted groups; use an earlier name, or raise --max-stored",
+    "group_names": "bytes of group names, also of recently deleted groups; use an earlier name, or raise --max-stored",
 }
 
 

@@ -108,6 +108,7 @@ COMMANDS = [
     c.PutGroup("g", 1, 2, 3, 4, new_only=True, deletion=(1 << 63) - 1),
     c.DeleteGroup("g"),
     c.DropGroup("g", (1 << 63) - 1, 1_000),
+    c.ForgetGroups(9, (c.DeletedGroup("g", 8),)),
     c.DropDeadLetters("g", "t", 1, 2, (1 << 63) - 1, 1_000),
     c.CompactDeadLetters("g", "t", 1, 2, (1 << 40,), (batch(5),)),
     c.CountUsage(1_000),

@@ -13,6 +13,7 @@ from tallymq.txn.model.commands import (
     BeginReset,
     Decide,
     Decision,
+    ForgetGroups,
     OpenMqttSession,
     PutLayout,
     PutNode,
@@ -188,6 +189,15 @@ def test_the_metadata_learns_of_later_changes_to_groups():
     gone = lookup.group_record(metadata.view, "gone")
     assert (gone.leaving, gone.deletion, metadata.index) == (True, 70, 71)
     assert lookup.group(metadata.view, "paused") == lookup.group(other.view, "paused")
+
+
+def test_a_forgotten_deletion_deletes_no_later_group_and_is_below_the_new_epoch():
+    metadata, other = shard_after("group again"), shard_after("group again deletion=70")
+    metadata.do(ForgetGroups(70, ()))
+    other.do(ForgetGroups(90, ()))
+    begin_epoch(metadata, other)
+    assert lookup.group(metadata.view, "again") is not None
+    assert metadata.index == 91
 
 
 def test_a_recovery_removes_the_other_nodes_and_revokes_their_certificates():

@@ -151,3 +151,12 @@ def test_a_tenant_displaces_only_its_own_deleted_names_and_none_that_is_in_use(m
         shard.apply(c.ChangeGrants(name, PUBLISH), c.DeleteUser(name), c.ChangeGrants("acme/reused", PUBLISH))
     kept = [name for name in names if deletions.last(reading(shard.view), tenant.tenant_subject(name), name).index]
     assert kept == ["ann", "acme/reused", "acme/new"]
+
+
+def test_the_names_of_its_users_are_forgotten_with_a_tenant(monkeypatch):
+    monkeypatch.setattr(deletions, "NAMES_MAX", 2)
+    shard, tenants = started(), ("a/", "b/", "c/")
+    for each in tenants:
+        shard.apply(c.PutQuotas(each, Quotas(), (), True), c.ChangeGrants(f"{each}ann", PUBLISH))
+        shard.apply(c.DeleteUser(f"{each}ann"), c.DeleteTenant(each))
+    assert [each for each in tenants if deletions.last(reading(shard.view), each, f"{each}ann").index] == ["b/", "c/"]

@@ -5,7 +5,17 @@ import pytest
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.metadata import tenant
 from tallymq.txn.model.access import ADMINISTRATOR
-from tallymq.txn.model.commands import ChangeGrants, CreateTopic, DeleteTenant, PutQuotas, RaiseVersion
+from tallymq.txn.model.commands import (
+    ChangeGrants,
+    CreateTopic,
+    DeletedGroup,
+    DeleteGroup,
+    DeleteTenant,
+    DropGroup,
+    ForgetGroups,
+    PutQuotas,
+    RaiseVersion,
+)
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.types import Quotas
 from tallymq.txn.queries.quotas import all_quotas, group_name_bytes
@@ -47,6 +57,15 @@ def test_group_names_count_from_version_12_and_only_while_their_tenant_exists():
     assert [group_name_bytes(shard.view, each) for each in ("a/", "b/", "")] == [64 + len("a/new"), 0, 0]
     shard.apply(DeleteTenant("a/"), put("a/", True))
     assert group_name_bytes(shard.view, "a/") == 0
+
+
+def test_a_group_name_counts_until_its_tombstone_is_removed():
+    shard, names = Shard(), ("a/new", "a/never-counted")
+    shard.apply(put("a/", True), default_group(names[1]), RaiseVersion(12), default_group(names[0]))
+    for name in names:
+        shard.apply(DeleteGroup(name), DropGroup(name, shard.index + 1, 9))
+        assert shard.do(ForgetGroups(shard.index, (DeletedGroup(name, shard.index),))) == Done()
+        assert group_name_bytes(shard.view, "a/") == 0
 
 
 def test_the_numbers_of_tenants_and_users_are_limited_and_deletions_free_them(monkeypatch):
