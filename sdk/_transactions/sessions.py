@@ -72,7 +72,8 @@ class Sessions:
             MESSAGING + "Session", messaging_pb2.SessionReply
         ) as stream:
             try:
-                await stream.write(messaging_pb2.SessionRequest(hello=self._hello()))
+                hello = self._hello()
+                await stream.write(messaging_pb2.SessionRequest(hello=hello))
                 while (reply := await stream.read()) is not None:
                     if reply.HasField("welcome"):
                         self._engine.channels.pin_cluster(reply.welcome.cluster)
@@ -80,6 +81,9 @@ class Sessions:
                         self._opened.add(address)
                         self._changed.set()
                     elif reply.HasField("check"):
+                        if self._checks.wants_records and not hello.wants_records:
+                            # A check function was registered since. It needs the messages, so open a new session.
+                            return
                         await self._take(stream, reply.check, waiting)
             finally:
                 self._opened.discard(address)

@@ -51,6 +51,16 @@ def test_a_held_half_message_is_not_decided_by_checks_and_a_dropped_one_is_rolle
     assert [message.text() for message in received(cluster, topic, 1)] == ["held"]
 
 
+def test_a_check_function_that_is_registered_after_the_first_call_decides(
+    cluster: Cluster, topic: str, lilei: Path
+) -> None:
+    with Tally(cluster.url, group="late", checker=f"sqlite:///{lilei}") as tally:
+        tally.start()
+        tally.check(topic)(lambda _half: Decision.COMMIT)
+        tally.prepare(topic, "dropped")
+        assert [message.text() for message in received(cluster, topic, 1)] == ["dropped"]
+
+
 @pytest.mark.usefixtures("other")
 def test_a_client_without_a_checker_protects_its_half_message_from_other_producers(
     cluster: Cluster, topic: str
