@@ -250,6 +250,8 @@ class Engine:
             item.queue = queue_of_key(outgoing.key, len(shards))
         else:
             if outgoing.topic not in self._sticky:
+                if len(self._sticky) > 2 * len(self.routes.topics):
+                    self._sticky = {name: queue for name, queue in self._sticky.items() if name in self.routes.topics}
                 self._sticky[outgoing.topic] = secrets.randbelow(len(shards))
             item.queue = self._sticky[outgoing.topic] % len(shards)
         return shards[item.queue]

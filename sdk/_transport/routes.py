@@ -153,6 +153,12 @@ class Routes:
         """Drop a stale route. It is fetched again on next use."""
         self.topics.pop(topic, None)
 
+    def forget_deleted_topic(self, topic: str) -> None:
+        """Drop all that is known of a topic that may never be asked about again."""
+        self.forget_topic(topic)
+        self.first_counts.pop(topic, None)
+        self.ordered_by_key -= {topic}
+
     async def queue_shards(self, topic: str, deadline: float) -> tuple[int, ...]:
         """Return the shard of each of a topic's queues, retrying until `deadline` (loop time).
 
@@ -362,8 +368,9 @@ class Routes:
         for name in names:
             # A caller that still waits for a missing topic adds it again.
             self._wanted.pop(name, None)
+            # It moves to the end, so that the next request names others, and every deleted topic is dropped in time.
+            self.topics.pop(name, None)
             if name in found:
                 self.topics[name] = found[name]
             else:
-                self.topics.pop(name, None)
                 self.first_counts.pop(name, None)

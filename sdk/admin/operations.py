@@ -269,7 +269,7 @@ class Operations(
         except UnknownTopic:
             return False
         finally:
-            self._engine.routes.forget_topic(name)
+            self._engine.routes.forget_deleted_topic(name)
         return True
 
     # Groups.

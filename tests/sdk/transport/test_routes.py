@@ -338,6 +338,20 @@ async def test_a_recreated_topic_is_found_with_more_topics_than_fit_one_route_re
         await until(lambda: routes.topics.get(topic) == places)
 
 
+@pytest.mark.parametrize("by_itself", [True, False])
+async def test_a_client_forgets_deleted_topics(monkeypatch: pytest.MonkeyPatch, by_itself: bool) -> None:
+    monkeypatch.setattr(_routes, "TOPICS_MAX", 3)
+    url = Broker(make_topics=False).url
+    async with AsyncTally(url) as tally, AsyncTally(url) as other:
+        for name in ("stays", "also-stays", *(f"goes-{number}" for number in range(40))):
+            await tally.admin.create_topic(name)
+            await tally.publish(name, b"")
+            if name.startswith("goes"):
+                assert await (tally if by_itself else other).admin.delete_topic(name)
+        engine = (await tally._opened()).engine
+        assert max(len(engine.routes.topics), len(engine.routes.first_counts), len(engine._sticky)) < 20
+
+
 async def test_routes_for_a_hanging_leader_are_refreshed_once_a_second() -> None:
     loop = asyncio.get_running_loop()
     channels = Channels(None)
