@@ -24,7 +24,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE soak long-tests \
-	demo-console docs long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator soak-chaos
+	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator soak-chaos
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -169,6 +169,10 @@ simulate: .venv/installed ## The cluster under virtual time (SEED=n or MINUTES=m
 chaos: .venv/installed ## Real nodes under real faults, as root (MINUTES=10 NEMESIS=all NODES=3)
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.cluster.chaos --minutes $(or $(MINUTES),10) \
 		--nemesis $(or $(NEMESIS),all) --nodes $(or $(NODES),3) $(ARGS)
+
+# ARGS=--judge only judges and plots the samples of the last run, also of an interrupted one. Results in build/endurance.
+endurance: .venv/installed ## Steady load on real nodes; fails unless their resources level off (MINUTES=60)
+	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.endurance --minutes $(or $(MINUTES),60) $(ARGS)
 
 # TARGETS="message entry" selects; failing inputs are saved in build/fuzz.
 fuzz: .venv/installed ## Fuzz the decoders of peer, client and disk bytes (EXECUTIONS=100000)

@@ -1,0 +1,50 @@
+"""Shrinks the limits that no setting controls, so that a run reaches each within a few minutes."""
+
+import functools
+import importlib
+from collections.abc import Mapping
+
+CACHED_MAX = 64
+
+NODE = {
+    "txn.messages.transaction.DECIDED_KEPT_MS": 60_000,
+    "txn.messages.delayed_index.KEPT_MS": 60_000,
+    "txn.metadata.deletions.NAMES_MAX": 4,
+    "raftlog.storage.empty_ranges.RANGES_MAX": 512,
+    "proto.broker_logic.lag.HISTORIES_MAX": 32,
+    "service.controllers.dead_letters.INTERVAL_MS": 15_000,
+    "service.controllers.tombstones.KEPT_MS": 30_000,
+    "service.controllers.tombstones.INTERVAL_MS": 10_000,
+    "service.core.admin.cluster.monitoring.SAMPLES_MAX": 12,
+    "service.core.consume.presence.REMEMBERED_S": 60.0,
+    "service.core.forwarding.broker.DESCRIBED_MAX": 64,
+    "service.core.produce.stale_routes.REMEMBERED_MAX": 16,
+    "service.core.transactions.producers.INSTANCES_REMEMBERED_MAX": 16,
+    "service.observability.traffic.IDLE_S_MAX": 60.0,
+}
+CLIENT = {
+    "_transactions.markers.FENCE_KEPT_MS": 60_000,
+    "_transactions.markers.SWEEP_S": 20.0,
+    "databases.key_locks.KEPT_MS": 60_000,
+    "databases.key_locks.PAGE": 20,
+}
+
+
+def shrink(constants: Mapping[str, object]) -> None:
+    """Replace constants, and limit every LRU cache. Call it before anything imports TallyMQ."""
+    lru_cache = functools.lru_cache
+
+    def small_cache(maxsize=128, typed=False):
+        return lru_cache(min(maxsize, CACHED_MAX) if isinstance(maxsize, int) else maxsize, typed)
+
+    functools.lru_cache = small_cache
+    for path, value in constants.items():
+        setattr(*locate(path), value)
+
+
+def locate(path: str) -> tuple[object, str]:
+    """Return the module and name of a constant. Raises AttributeError if it is gone."""
+    module_name, _, name = path.rpartition(".")
+    module = importlib.import_module(f"tallymq.{module_name}")
+    getattr(module, name)
+    return module, name

@@ -1,0 +1,28 @@
+"""`tallymqd` with the limits of the endurance run."""
+
+import sys
+
+from tests.endurance import limits
+
+
+def shrink_store() -> None:
+    """Limit RocksDB's block cache and its own files, which take days to fill at a low rate."""
+    from tallymq.raftlog.storage import rocks
+
+    usual = rocks._options
+
+    def small(create, _settings):
+        options = usual(create, rocks.RocksSettings(block_cache_bytes=1 << 20))
+        options.set_max_log_file_size(32 << 10)
+        options.set_max_manifest_file_size(16 << 10)
+        return options
+
+    rocks._options = small
+
+
+if __name__ == "__main__":
+    limits.shrink(limits.NODE)
+    shrink_store()
+    from tallymq.service.entry import main
+
+    sys.exit(main())

@@ -1,0 +1,67 @@
+"""Decides whether the series of a run have levelled off, and whether its load kept going.
+
+The first third of the run is warm-up. A series still grows if the lower quartile of the last third exceeds the upper
+quartile of the middle third by more than its allowance. Quartiles ignore spikes and the phase of a sawtooth.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from statistics import quantiles
+
+Series = list[tuple[float, float]]
+"""Seconds since the start, and values."""
+
+ALLOWANCES = {
+    "memory": (0.0, 1 << 20),
+    "disk": (0.05, 0),
+    "descriptors": (0.0, 2),
+    "threads": (0.0, 2),
+    "keys": (0.05, 3),
+    "rows": (0.05, 3),
+}
+"""For each kind of series: a share of the middle third's upper quartile, and an amount on top of that."""
+SAMPLES_MIN = 4
+"""In each of the two thirds."""
+WINDOWS = 10
+"""Each activity must succeed in each of this many parts of the run."""
+
+
+def series_of(samples: Iterable[Mapping[str, float]]) -> dict[str, Series]:
+    """Return the series of some samples, by name."""
+    found = defaultdict(list)
+    for sample in samples:
+        for name in sample.keys() - {"seconds"}:
+            found[name].append((sample["seconds"], sample[name]))
+    return dict(sorted(found.items()))
+
+
+def faults(series: Mapping[str, Series]) -> dict[str, str]:
+    """Return what is wrong with each series that fails."""
+    end_s = max(points[-1][0] for points in series.values())
+    found = {}
+    for name, points in series.items():
+        kind = name.partition(":")[0]
+        if kind == "done":
+            found[name] = _stall(points, end_s)
+        elif kind != "cpu":
+            found[name] = _growth(points, end_s, *ALLOWANCES[kind])
+    return {name: fault for name, fault in found.items() if fault}
+
+
+def _growth(points: Series, end_s: float, share: float, amount: float) -> str:
+    middle = [value for at_s, value in points if end_s / 3 < at_s <= 2 * end_s / 3]
+    last = [value for at_s, value in points if 2 * end_s / 3 < at_s]
+    if min(len(middle), len(last)) < SAMPLES_MIN:
+        return "has too few samples"
+    before, after = quantiles(middle)[2], quantiles(last)[0]
+    return f"still grows, from {before:,.0f} to {after:,.0f}" if after > before * (1 + share) + amount else ""
+
+
+def _stall(points: Series, end_s: float) -> str:
+    before = 0.0
+    for window in range(1, WINDOWS + 1):
+        count = max((value for at_s, value in points if at_s * WINDOWS <= end_s * window), default=0)
+        if count <= before:
+            return f"stalled at {count:,.0f}, until second {end_s * window / WINDOWS:,.0f} or later"
+        before = count
+    return ""
