@@ -18,7 +18,7 @@ from tallymq.service.core.consume.presence import Usage
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.messaging import Messaging
-from tallymq.service.core.replica_queries import group_pages, group_queues
+from tallymq.service.core.replica_queries import group_pages, positions_of
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.model.commands import ExpireGroup
 from tallymq.txn.queries import lookup
@@ -96,8 +96,5 @@ class GroupExpiry:
     async def _count_dead_letters(self, name: str) -> int:
         count = 0
         for shard in [*self._cluster.shards.values()]:
-            after = "", 0
-            while page := await self._cluster.query_time_sliced(group_queues, shard, name, *after):
-                count += sum(position.dead_letters for _, position in page if position is not None)
-                after = page[-1][0].topic, page[-1][0].queue
+            count += sum([position.dead_letters async for _, position in positions_of(self._cluster, shard, name)])
         return count

@@ -6,7 +6,6 @@ that a group has not finished are kept regardless of their age, and are counted 
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable
 from typing import TypeVar
@@ -16,6 +15,7 @@ import structlog
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
+from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.commands import TrimQueue
 from tallymq.txn.model.outcomes import QueueTrimmed
@@ -24,7 +24,7 @@ from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
 
 PAGE = 100
-"""Queues read per lookup. The scan yields to the event loop after each queue."""
+"""Queues read per lookup."""
 PAUSE_FACTOR, PAUSE_MS_MAX = 20, 60_000
 """The pause is this multiple of a scan's duration, up to the maximum; ten thousand topics take a second to scan. Time
 spent waiting is not counted, because a busier node has more to trim."""
@@ -51,6 +51,9 @@ class ShardRetention:
         self._took_s = 0.0
         self._held_so_far = 0
         self._held: int | None = None
+        # When the oldest message became visible, by topic id, queue and offset: of the last scan, and of this one.
+        self._oldest_ms: dict[tuple[int, int, int], int] = {}
+        self._oldest_ms_so_far: dict[tuple[int, int, int], int] = {}
 
     @property
     def held(self) -> int | None:
@@ -59,16 +62,29 @@ class ShardRetention:
 
     async def _scan(self) -> None:
         """Scan all queues. After an error the next scan resumes after the failed queue, so that none is starved."""
+        slices = TimeSlices(SLICE_S)
         while self._shard.is_leader and (page := self._timed(lambda view: lookup.queues(view, *self._after, PAGE))):
             for info in page:
                 self._after = info.topic, info.queue
-                if not info.dropping:
+                if self._is_due(info):
                     self._held_so_far += await self._trim(info)
-                await asyncio.sleep(0)
+                await slices.pause()
+        self._oldest_ms, self._oldest_ms_so_far = self._oldest_ms_so_far, {}
         self._held = self._held_so_far if self._shard.is_leader else None
         pause_ms = min(int(PAUSE_FACTOR * self._took_s * 1_000), PAUSE_MS_MAX)
         self._held_so_far, self._took_s, self._after = 0, 0.0, _FIRST
         self.alarm.set_due(self._shard.clock_ms + max(self._interval_ms, pause_ms))
+
+    def _is_due(self, info: QueueInfo) -> bool:
+        """Return whether a queue is too large or has a message that is too old. Its oldest message is read once."""
+        if info.dropping or info.first_offset == info.next_offset:
+            return False
+        if 0 < info.retention_bytes < info.record_bytes:
+            return True
+        oldest = info.topic_id, info.queue, info.first_offset
+        oldest_ms = self._oldest_ms.get(oldest) or self._timed(lambda view: lookup.visible_ms(view, *oldest)) or 0
+        self._oldest_ms_so_far[oldest] = oldest_ms
+        return 0 < info.retention_ms <= self._shard.clock_ms - oldest_ms
 
     def _timed(self, read: Callable[[View], Answer]) -> Answer:
         """Read the shard's state and add the time taken to the scan's duration."""

@@ -15,16 +15,20 @@ from typing import Any, NamedTuple
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices
+from tallymq.service.core.upgrade import is_supported
 from tallymq.txn.maintenance import trimming
 from tallymq.txn.metadata import access
 from tallymq.txn.model.answers import DeadLetterInfo, GroupQueueInfo, GroupRecord, QueueInfo, QueuePlan, TopicInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.keys import queue_id_of
+from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.queries import lookup, resets, retention
 
 PAGE = 1_000
 POSITIONS_AT_ONCE = 256
 """Group positions read per event-loop iteration, which takes at most ten milliseconds."""
+SEEKS_AT_ONCE = 64
+"""Calls of `lookup.group_cursors` that take about as long."""
 
 
 class DeletionProgress(NamedTuple):
@@ -80,6 +84,24 @@ async def group_pages_of(cluster: Cluster, shard: Shard) -> AsyncIterator[list[G
     while page := await cluster.query_time_sliced(group_page, shard, after):
         yield page
         after = page[-1].name
+
+
+async def positions_of(cluster: Cluster, shard: Shard, group: str) -> AsyncIterator[tuple[QueueInfo, GroupQueueInfo]]:
+    """Yield the queues of any shard on which a group has a position, with that position. Raises Refused."""
+    if shard.is_leader or cluster.is_fully_replicated or is_supported(cluster, cluster.metadata, MACHINE_VERSION_12):
+        start: bytes | None = b""
+        while start is not None:
+            positions, start = await cluster.query_time_sliced(group_positions, shard, group, start)
+            for each in positions:
+                yield each
+        return
+    # The shard's leader may run a release without that query.
+    after = "", 0
+    while page := await cluster.query_time_sliced(group_queues, shard, group, *after):
+        after = page[-1][0].topic, page[-1][0].queue
+        for info, position in page:
+            if position is not None:
+                yield info, position
 
 
 def shards_of(cluster: Cluster, topic: TopicInfo) -> list[Shard]:
@@ -191,6 +213,23 @@ def group_queues(
     return [(info, lookup.group_queue(shard.view, group, info.topic, info.queue)) for info in page]
 
 
+def group_positions(
+    shard: Shard, group: str, start: bytes
+) -> tuple[list[tuple[QueueInfo, GroupQueueInfo]], bytes | None]:
+    """Return a page of a group's positions from `start` (b"": the first), and the next `start` or None."""
+    found: list[tuple[QueueInfo, GroupQueueInfo]] = []
+    resume: bytes | None = start
+    for _ in range(SEEKS_AT_ONCE):
+        if resume is None or len(found) >= POSITIONS_AT_ONCE:
+            break
+        cursors, resume = lookup.group_cursors(shard.view, group, resume)
+        for each in cursors:
+            info = lookup.queue(shard.view, each.topic, each.queue)
+            if info and (position := lookup.group_queue(shard.view, group, each.topic, each.queue)):
+                found.append((info, position))
+    return found, resume
+
+
 def dead_letters(shard: Shard, group: str, topic: str, queue: int, limit: int) -> list[DeadLetterInfo]:
     """Return the first dead letters of a group on a queue, at most one page."""
     return lookup.dead_letters(shard.view, group, topic, queue, -1, min(limit, PAGE))
@@ -294,6 +333,7 @@ QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("group_copy", group_record),
     ("group_page", group_page),
     ("group_queues", group_queues),
+    ("group_positions", group_positions),
     ("dead_letters", dead_letters),
     ("group_floors", group_watermarks),
     ("group_lags", group_lags),

@@ -10,8 +10,9 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import DeadLetterInfo, GroupPosition, QueueInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.state import CursorState, DeadState
+from tallymq.txn.model.state import DeadState
 from tallymq.txn.model.types import Reference, Struct, View
+from tallymq.txn.queries.lookup import dead_letter_cursors, position_of
 
 SCANNED_MAX = 2_048
 """Stored values read per page. If few of them match, the page is short or empty."""
@@ -54,19 +55,12 @@ def select(
 
 
 def positions(view: View, after: bytes, limit: int) -> tuple[list[GroupPosition], bytes | None]:
-    """Return the positions that have dead letters, among at most `limit` cursors after key `after` (b"": the first).
+    """Return at most `limit` positions that have dead letters, after key `after` (b"": from the first).
 
     Also return the key to resume after, or None at the end.
     """
-    cursors = reading(view).range(
-        after + b"\0" if after else keys.CURSORS, keys.end_of(keys.CURSORS), limit, CursorState
-    )
-    found = [
-        GroupPosition(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:]))
-        for key, cursor in cursors
-        if cursor.dead_letters
-    ]
-    return found, cursors[-1][0] if len(cursors) == limit else None
+    cursors, resume = dead_letter_cursors(view, after, limit)
+    return [position_of(*each) for each in cursors], resume
 
 
 def stored(view: View, position: GroupPosition, start: int, limit: int) -> list[DeadState]:

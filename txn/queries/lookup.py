@@ -24,13 +24,14 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import (
     DeadLetterInfo,
     GroupInfo,
+    GroupPosition,
     GroupQueueInfo,
     GroupRecord,
     QueueInfo,
     TopicInfo,
 )
 from tallymq.txn.model.commands import LeasedRange
-from tallymq.txn.model.draft import Draft, reading
+from tallymq.txn.model.draft import Draft, decode, reading
 from tallymq.txn.model.outcomes import LeasedRun
 from tallymq.txn.model.state import (
     CursorState,
@@ -98,6 +99,8 @@ __all__ = [
 
 UNCOUNTED = 1 << 62
 """More messages than any lease takes."""
+CURSORS_AT_ONCE = 32
+"""Reading this many keys costs a few times as much as a seek."""
 
 
 def topic(view: View, name: str) -> TopicInfo | None:
@@ -264,18 +267,52 @@ def group_watermarks(view: View, topic: str, queue: int) -> dict[str, int]:
     return {} if state is None else dict(watermarks(draft, keys.queue_id_of(state.topic_id, queue)))
 
 
-def dead_letter_counts(view: View, after: bytes, limit: int) -> tuple[Counter[str], bytes | None]:
-    """Count dead letters by group over at most `limit` cursors after key `after` (b"": from the first).
+def group_cursors(view: View, group: str, start: bytes) -> tuple[list[GroupPosition], bytes | None]:
+    """Return a group's cursors among a few from key `start` (b"": the first), and the next `start` or None.
 
-    Also return the key to resume after, or None at the end. A group that is still being removed is included.
+    Cursors are sorted by queue, so this passes those of other groups, but only by their keys, and seeks past the rest
+    of a queue that has many.
     """
-    start = after + b"\0" if after else keys.CURSORS
-    cursors = reading(view).range(start, keys.end_of(keys.CURSORS), limit, CursorState)
+    state = reading(view).get(keys.group_key(group), GroupState)
+    if state is None or not state.number:
+        return [], None
+    own = keys.number_part(state.number)
+    pairs = view.range(max(start, keys.CURSORS), keys.end_of(keys.CURSORS), CURSORS_AT_ONCE)
+    found = [position_of(key, decode(value, CursorState)) for key, value in pairs if key.endswith(own)]
+    if len(pairs) < CURSORS_AT_ONCE:
+        return found, None
+    queue_part, last = pairs[-1][0][: -len(own)], pairs[-1][0]
+    return found, queue_part + own if last < queue_part + own else keys.end_of(queue_part)
+
+
+def position_of(key: bytes, cursor: CursorState) -> GroupPosition:
+    """Return the group and queue of a stored cursor."""
+    return GroupPosition(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:]))
+
+
+def dead_letter_cursors(view: View, after: bytes, limit: int) -> tuple[list[tuple[bytes, CursorState]], bytes | None]:
+    """Return at most `limit` cursors with dead letters after key `after` (b"": from the first), with their keys.
+
+    Also return the key to resume after, or None at the end. Each costs one seek, and the other cursors nothing.
+    """
+    found: list[tuple[bytes, CursorState]] = []
+    for _ in range(limit):
+        start = keys.end_of(keys.DEAD_LETTERS + after[1:]) if after else keys.DEAD_LETTERS
+        if not (first := view.range(start, keys.end_of(keys.DEAD_LETTERS), 1)):
+            return found, None
+        after = keys.cursor_key(first[0][0][1:-8])
+        if (cursor := reading(view).get(after, CursorState)) and cursor.dead_letters:
+            found.append((after, cursor))
+    return found, after
+
+
+def dead_letter_counts(view: View, after: bytes, limit: int) -> tuple[Counter[str], bytes | None]:
+    """Like `dead_letter_cursors`, but count by group. A group that is still being removed is included."""
+    cursors, resume = dead_letter_cursors(view, after, limit)
     found = Counter[str]()
     for _, cursor in cursors:
-        if cursor.dead_letters:
-            found[cursor.group] += cursor.dead_letters
-    return found, cursors[-1][0] if len(cursors) == limit else None
+        found[cursor.group] += cursor.dead_letters
+    return found, resume
 
 
 def has_frame(view: View, identity: Identity) -> bool:

@@ -15,7 +15,7 @@ from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import group_queues
+from tallymq.service.core.replica_queries import positions_of
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.answers import DeadLetterInfo, QueueInfo
 from tallymq.txn.model.commands import DiscardDeadLetters, LeasedRange
@@ -100,17 +100,13 @@ class DeadLetterReads:
     async def _letters(
         self, shard: Shard, group: str, may_read: Callable[[str], bool]
     ) -> AsyncIterator[tuple[QueueInfo, DeadLetterInfo]]:
-        after = ("", -1)
-        while lookup.group(shard.view, group) is not None and (page := group_queues(shard, group, *after)):
-            for queue, position in page:
-                offset = 0 if position and position.dead_letters and may_read(queue.topic) else queue.next_offset
-                while offset < queue.next_offset:
-                    letters, offset = select(shard.view, group, queue, _ALL, offset, queue.next_offset, PAGE)
-                    for letter in letters:
-                        yield queue, letter
-                    await self._cluster.query_slice.pause()
-            after = (page[-1][0].topic, page[-1][0].queue)
-            await self._cluster.query_slice.pause()
+        async for queue, position in positions_of(self._cluster, shard, group):
+            offset = 0 if position.dead_letters and may_read(queue.topic) else queue.next_offset
+            while offset < queue.next_offset and lookup.group(shard.view, group) is not None:
+                letters, offset = select(shard.view, group, queue, _ALL, offset, queue.next_offset, PAGE)
+                for letter in letters:
+                    yield queue, letter
+                await self._cluster.query_slice.pause()
 
     def _hold(self, group: str, key: _Key, lease_ms: int) -> bool:
         """Begin or change a lease. Return False if the limits leave no room for it."""

@@ -8,13 +8,15 @@ from collections import Counter
 import pytest
 
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import messaging_pb2
 from tallymq.service.controllers import worklist
+from tallymq.service.controllers.retention import ShardRetention
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model import keys
-from tallymq.txn.model.commands import CreateTopic, DeleteGroup
+from tallymq.txn.model.commands import CreateTopic, DeleteGroup, Lease
 from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries import lookup
-from tests.service.running import SECONDS, Running
+from tests.service.running import SECONDS, Running, batch, bodies
 from tests.support.waiting import until
 
 OTHERS = 20
@@ -28,6 +30,8 @@ async def reads(instant: Running, monkeypatch: pytest.MonkeyPatch) -> Counter[by
         await instant.host.shards[0].propose(CreateTopic(f"other-{number}", (1,), 3_600_000, 0))
         await instant.host.shards[0].propose(default_group(f"other-{number}"))
     await settle(instant)
+    for number in range(OTHERS):
+        await consume(instant, f"other-{number}", f"other-{number}")
     for shard in instant.host.shards.values():
 
         def get(key: bytes, plain=shard.view.get) -> bytes | None:
@@ -55,6 +59,12 @@ async def settle(node: Running) -> None:
         each.stop()
 
 
+async def consume(node: Running, group: str, topic: str) -> None:
+    """Publish to a topic with one queue on shard 1, and give the group a position there."""
+    await node.messaging.Publish(messaging_pb2.PublishRequest(batches=[batch(topic, bodies("a"))]), timeout=SECONDS)
+    await node.host.shards[1].propose(Lease(group, topic, 0, 1, 1, 1 << 20, 600_000, False))
+
+
 def of_others(reads: Counter[bytes]) -> list[bytes]:
     return [key for key in reads if b"other-" in key]
 
@@ -73,6 +83,53 @@ async def test_a_topic_and_a_group_come_and_go_without_a_look_at_the_others(
     assert cluster.find_topic("mine") is None
     assert keys.topic_key("mine") in reads
     assert not of_others(reads)
+
+
+async def test_a_group_is_described_without_the_queues_of_other_topics(instant: Running, reads: Counter[bytes]) -> None:
+    await consume(instant, "last", "other-7")
+    reads.clear()
+    group = (await instant.admin.GetGroup(pb.GetGroupRequest(name="last"), timeout=SECONDS)).group
+    assert [(queue.topic, queue.leased) for queue in group.queues] == [("other-7", 1)]
+    assert {*of_others(reads)} <= {keys.topic_key("other-7"), keys.queue_key("other-7", 0)}
+
+
+@pytest.mark.parametrize("number", [0, 2, 9, OTHERS - 1])
+async def test_a_groups_positions_are_found_without_reading_all_groups_of_a_queue(
+    instant: Running, reads: Counter[bytes], monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    monkeypatch.setattr(lookup, "CURSORS_AT_ONCE", 3)
+    for each in range(OTHERS):
+        await consume(instant, f"other-{each}", "other-5")
+    reads.clear()
+    group = (await instant.admin.GetGroup(pb.GetGroupRequest(name=f"other-{number}"), timeout=SECONDS)).group
+    assert [queue.topic for queue in group.queues] == sorted(["other-5", f"other-{number}"])
+    assert sum(key[:1] == keys.CURSORS for key in reads) <= OTHERS + 2 * 3
+
+
+async def test_a_page_of_groups_reads_no_more_than_it_lists(instant: Running, reads: Counter[bytes]) -> None:
+    listed = await instant.admin.ListGroups(pb.ListGroupsRequest(after="m", limit=3), timeout=SECONDS)
+    assert len(listed.groups) == len(of_others(reads)) == 3
+
+
+async def test_counting_dead_letters_reads_no_position_without_any(instant: Running, reads: Counter[bytes]) -> None:
+    reply = await instant.admin.GetNode(pb.GetNodeRequest(counts_dead_letters=True), timeout=SECONDS)
+    assert reply.report.HasField("dead_letters")
+    assert not [key for key in reads if key[:1] == keys.CURSORS]
+
+
+async def test_retention_reads_a_queues_oldest_message_once_until_it_expires(
+    instant: Running, reads: Counter[bytes]
+) -> None:
+    shard = instant.host.shards[1]
+    retention = ShardRetention(instant.node.parts.cluster, shard, 1_000, 100)
+    for _ in range(3):
+        await retention._scan()
+    assert [count for key, count in reads.items() if key[:1] == keys.ENTRIES] == [1] * OTHERS
+    later_ms = shard.clock_ms + 3_600_000
+    instant.host.now_ms = lambda: later_ms
+    await retention._scan()
+    retention.alarm.stop()
+    assert retention.held == OTHERS
 
 
 async def test_after_a_snapshot_everything_counts_as_changed(instant: Running) -> None:

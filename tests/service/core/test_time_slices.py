@@ -60,7 +60,11 @@ async def test_group_positions_are_read_a_few_queues_at_a_time(
 ) -> None:
     await instant.create_topic(queue_count=40)
     await instant.host.shards[0].propose(GROUP)
+    for shard in instant.host.shards:
+        request = M.JoinGroupRequest(consumer_group="bank-b", topic="transfers", shard=shard)
+        await instant.messaging.JoinGroup(request, timeout=SECONDS)
     monkeypatch.setattr(replica_queries, "POSITIONS_AT_ONCE", 4)
+    monkeypatch.setattr(lookup, "CURSORS_AT_ONCE", 4)
     places = looked(lookup, "group_queue")
     asking = instant.admin.GetGroup(admin_pb2.GetGroupRequest(name="bank-b"), timeout=SECONDS)
     assert await most_in_one_iteration(places, asking) == 4
@@ -178,7 +182,7 @@ async def test_peer_queries_are_answered_in_time_slices_and_only_by_the_leader(
 async def test_groups_are_listed_in_slices_however_many_were_deleted(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
-    monkeypatch.setattr(replica_queries, "PAGE", 2)
+    monkeypatch.setattr("tallymq.service.core.admin.groups.handlers.LIMIT_MAX", 2)
     instant.node.parts.reconcile.stop()
     for number in range(9):
         await instant.host.shards[0].propose(replace(GROUP, name=f"group-{number}"))
@@ -253,11 +257,14 @@ async def test_a_batch_whose_records_were_decided_one_by_one_is_read_once(
     assert len(references) == 1
 
 
-async def test_retention_looks_at_one_queue_at_a_time(instant: Running, looked: Looked) -> None:
+async def test_retention_looks_at_one_queue_at_a_time(
+    instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
+) -> None:
     # Stop the background task, which would do the same work concurrently.
     instant.node.parts.retention.stop()
     await instant.create_topic(queue_count=40)
-    trimmed = looked(lookup, "trim_until")
+    monkeypatch.setattr("tallymq.service.controllers.retention.SLICE_S", 0)
+    trimmed = looked(ShardRetention, "_is_due")
     for shard in instant.host.shards.values():
         retention = ShardRetention(instant.node.parts.cluster, shard, 1_000, 100)
         assert await most_in_one_iteration(trimmed, retention._scan()) <= 1

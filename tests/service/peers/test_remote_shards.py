@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2, relay_pb2
+from tallymq.proto.broker_logic.groups import initial_position
 from tallymq.proto.refusals import Error
 from tallymq.raftlog.node.shard import LeaderHint
 from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
@@ -23,7 +24,8 @@ from tallymq.service.peers import remote_shards
 from tallymq.service.peers import rpc as asking
 from tallymq.service.server import wiring
 from tallymq.txn.model.answers import HalfInfo, QueueInfo
-from tallymq.txn.model.commands import EnsureQueue, PutGroup
+from tallymq.txn.model.commands import EnsureQueue, PutGroup, RaiseVersion
+from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.transactions import Listed
 from tests.service.core.transactions.test_checks import Producer, prepare
@@ -331,6 +333,25 @@ async def test_a_replica_that_is_catching_up_is_not_queried(spread: Running, mon
     asking = asyncio.ensure_future(cluster.query(transaction_queries.totals, cluster.shards[2]))
     answers(other, await asked(other, "totals"), [3, 2])
     assert await asking == (3, 2)
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+async def test_a_groups_positions_are_asked_for_in_a_way_that_every_node_knows(
+    spread: Running, is_upgraded: bool
+) -> None:
+    other, cluster = OtherNode(spread), spread.node.parts.cluster
+    spread.host.shards[AWAY].leader = "node-2"
+    if is_upgraded:
+        await spread.host.shards[0].propose(RaiseVersion(MACHINE_VERSION_12))
+    await spread.host.shards[1].propose(EnsureQueue("t", 1, 0, 1, 0, 0))
+    queue = lookup.queue(spread.host.shards[1].view, "t", 0)
+    found = queue, initial_position("bank-b", queue)
+    first = asyncio.ensure_future(anext(replica_queries.positions_of(cluster, cluster.shards[AWAY], "bank-b")))
+    if is_upgraded:
+        answers(other, await asked(other, "group_positions"), ([found], None))
+    else:
+        answers(other, await asked(other, "group_queues"), [(queue, None), found])
+    assert await first == found
 
 
 async def test_an_unreachable_shard_does_not_hide_groups_of_the_others(spread: Running) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -44,17 +45,17 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.leaderless import ELECTION_WAIT_MS
 from tallymq.service.core.replica_queries import (
     dead_letters,
-    group_page,
-    group_queues,
     group_record,
     has_group_remnants,
+    positions_of,
     shards_of,
+    topic_queues,
 )
 from tallymq.service.core.survey import known
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.core.watching import catch_up_followers, poll_until, wait_until
 from tallymq.txn.consumption.group import default_group
-from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo
+from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo, TopicInfo
 from tallymq.txn.model.commands import (
     DeleteGroup,
     DropDeadLetters,
@@ -199,9 +200,10 @@ class GroupAdmin:
         await self._cluster.catch_up(metadata)
         found: list[GroupInfo] = []
         shows = partial(self._authorizer.shows, principal)
-        while len(found) < limit and (page := group_page(metadata, after)):
+        size = limit
+        while len(found) < limit and (page := lookup.group_records(metadata.view, after, size)):
             found += [entry.info for entry in page if entry.info is not None and shows("consumer_group", entry.name)]
-            after = page[-1].name
+            after, size = page[-1].name, LIMIT_MAX
             # Deleted groups leave tombstones, which may far outnumber the live groups.
             await asyncio.sleep(0)
         listed = {
@@ -365,23 +367,28 @@ class GroupAdmin:
         Queues that the group has not started are included: for a stuck group their messages are lag, too.
         """
 
-        async def queues_of(shard: Shard) -> list[tuple[QueueInfo, GroupQueueInfo | None]]:
-            found: list[tuple[QueueInfo, GroupQueueInfo | None]] = []
-            after_topic, after_queue = "", 0
-            while page := await self._cluster.query_time_sliced(group_queues, shard, name, after_topic, after_queue):
-                found += page
-                after_topic, after_queue = page[-1][0].topic, page[-1][0].queue
-            return found
+        async def started_on(shard: Shard) -> list[tuple[QueueInfo, GroupQueueInfo]]:
+            return [each async for each in positions_of(cluster, shard, name)]
 
-        await catch_up_followers(self._cluster, self._cluster.shards.values())
-        answers, missing = await known(self._cluster, queues_of, [*self._cluster.shards.values()])
-        queues = [pair for answer in answers.values() for pair in answer]
-        consumed = {info.topic for info, position in queues if position is not None}
-        return [
-            (info, position or initial_position(name, info))
-            for info, position in queues
-            if position is not None or (info.topic in consumed and not info.dropping)
-        ], missing
+        async def unstarted_on(shard: Shard) -> list[tuple[QueueInfo, GroupQueueInfo]]:
+            found: list[QueueInfo] = []
+            for topic in lacking[shard.number]:
+                found += await cluster.query_time_sliced(topic_queues, shard, topic)
+            unstarted = [info for info in found if (info.topic, info.queue) not in queues and not info.dropping]
+            return [(info, initial_position(name, info)) for info in unstarted]
+
+        cluster = self._cluster
+        await catch_up_followers(cluster, cluster.shards.values())
+        started, missing = await known(cluster, started_on, [*cluster.shards.values()])
+        queues = {(info.topic, info.queue): (info, position) for each in started.values() for info, position in each}
+        lacking = defaultdict[int, list[TopicInfo]](list)
+        for topic in filter(None, map(cluster.find_topic, {topic for topic, _ in queues})):
+            shards = {shard for queue, shard in enumerate(topic.queue_shards) if (topic.name, queue) not in queues}
+            for number in shards - {*missing}:
+                lacking[number].append(topic)
+        others, also_missing = await known(cluster, unstarted_on, [cluster.shards[number] for number in lacking])
+        queues |= {(info.topic, info.queue): (info, position) for each in others.values() for info, position in each}
+        return [queues[key] for key in sorted(queues)], sorted({*missing, *also_missing})
 
     async def _is_being_deleted(self, name: str) -> bool:
         """Return whether the group was deleted and some shard still has state of it."""

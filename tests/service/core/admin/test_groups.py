@@ -136,7 +136,7 @@ async def test_concurrent_callers_share_one_dead_letter_count_that_yields(
         while not counting.done():
             await asyncio.sleep(0)
             turns += 1
-        assert starts.count(keys.CURSORS) == len(views)
+        assert starts.count(keys.DEAD_LETTERS) == len(views)
         return turns
 
     assert await turns(0, 1) == await turns(SECONDS, 1) + len(views), "by the time that it takes, not for each queue"
