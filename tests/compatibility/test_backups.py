@@ -1,5 +1,6 @@
 """Backups of every format keep restoring. Each folder in `backups/` holds one, with three messages in `orders`."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,8 @@ from tests.support.nodes import Cluster
 @pytest.mark.parametrize("name", ["format-1"])
 def test_a_recorded_backup_is_restored(tmp_path, name):
     with Cluster.create(tmp_path, 1, SMALL | {"shards": 2}) as cluster:
-        restore(cluster, Path(__file__).with_name("backups") / name)
+        # A restore records its epoch in the repository.
+        restore(cluster, shutil.copytree(Path(__file__).with_name("backups") / name, tmp_path / name))
         cluster.start()
         with Tally(cluster.url, timeout_s=60) as tally:
             found = list(tally.receive("orders", group="billing", limit=3, idle_timeout_s=60))
