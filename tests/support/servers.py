@@ -147,6 +147,14 @@ class Postgres(Server):
 
     user_name = "postgres"
 
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        # A killed server leaves its System V segment. Line 7 of its lock file has the segment's key and id.
+        lock = self.folder / "data" / "postmaster.pid"
+        for line in lock.read_text(encoding="utf-8").splitlines()[6:7] if lock.exists() else ():
+            subprocess.run(["ipcrm", "--shmem-id", *line.split()[1:]], capture_output=True, check=False)
+        super().__exit__()
+
     @property
     def url(self) -> str:
         """The connection URL for psycopg."""
@@ -168,6 +176,8 @@ class Postgres(Server):
     def command(self) -> list[str]:
         """Return the command that starts the server."""
         places = ["-D", str(self.folder / "data"), "-h", "127.0.0.1", "-p", str(self.port), "-k", str(self.folder)]
+        # Unlike files in /dev/shm, these go with the folder.
+        places += ["-c", "dynamic_shared_memory_type=mmap"]
         # A killed server leaves children that hold the old shared memory for a moment; the new one must not wait on it.
         return [self.program("postgres"), *places, "-c", "max_connections=200", "-c", "restart_after_crash=off"]
 
