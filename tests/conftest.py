@@ -20,6 +20,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import forks
+from tests.support.real_root import root_is_missing
+
 # Debian keeps servers out of the PATH of ordinary users.
 SERVER_FOLDERS = ("/usr/sbin", "/usr/local/go/bin")
 ROOT = Path(__file__).resolve().parents[1]
@@ -57,7 +60,6 @@ def missing_postgres() -> str | None:
     return None if found else "needs PostgreSQL"
 
 
-@functools.cache
 def missing_go() -> str | None:
     """Check for a Go that accepts the example's go.mod. Go 1.21 and later download the required version."""
     go = find_program("go")
@@ -75,20 +77,11 @@ def missing_rclone() -> str | None:
     return None if found else "needs rclone 1.65 or later"
 
 
-def missing_root() -> str | None:
-    """Check for the privilege to mount a file system."""
-    # Imported late because tests/test_suite_rules.py runs a copy of this file without the other helpers.
-    from tests.support.real_root import root_is_missing
-
-    return root_is_missing()
-
-
 def missing_fork() -> str | None:
     """Check for os.fork."""
     return None if hasattr(os, "fork") else "needs an operating system that forks"
 
 
-@functools.cache
 def missing_release() -> str | None:
     """Check for the released commits, which a shallow clone or a source archive lacks."""
     git = find_program("git")
@@ -126,11 +119,17 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_mysqlclient": lambda: None if importlib.util.find_spec("MySQLdb") else "needs `make mysqlclient`",
     "needs_python312": lambda: None if PYTHON312.exists() else "needs `make python312`",
     "needs_release": missing_release,
-    "needs_root": missing_root,
+    "needs_root": root_is_missing,
     "needs_fork": missing_fork,
 }
 # A test with one of these needs is `long` without saying so: starting or compiling what it needs takes seconds.
 SLOW_NEEDS = frozenset({"needs_postgres", "needs_mariadb", "needs_go", "needs_npm", "needs_java", "needs_root"})
+
+
+@functools.cache
+def missing(mark: str) -> str | None:
+    """Return the reason to skip the tests with this `needs_...` mark, or None."""
+    return NEEDS[mark]()
 
 
 def hide_contexts(config: pytest.Config) -> None:
@@ -214,10 +213,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
     yield
     for item in items:
         for marker in item.iter_markers():
-            reason = NEEDS[marker.name]() if marker.name.startswith("needs_") else None
+            reason = missing(marker.name) if marker.name.startswith("needs_") else None
             if reason is not None:
                 item.stash[SKIPPED_BY_MARK] = True
                 item.add_marker(pytest.mark.skip(reason=reason))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Let the tests of CI fork their nodes, unless they need the machine to themselves."""
+    forks.enabled = not any(marker.name in {"soak", "alone"} for marker in item.iter_markers())
 
 
 @pytest.hookimpl(wrapper=True)

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import NEEDS
+from tests.support.tables import for_each
 
 HERE = Path(__file__).resolve().parent
 TIER_MARKS = ("long", "soak", "sample", "alone")
@@ -51,11 +52,6 @@ QUESTIONS = frozenset(
 )  # fmt: skip
 QUESTION_ENDINGS = frozenset(question.rpartition(".")[2] for question in QUESTIONS)
 MODULES = frozenset({"os", "signal", "socket", "sys", "select", "asyncio"})
-
-
-def sources() -> list[object]:
-    """Return every test file. tests/support and tests/workloads hold programs, which may probe their environment."""
-    return [pytest.param(path, id=str(path.relative_to(HERE))) for path in sorted(HERE.rglob("*.py"))]
 
 
 def own(node: ast.AST) -> Iterator[ast.AST]:
@@ -120,7 +116,7 @@ def run(
     marks = "".join(f"    {name}: one of ours\n" for name in (*NEEDS, *TIER_MARKS))
     (folder / "pytest.ini").write_text(f"[pytest]\naddopts = --strict-markers\nmarkers =\n{marks}", encoding="utf-8")
     environment = {**os.environ, "TALLYMQ_NO_SKIPS": no_skips, "PATH": path or os.environ["PATH"]}
-    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(HERE.parent)}
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--continue-on-collection-errors"]
     return subprocess.run(
         [*command, *options, "--rootdir", str(folder), str(folder)],
@@ -203,13 +199,14 @@ def test_the_marks_are_those_that_are_registered() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("path", sources())
+@for_each(sorted(HERE.rglob("*.py")))
 def test_no_test_file_skips_by_other_means(path: Path) -> None:
     module = ast.parse(path.read_text(encoding="utf-8"))
     found = list(ways_out(module))
     # Only conftest.py turns a mark into a skip.
     assert len(found) == (1 if path == HERE / "conftest.py" else 0), found
     assert not list(early_ends(module))
+    # The other files are programs and helpers, which may probe their environment.
     if path.name.startswith("test_") or path.name == "conftest.py":
         asked = list(questions(module)) if path != HERE / "conftest.py" else []
         assert not asked, f"a mark needs_... has to ask this: {asked}"

@@ -1,11 +1,10 @@
 """Real gateways as child processes. A gateway is a `Node`: start, wait_ready, kill, stop and restart it alike."""
 
-import subprocess
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support.forks import run_cli
 from tests.support.nodes import Cluster, Node, as_toml, serving
 from tests.support.secure import Certificates
 
@@ -41,8 +40,7 @@ def create_gateway(
 
 def gateway_certificate(folder: Path, name: str) -> Certificates:
     """Issue a gateway certificate with `tallymq certs`."""
-    command = [sys.executable, "-m", "tallymq.cli", "certs", "--gateway", "--out", str(folder), name]
-    subprocess.run(command, check=True, capture_output=True, timeout=120, stdin=subprocess.DEVNULL)
+    run_cli("certs", "--gateway", "--out", folder, name).check_returncode()
     return Certificates(folder, name)
 
 

@@ -1,11 +1,11 @@
 """Real nodes as child processes that can be killed and restarted on the same ports."""
 
-import contextlib
 import os
 import re
 import signal
 import subprocess
 import sys
+import tempfile
 import urllib.error
 import urllib.request
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,6 +17,7 @@ import psutil
 
 from tallymq.cli.authority import Authority
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
+from tests.support import forks
 from tests.support.ports import free_port
 from tests.support.secure import Certificates, channel
 from tests.support.waiting import wait_for
@@ -26,6 +27,7 @@ STOP_S = 60.0
 CALL_S = 15.0
 CREDENTIAL = re.compile(rb"TMQ[A-Z2-7]{16}:[0-9a-f]{64}|eyJ[\w-]{10,}\.eyJ[\w-]+\.")
 """An access key with its secret, or a JWT. No log of a cluster may have one."""
+PROGRAM = ("-m", "tallymq.service.entry")
 QUICK_CHECKS = ("-P", str(Path(__file__).with_name("quick_checks_program.py")))
 """A `Node.program` for tests that wait for a repeated check."""
 
@@ -39,13 +41,13 @@ class Node:
     client_port: int = field(default_factory=free_port)
     peer_port: int = field(default_factory=free_port)
     metrics_port: int = field(default_factory=free_port)
-    process: subprocess.Popen[bytes] | None = None
+    process: subprocess.Popen[bytes] | forks.Fork | None = None
     data: Path | None = None
     environment: Mapping[str, str] = field(default_factory=dict)
     host: str = "127.0.0.1"
     wrapper: Sequence[str] = ()
     """A command prefix, for example to enter a network namespace. It must exec the program."""
-    program: Sequence[str] = ("-m", "tallymq.service.entry")
+    program: Sequence[str] = PROGRAM
     """The interpreter's arguments that run the node."""
     arguments: Sequence[str] = ()
     """Arguments used instead of the configuration file, for a joining node."""
@@ -88,17 +90,21 @@ class Node:
         # Gateways reject the setting. So does the first release, which always spreads.
         if self.spreads_queues and "--gateway" not in self.arguments and "PYTHONPATH" not in self.environment:
             environment["TALLYMQ_SPREAD_QUEUES"] = "true"
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
-                [*self.wrapper, sys.executable, *self.program, *self._arguments()],
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=log,
-                env={**environment, **self.environment},
-            )
-        assert self.process.stdin is not None
-        with contextlib.suppress(BrokenPipeError), self.process.stdin:
-            self.process.stdin.write(self.line.encode())
+        environment |= self.environment
+        arguments = [*self.program, *self._arguments()]
+        with tempfile.TemporaryFile() as stdin, self.log.open("ab") as log:
+            os.pwrite(stdin.fileno(), self.line.encode(), 0)
+            if self._can_fork():
+                # Replicas need different hash seeds, or state that depends on a set's order would not diverge.
+                copy = 0 if self.name.endswith("-1") else 1
+                self.process = forks.start(forks.SERVER, arguments, (stdin, log, log), environment, copy=copy)
+            else:
+                command = [*self.wrapper, sys.executable, *arguments]
+                self.process = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, env=environment)
+
+    def _can_fork(self) -> bool:
+        only_settings = all(name.startswith("TALLYMQ_") for name in self.environment)
+        return forks.enabled and only_settings and not self.wrapper and self.program in (PROGRAM, QUICK_CHECKS)
 
     def _arguments(self) -> Sequence[str]:
         return self.arguments or ("--config", str(self.folder / "node.toml"))
@@ -141,6 +147,10 @@ class Node:
         assert self.process is not None
         self.process.kill()
         self.process.wait(STOP_S)
+        if "faketime" in self.environment.get("LD_PRELOAD", ""):
+            # libfaketime removes these only on a normal exit.
+            for name in ("faketime_shm", "sem.faketime_sem"):
+                Path(f"/dev/shm/{name}_{self.process.pid}").unlink(missing_ok=True)
 
     def stop(self) -> int:
         """Stop the node with SIGTERM and return its exit code."""

@@ -13,6 +13,7 @@ import grpc
 
 from tallymq import Tally
 from tallymq.proto import admin_pb2, admin_pb2_grpc
+from tests.support.forks import run_cli
 from tests.support.nodes import CALL_S, Cluster, Node, as_toml
 from tests.support.ports import free_port
 from tests.support.waiting import wait_for
@@ -46,9 +47,7 @@ class Operated:
 
     def tallymq(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run the CLI with JSON output, giving it the addresses of all the cluster's nodes."""
-        return subprocess.run(
-            self.command(*words), capture_output=True, text=True, timeout=END_S, check=False, stdin=subprocess.DEVNULL
-        )
+        return run_cli(*self.command(*words)[3:], timeout_s=END_S)
 
     def command(self, *words: str) -> list[str]:
         certificates = self.cluster.nodes[0].certificates

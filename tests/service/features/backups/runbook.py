@@ -2,9 +2,9 @@
 
 import re
 import shlex
-import subprocess
-import sys
 from pathlib import Path
+
+from tests.support.forks import run_server
 
 PAGE = (Path(__file__).resolve().parents[4] / "docs/runbooks/backup.md").read_text(encoding="utf-8")
 SMALL = {"free_bytes_min": 0, "ballast_bytes": 0, "segment_bytes": 4 << 20}
@@ -17,8 +17,7 @@ def commands(heading, url=""):
 
 
 def tallymqd(*words, folder=None):
-    command = [sys.executable, "-P", "-m", "tallymq.service", *map(str, words)]
-    return subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=300, check=False)
+    return run_server(*words, folder=folder)
 
 
 def restore(cluster, url):
