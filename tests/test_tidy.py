@@ -42,9 +42,17 @@ def tree(path: Path) -> ast.Module:
     return ast.parse(text(path), filename=str(path))
 
 
-@cache
-def walk(node: ast.AST) -> tuple[ast.AST, ...]:
-    return tuple(ast.walk(node))
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the statements in a node, at any depth. They are a tenth of what `ast.walk` visits."""
+    for block in ("body", "handlers", "cases", "orelse", "finalbody"):
+        for statement in getattr(node, block, ()):
+            yield statement
+            yield from statements(statement)
+
+
+def nodes_if(path: Path, pattern: str) -> Iterable[ast.AST]:
+    """Return all nodes of a file, or none if its text does not match."""
+    return ast.walk(tree(path)) if re.search(pattern, text(path)) else ()
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -52,7 +60,6 @@ def syntax_trees() -> Iterator[None]:
     """The cached trees are millions of objects, which every garbage collection would scan, also in later files."""
     gc.disable()
     yield
-    walk.cache_clear()
     tree.cache_clear()
     gc.enable()
 
@@ -63,7 +70,7 @@ def faults(paths: Iterable[Path], rule: Callable[[Path], Iterator[str]]) -> list
 
 
 def functions(module: ast.Module) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in walk(module):
+    for node in statements(module):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node
 
@@ -103,7 +110,7 @@ def test_no_function_exceeds_the_line_limit() -> None:
 
 
 def wrongly_imported(path: Path) -> Iterator[str]:
-    for node in walk(tree(path)):
+    for node in statements(tree(path)):
         names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
         if isinstance(node, ast.ImportFrom):
             if node.level:
@@ -119,7 +126,7 @@ def test_imports_are_absolute_and_by_one_name() -> None:
 
 
 def running_text(path: Path) -> Iterator[str]:
-    for node in walk(tree(path)):
+    for node in nodes_if(path, "|".join((*PICKLES, r"eval\(|exec\(|system\(|popen\(|shell="))):
         if isinstance(node, ast.Import):
             yield from (f"line {node.lineno}: {alias.name}" for alias in node.names if alias.name in PICKLES)
         if isinstance(node, ast.ImportFrom) and node.module in PICKLES:
@@ -136,7 +143,7 @@ def test_no_code_uses_eval_pickle_or_a_shell() -> None:
 
 
 def sleeping(path: Path) -> Iterator[str]:
-    for node in walk(tree(path)):
+    for node in nodes_if(path, r"sleep\("):
         if called(node) in {"time.sleep", "sleep"}:
             yield f"line {node.lineno}"
 
@@ -158,8 +165,9 @@ def test_every_test_can_fail() -> None:
 
 def able_to_fail(module: ast.Module) -> set[str]:
     """Return the functions of a file that can fail a test, directly or through calls within the file."""
-    calls = {one.name: {called(node).split(".")[-1] for node in walk(one)} for one in functions(module)}
     able = {function.name for function in functions(module) if holds(function)}
+    others = [function for function in functions(module) if function.name not in able]
+    calls = {one.name: {called(node).split(".")[-1] for node in ast.walk(one)} for one in others}
     able |= {
         name for name, names in calls.items() if any(one.startswith(("check", "assert", "expect")) for one in names)
     }
@@ -171,7 +179,8 @@ def able_to_fail(module: ast.Module) -> set[str]:
 def holds(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
     """Return whether the function itself asserts, fails, or waits for a required event."""
     waits = ("pytest.raises", "pytest.fail", ".raises", "wait_for", "wait_until", "eventually", "until")
-    return any(isinstance(node, ast.Assert) or called(node).endswith(waits) for node in walk(function))
+    asserts = any(isinstance(node, ast.Assert) for node in statements(function))
+    return asserts or any(called(node).endswith(waits) for node in ast.walk(function))
 
 
 def too_wide(path: Path) -> Iterator[str]:

@@ -49,6 +49,7 @@ from tallymq.txn.consumption import lease
 from tallymq.txn.messages import frame
 from tallymq.txn.metadata.audit import PLACE_BYTES
 from tests.proto.schema import comments_of, public_schema
+from tests.support.tables import for_each
 
 F = FieldDescriptorProto
 MAX = {
@@ -175,7 +176,7 @@ def unit_by_name(name: str) -> str | None:
     return next((unit for unit, ending in endings.items() if re.search(ending, name)), None)
 
 
-@pytest.mark.parametrize("name", SIMPLE)
+@for_each(SIMPLE)
 def test_a_field_states_its_unit_and_its_limits(name: str) -> None:
     field = FIELDS[name]
     each = field.each()
@@ -191,7 +192,7 @@ def test_a_field_states_its_unit_and_its_limits(name: str) -> None:
     )
 
 
-@pytest.mark.parametrize("name", LISTS)
+@for_each(LISTS)
 def test_a_list_states_how_many_elements_it_may_have(name: str) -> None:
     elements = FIELDS[name].elements()
     if elements is None:
@@ -402,7 +403,7 @@ def held(field: Field, unit: str) -> tuple[int, int]:
     return low, MAX[kind] if high is None else high
 
 
-@pytest.mark.parametrize("name", [name for name in SIMPLE if name.partition(".")[0] in REQUESTED])
+@for_each([name for name in SIMPLE if name.partition(".")[0] in REQUESTED])
 def test_a_requests_limits_are_those_the_service_holds(name: str) -> None:
     field = FIELDS[name]
     each = field.each()
@@ -412,7 +413,7 @@ def test_a_requests_limits_are_those_the_service_holds(name: str) -> None:
         assert each.high == (LENGTH_MAX[name] if name in LENGTH_MAX else BY_UNIT[each.unit])
 
 
-@pytest.mark.parametrize("name", [name for name in LISTS if name.partition(".")[0] in REQUESTED])
+@for_each([name for name in LISTS if name.partition(".")[0] in REQUESTED])
 def test_a_requests_lists_may_be_as_long_as_the_service_takes(name: str) -> None:
     elements = FIELDS[name].elements()
     assert elements is not None

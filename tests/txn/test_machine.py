@@ -24,6 +24,7 @@ from tallymq.txn.model.commands import (
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.types import Batch, Identity, Put, Struct, TransactionState
 from tallymq.txn.queries import lookup
+from tests.support.tables import for_each
 from tests.support.view import Shard, SortedView
 
 PACKAGE = Path(machine.__file__).parent
@@ -45,7 +46,7 @@ STANDARD = {
 PURE = STANDARD | {"msgspec", "tallymq"}
 
 
-@pytest.mark.parametrize("path", sorted(PACKAGE.rglob("*.py")), ids=lambda path: str(path.relative_to(PACKAGE)))
+@for_each(sorted(PACKAGE.rglob("*.py")))
 def test_the_state_machine_imports_no_clock_randomness_or_io(path: Path) -> None:
     for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
         names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []

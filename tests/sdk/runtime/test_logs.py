@@ -9,6 +9,7 @@ import pytest
 
 from tests.sdk.conftest import Bank
 from tests.support.nodes import Cluster
+from tests.support.tables import for_each
 
 PACKAGE = Path(__file__).resolve().parents[3] / "sdk"
 # All modules except programs, which have their own output.
@@ -29,7 +30,7 @@ def test_there_are_modules_to_look_at() -> None:
     assert {"client.py", "engine.py", "checker.py"} <= {path.name for path in MODULES}
 
 
-@pytest.mark.parametrize("path", MODULES, ids=lambda path: str(path.relative_to(PACKAGE)))
+@for_each(MODULES)
 def test_no_module_has_another_logger_or_prints(path: Path) -> None:
     # `tallymq relay` shows the INFO lines of its own package, which therefore has a child logger.
     logger = "tallymq.relay" if path.parent.name == "relay" else "tallymq"

@@ -10,6 +10,7 @@ import tallymq
 from tallymq import exceptions
 from tallymq.exceptions import AlreadyDecided, Refused, TallyError
 from tallymq.proto.refusals import CLIENT, REFUSALS
+from tests.support.tables import for_each
 
 BASES = {TallyError, Refused, AlreadyDecided}
 
@@ -28,7 +29,7 @@ def test_importing_the_root_is_thin() -> None:
     assert run.stdout == "[]\n"
 
 
-@pytest.mark.parametrize("refusal", REFUSALS, ids=lambda refusal: refusal.name)
+@for_each(REFUSALS)
 def test_every_service_error_has_a_matching_exception(refusal: object) -> None:
     error = exceptions.refusal_error(refusal.name)
     assert isinstance(error, exceptions.TallyError)

@@ -9,6 +9,7 @@ import pytest
 from tallymq.service.__main__ import read_settings
 from tallymq.service.config.loading import SETTINGS, SettingsError, load
 from tallymq.service.config.settings import Address
+from tests.support.tables import for_each
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -35,7 +36,7 @@ def test_the_command_line_goes_before_the_environment_and_that_before_the_file(t
     assert (settings.node, settings.cluster, settings.shards) == ("c", "b", 2)
 
 
-@pytest.mark.parametrize("setting", SETTINGS, ids=lambda setting: setting.key)
+@for_each(SETTINGS)
 def test_every_setting_can_be_given_in_the_environment(setting) -> None:
     values = {
         "text": "some-name",

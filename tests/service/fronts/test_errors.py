@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import grpc
-import pytest
 
 from tallymq.proto.broker_logic.encoding import to_message
 from tallymq.proto.refusals import BY_CODE, BY_NAME, REFUSALS, Error
@@ -13,6 +12,7 @@ from tallymq.raftlog import errors as raftlog_errors
 from tallymq.service.core.errors import Refused, errors_page, from_exception, from_outcome
 from tallymq.service.fronts.grpc.status import to_status
 from tallymq.txn.model.outcomes import Rejection
+from tests.support.tables import for_each
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -38,7 +38,7 @@ def test_names_and_codes_are_unique_and_codes_ascend_within_a_category() -> None
         assert refusal.hint.endswith(".")
 
 
-@pytest.mark.parametrize("refusal", REFUSALS, ids=lambda refusal: refusal.name)
+@for_each(REFUSALS)
 def test_an_error_is_the_same_on_a_stream_and_on_a_unary_call(refusal) -> None:
     refused = Refused(Error[refusal.name], "a test", "127.0.0.1:1")
     message, status = to_message(refused), to_status(refused)

@@ -23,6 +23,7 @@ from tallymq.service.fronts.rocketmq.status import status_of
 from tests.service.fronts.http.client import Http, http_node
 from tests.service.fronts.rocketmq import support as rocketmq
 from tests.service.running import SECONDS, batch, bodies, error_info
+from tests.support.tables import for_each
 
 READS = ("Get", "List", "Browse", "Find", "Scan", "Read", "Route", "Checks")
 HARMLESS = """
@@ -47,7 +48,7 @@ def test_every_call_is_known_to_be_harmless_to_repeat_or_has_a_rule() -> None:
     assert others == {call for call in REPEATS if not call.startswith(("RocketMQ.", "Remoting."))}
 
 
-@pytest.mark.parametrize("error", Error)
+@for_each(Error)
 def test_no_error_invites_a_repeat_that_would_take_effect_again(error: Error) -> None:
     definite = Refused(error, retry_after_ms=500).amended(definite=True)
     for call, (repeat, _) in REPEATS.items():
