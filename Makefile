@@ -24,7 +24,8 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE soak long-tests \
-	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator soak-chaos
+	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
+	soak-chaos static-checks
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -52,6 +53,8 @@ INSTALL := PYTHONSAFEPATH= $(BIN)/pip install -qq --use-pep517 --constraint cons
 .venv/installed: pyproject.toml constraints.txt build/sources.txt | .venv/bin/pip
 	@echo "Installing TallyMQ and its development tools into .venv (once; a minute or two)"
 	@$(INSTALL) '.[dev]' --no-compile  # Compiled when used: most of the tools' files never are.
+	@for link in $(wildcard build/python312/lib/*/site-packages/tallymq.pth); do \
+		cp .venv/lib/*/site-packages/__editable__.tallymq-*.pth $$link; done
 	@touch $@
 
 # Without the development tools, which take most of the time.
@@ -71,7 +74,8 @@ setup: .venv/installed ## Make .venv with TallyMQ and the development tools
 mysqlclient: .venv/installed ## Add mysqlclient to .venv for its tests (needs a C compiler and libmariadb-dev)
 	@PYTHONSAFEPATH= $(BIN)/pip install -qq --constraint constraints.txt mysqlclient
 
-# The environment imports TallyMQ from the development install's links, so it never goes stale.
+# The environment imports TallyMQ from the development install's links. Their folder is named after the version, so
+# each install updates the path. Run this again after a change to the client's dependencies.
 python312: .venv/installed ## Create build/python312 for the tests that need Python 3.12 or newer (PYTHON312=path)
 	@$(PYTHON312) -m venv --clear --without-pip build/python312
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.support.environments build/python312 --constraint constraints.txt \
@@ -195,7 +199,9 @@ imports: .venv/installed
 types: .venv/installed
 	@$(BIN)/mypy
 
-check: lint imports types verify-stubs test ## Format, lint, import contracts, types, stubs fresh, tests
+static-checks: lint imports types verify-stubs
+
+check: static-checks test ## Format, lint, import contracts, types, stubs fresh, tests
 
 # Generated code needs a runtime at least as new as its generator, so the stubs come from the protoc that matches the
 # client's lower bounds of protobuf and grpcio. It lives outside .venv because it pins protobuf below 5.
