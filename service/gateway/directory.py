@@ -112,9 +112,13 @@ class GatewayDirectory:
         """Return False: a node that accepts a link serves forwarded calls."""
         return False
 
-    def learn(self, route: Route) -> None:
-        """Cache the leaders, the topics and the time of a route."""
-        self.leaders = {each.shard: each.leader for each in route.shards}
+    def learn(self, route: Route, node: str = "") -> None:
+        """Cache the leaders, the topics and the time of a route. `node` is its sender, if that is known."""
+        leaders = {each.shard: each.leader for each in route.shards}
+        if not leaders.get(METADATA_SHARD):
+            # The sender may be cut off from a healthy majority, so its "no leader" counts only against itself.
+            leaders |= {shard: last for shard, last in self.leaders.items() if last != node and not leaders.get(shard)}
+        self.leaders = leaders
         self._epoch = max(self._epoch, route.epoch)
         self._clock_offset_ms = route.time_ms - time.monotonic() * 1_000
         self._topics.update({topic.name: topic for topic in route.topics})
@@ -147,7 +151,7 @@ class GatewayDirectory:
         update: RouteUpdate = await self._rpc.call(node, METHOD, POLL, versions, self.is_fresh)
         self._polled_s = time.monotonic()
         self.on_revocations(update.revocations)
-        self.learn(update.route)
+        self.learn(update.route, node)
         for name in update.stale_topics:
             self.forget(name)
         nodes = {each.node: each.client_address for each in update.route.nodes}
