@@ -33,6 +33,8 @@ class Answer(asyncio.Future[Result]):
         It is deferred because the message that deposes a leader must be fully processed before the new leader is known.
         """
         super().set_exception(exception)
+        # A failed proposal is an ordinary outcome, which asyncio must not log if its proposer no longer waits.
+        self.exception()
         if self.at_once is not None:
             self.get_loop().call_soon(self.at_once, self)
 
@@ -47,8 +49,8 @@ async def outcome_of(proposal: asyncio.Future[Result]) -> Result:
     def wake(done: asyncio.Future[Result]) -> None:
         if not waiter.cancelled():
             waiter.set_result(None)
-        elif not done.cancelled():
-            # Retrieve the exception so that asyncio does not log it as unhandled.
+        if not isinstance(done, Answer) and not done.cancelled():
+            # The caller may be cancelled before it resumes, and asyncio would then log the exception as unhandled.
             done.exception()
 
     if isinstance(proposal, Answer):

@@ -68,6 +68,25 @@ async def test_a_proposal_continues_if_its_waiter_is_cancelled(kind: type[asynci
     assert not forgotten
 
 
+@pytest.mark.parametrize(("kind", "is_awaited"), [(Answer, False), (Answer, True), (asyncio.Future, True)])
+async def test_a_failed_proposal_is_not_logged_if_its_proposer_leaves_before_it_resumes(
+    kind: type[asyncio.Future[Any]], is_awaited: bool
+) -> None:
+    """A lost leadership both fails the proposals and cancels the loops that wait for them."""
+    forgotten: list[object] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: forgotten.append(context))
+    proposal = kind()
+    waiting = asyncio.ensure_future(outcome_of(proposal) if is_awaited else asyncio.Event().wait())
+    await asyncio.sleep(0)
+    proposal.set_exception(OutcomeUnknown("the leader is gone"))
+    await asyncio.sleep(0)
+    waiting.cancel()
+    await asyncio.wait({waiting})
+    del proposal, waiting
+    gc.collect()
+    assert not forgotten
+
+
 @pytest.mark.parametrize("cancelled", [1, 2])
 async def test_a_failed_first_message_without_a_waiter_is_not_logged(cancelled: int) -> None:
     """The waiter is cancelled when the node drains, and again when its client disconnects."""
