@@ -80,8 +80,9 @@ def for_ending(error: Refused | Violation, *, is_connected: bool) -> Reason:
     """Return the code for DISCONNECT or, before the client `is_connected`, for CONNACK."""
     if isinstance(error, Violation):
         return error.reason
-    if is_connected and error.name in _ENDINGS:
-        return _ENDINGS[error.name]
+    if error.name in _ENDINGS:
+        # CONNACK has neither code. An attempt that the client gave up in an outage may be what took the session over.
+        return _ENDINGS[error.name] if is_connected else Reason.SERVER_UNAVAILABLE
     if error.row.retryable and error.name not in _BY_ERROR:
         return Reason.SERVER_BUSY if is_connected else Reason.SERVER_UNAVAILABLE
     return for_publish(error)

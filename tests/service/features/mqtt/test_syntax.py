@@ -2,10 +2,10 @@
 
 import pytest
 
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.features.mqtt.front.messages import properties_of
 from tallymq.service.features.mqtt.front.packets import Decoder
-from tallymq.service.features.mqtt.front.reasons import Reason, Violation
+from tallymq.service.features.mqtt.front.reasons import Reason, Violation, for_ending
 from tallymq.service.features.mqtt.front.wire import Property
 from tallymq.service.features.mqtt.names import fixed_prefix, name_of, parse_filter, tree_of
 from tests.service.features.mqtt.raw import connect_packet, publish_packet, subscribe_packet
@@ -72,3 +72,8 @@ def test_any_key_yields_a_name_within_its_topic():
 def test_invalid_headers_of_other_protocols_do_not_become_properties():
     names = ("response-topic", "correlation-data", "payload-format", "user-properties")
     assert properties_of({f"mqtt-{name}": "#é" for name in names} | {"a": "b"}) == [(Property.USER, ("a", "b"))]
+
+
+@pytest.mark.parametrize("error", [Error.SESSION_TAKEN_OVER, Error.SHUTTING_DOWN, Error.OUTCOME_UNKNOWN])
+def test_a_connect_that_is_worth_repeating_is_answered_with_server_unavailable(error):
+    assert for_ending(Refused(error), is_connected=False) is Reason.SERVER_UNAVAILABLE
