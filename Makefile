@@ -25,7 +25,7 @@ export PYTHONDONTWRITEBYTECODE :=
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
-	soak-chaos static-checks
+	soak-chaos soak-product static-checks
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -139,11 +139,11 @@ long-faults: .venv/installed
 long-simulator:
 	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0'
 
-soak: .venv/installed ## What CI only samples, about an hour (PARTS="tests faults mutants fuzz simulator chaos")
+soak: .venv/installed ## What CI only samples, about an hour (PARTS="tests faults mutants fuzz simulator chaos product")
 ifdef ARGS
 	@$(PYTEST) -m soak -rA $(ARGS)
 else
-	@$(call run_parts,soak,$(or $(PARTS),tests faults mutants fuzz simulator chaos))
+	@$(call run_parts,soak,$(or $(PARTS),tests faults mutants fuzz simulator chaos product))
 endif
 
 soak-tests: .venv/installed
@@ -163,6 +163,10 @@ soak-simulator:
 soak-chaos:
 	@$(MAKE) --no-print-directory chaos MINUTES=$(or $(MINUTES),6)
 
+# 13 faults are one of each kind.
+soak-product:
+	@$(MAKE) --no-print-directory chaos PROFILE=product MINUTES=$(or $(MINUTES),5) ARGS='--faults 13'
+
 # SEED=n replays one run exactly; MINUTES=m runs many seeds, one process per core. JUDGE=n also checks every n-th
 # history for linearizability.
 simulate: .venv/installed ## The cluster under virtual time (SEED=n or MINUTES=m); traces go to build/simulator/
@@ -170,9 +174,9 @@ simulate: .venv/installed ## The cluster under virtual time (SEED=n or MINUTES=m
 		$(if $(SEED),--seed $(SEED),--minutes $(or $(MINUTES),1)) $(if $(JUDGE),--judge $(JUDGE)) $(ARGS)
 
 # NEMESIS=kill,half or all; NODES=3 or 5; ARGS="--seed 7 --rate 300". Results in build/chaos.
-chaos: .venv/installed ## Real nodes under real faults, as root (MINUTES=10 NEMESIS=all NODES=3)
+chaos: .venv/installed ## Real nodes under real faults, as root (MINUTES=10 NEMESIS=all; PROFILE=product: every feature)
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.cluster.chaos --minutes $(or $(MINUTES),10) \
-		--nemesis $(or $(NEMESIS),all) --nodes $(or $(NODES),3) $(ARGS)
+		--profile $(or $(PROFILE),engine) --nemesis $(or $(NEMESIS),all) --nodes $(or $(NODES),3) $(ARGS)
 
 # ARGS=--judge only judges and plots the samples of the last run, also of an interrupted one. Results in build/endurance.
 endurance: .venv/installed ## Steady load on real nodes; fails unless their resources level off (MINUTES=60)

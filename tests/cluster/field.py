@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from tests.support.filesystem import LoopFileSystem, cut_power_together
@@ -42,13 +42,22 @@ class Field:
     """A cluster of three or five machines. `control` is "", or "no-sync" or "lying-sync" to disable syncs."""
 
     def __init__(
-        self, folder: Path, node_count: int, image_bytes: int, control: str = "", clocks: bool = False
+        self,
+        folder: Path,
+        node_count: int,
+        image_bytes: int,
+        control: str = "",
+        clocks: bool = False,
+        settings: Mapping[str, object] | None = None,
     ) -> None:
         self.folder = folder
         self.network = Network()
         names = [f"node-{number}" for number in range(1, node_count + 1)]
         hosts = [self.network.add(name) for name in names]
-        self.cluster = Cluster.create(folder / "cluster", node_count, SETTINGS, hosts=hosts, operator=OPERATOR)
+        settings = {**SETTINGS, **(settings or {})}
+        self.cluster = Cluster.create(folder / "cluster", node_count, settings, hosts=hosts, operator=OPERATOR)
+        self.others: dict[str, Node] = {}
+        """Servers without a disk of the field, such as a gateway."""
         self.certificates = Certificates(folder / "cluster" / "certs", OPERATOR)
         self.volumes: dict[str, LoopFileSystem] = {}
         self.clocks: dict[str, Path] = {}
@@ -83,11 +92,20 @@ class Field:
     def __exit__(self, *_: object) -> None:
         for tracer in self._slowed.values():
             tracer.kill()
-        for node in self.nodes:
-            if node.is_running:
-                node.kill()
+        self.kill_all()
         for node in self.nodes:
             self.volumes[node.name].unmount()
+
+    def kill_all(self) -> None:
+        """Kill the servers that run."""
+        for server in self.servers:
+            if server.is_running:
+                server.kill()
+
+    @property
+    def servers(self) -> list[Node]:
+        """All nodes and other servers."""
+        return [*self.nodes, *self.others.values()]
 
     @property
     def addresses(self) -> str:
@@ -201,7 +219,7 @@ class Field:
         self._slowed.clear()
 
     def wait_whole(self, timeout_s: float = READY_S) -> dict[int, str]:
-        """Waits until all nodes are ready and each shard has a leader; returns the leaders."""
-        for node in self.nodes:
-            node.wait_ready(timeout_s)
+        """Waits until all servers are ready and each shard has a leader; returns the leaders."""
+        for server in self.servers:
+            server.wait_ready(timeout_s)
         return self.cluster.wait_leaders(timeout_s)

@@ -15,6 +15,7 @@ from tests.cluster.nemesis import (
 )
 from tests.cluster.nemesis_members import Member
 from tests.cluster.nemesis_network import Bridge, Half, Loss, OneWay, Ring, SlowLink
+from tests.cluster.nemesis_servers import CutOffGateway, KillGateway, KillSecondSite, PauseGateway
 
 ALL: tuple[type[Nemesis], ...] = (
     Kill,
@@ -36,8 +37,14 @@ ALL: tuple[type[Nemesis], ...] = (
     Member,
 )
 NEMESES: dict[str, type[Nemesis]] = {kind.name: kind for kind in ALL}
+PRODUCT: tuple[type[Nemesis], ...] = (
+    *(Kill, KillAll, Pause, PowerCut, PowerCutAll, Half, OneWay, Bridge, FullDisk),
+    *(KillGateway, PauseGateway, CutOffGateway, KillSecondSite),
+)
+PROFILES = {"engine": ALL, "product": PRODUCT}
 
 
-def chosen(names: str) -> list[type[Nemesis]]:
-    """Return the nemeses in a comma-separated list, or all of them for "all". Raises KeyError."""
-    return list(ALL) if names == "all" else [NEMESES[name] for name in names.split(",")]
+def chosen(names: str, profile: str) -> list[type[Nemesis]]:
+    """Return the nemeses of a profile in a comma-separated list, or all of them for "all". Raises KeyError."""
+    kinds = {kind.name: kind for kind in PROFILES[profile]}
+    return list(kinds.values()) if names == "all" else [kinds[name] for name in names.split(",")]

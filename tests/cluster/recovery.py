@@ -46,9 +46,12 @@ def recoveries(faults: Sequence[Fault], events: Iterable[History]) -> list[Fault
     for event in events:
         if isinstance(event, Publish | Prepare) and event.outcome is Outcome.OK:
             written[event.messages[0].queue].append((event.ended_us, event.began_us))
-    for spans in written.values():
-        spans.sort()
-    queues = list(written.values())
+    return measured(faults, written.values())
+
+
+def measured(faults: Sequence[Fault], written: Iterable[Spans]) -> list[Fault]:
+    """Return the faults with their effect on the acknowledged writes of each queue or topic."""
+    queues = [sorted(spans) for spans in written]
     untils_us = [following.began_us for following in faults[1:]] + [faults[-1].healed_us + SETTLED_US] if faults else []
     return [_measured(fault, until_us, queues) for fault, until_us in zip(faults, untils_us, strict=True)]
 

@@ -6,10 +6,12 @@ CI runs one seeded sample of faults. `make soak` runs the other tests, which dra
 
 import os
 import re
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.cluster.field import KINDS
@@ -17,6 +19,7 @@ from tests.cluster.load import ROOT
 from tests.cluster.nemeses import NEMESES
 from tests.conftest import SAMPLE_SEED
 from tests.support.filesystem import BALLAST, LoopFileSystem, cut_power_together
+from tests.support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.long,
@@ -92,6 +95,26 @@ def test_disks_that_ignore_syncs_are_detected(tmp_path: Path, control: str) -> N
     code, said = chaos(tmp_path, "--control", control, "--minutes", "0.1", "--nemesis", "power-all")
     assert code == 1
     assert MISSED.search(said), "it failed, but not because anything was missing"
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
+def test_an_interrupted_run_leaves_no_process_and_no_disk_in_use(tmp_path: Path, ending: int) -> None:
+    def is_a_disk_in_use() -> bool:
+        devices = subprocess.run(["losetup", "--list"], capture_output=True, text=True, check=True)
+        return str(tmp_path) in devices.stdout
+
+    command = [sys.executable, "-m", "tests.cluster.chaos", "--out", str(tmp_path)]
+    with psutil.Popen(command, env={**os.environ, "PYTHONPATH": str(ROOT)}, stdin=subprocess.DEVNULL) as run:
+        try:
+            wait_for("the nodes", lambda: list(tmp_path.glob("*/cluster/node-3/log.txt")), RUN_S)
+            assert is_a_disk_in_use()
+            started = run.children(recursive=True)
+        finally:
+            run.send_signal(ending)
+    wait_for("the processes to end", lambda: not any(each.is_running() for each in started))
+    wait_for("the loop devices to be released", lambda: not is_a_disk_in_use())
+    assert ending == signal.SIGKILL or not list(tmp_path.glob("*/*.img"))
 
 
 @pytest.mark.parametrize("kind", KINDS)

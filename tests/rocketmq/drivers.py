@@ -16,7 +16,7 @@ from functools import cache
 from pathlib import Path
 
 from tests.support.programs import program_path
-from tests.support.toolchains import QUICK_JVM, ROOT, compile_maven, exclusive, install_npm, run
+from tests.support.toolchains import QUICK_JVM, ROOT, class_path, compile_maven, exclusive, install_npm, run
 
 HERE = Path(__file__).parent
 SECONDS = 90
@@ -29,18 +29,13 @@ class ClientError(Exception):
 
 
 @cache
-def command_of(language: str) -> list[str]:
+def command_of(language: str, is_built: bool = False) -> list[str]:
+    """Build a program and return its command. `is_built` spares a Java remoting client Maven, which needs a network."""
     if language == "java":
         return [program_path("java"), *QUICK_JVM, "-cp", compile_maven(HERE / "java"), "Driver"]
     if language in REMOTING:
-        classes = compile_maven(HERE / "remoting" / language)
-        # A client that finds its queue locked or moved tries again at its next rebalancing, by default after 20 s.
-        options = (
-            "-Xmx128m",
-            "-Dcom.rocketmq.remoting.client.connect.timeout=30000",
-            "-Drocketmq.client.rebalance.waitInterval=1000",
-            "-Drocketmq.client.rebalance.lockInterval=2000",
-        )
+        classes = (class_path if is_built else compile_maven)(HERE / "remoting" / language)
+        options = ("-Xmx128m", "-Dcom.rocketmq.remoting.client.connect.timeout=30000")
         return [program_path("java"), *QUICK_JVM, *options, "-cp", classes, "Driver"]
     if language == "go":
         program = ROOT / "build" / "rocketmq-go-driver"
@@ -54,9 +49,13 @@ def command_of(language: str) -> list[str]:
 
 
 class Driver:
-    """One process. `configuration` has endpoints, and may have tls, namespace, key_id and secret."""
+    """One process. `configuration` has endpoints, and may have tls, namespace, key_id and secret.
 
-    def __init__(self, language: str, home: Path, **configuration) -> None:
+    The Python client also takes `ca`, the authority that it trusts, and `timeout_s`. The Java remoting clients take
+    `interval_ms` and `commit_interval_ms`.
+    """
+
+    def __init__(self, language: str, home: Path, is_built: bool = False, **configuration) -> None:
         configuration = {"tls": False, "namespace": "", "key_id": "", "secret": "", **configuration}
         self._lines = {kind: queue.Queue() for kind in ("reply", "checked", "pushed")}
         self._errors = home / "stderr.txt"
@@ -64,7 +63,7 @@ class Driver:
         environment = {**os.environ, "HOME": str(home), "JAVA_TOOL_OPTIONS": f"-Duser.home={home}"}
         with self._errors.open("ab") as errors:
             self._process = subprocess.Popen(
-                [*command_of(language), json.dumps(configuration)],
+                [*command_of(language, is_built), json.dumps(configuration)],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
@@ -98,6 +97,10 @@ class Driver:
         """Return the messages that were checked or pushed since the last look."""
         # A reply follows everything that was printed before it.
         self("flush")
+        return self.arrived(event)
+
+    def arrived(self, event: str) -> list[dict]:
+        """Like `printed`, but without waiting for what is on its way, so it is safe beside another thread's command."""
         return [self._lines[event].get()[event] for _ in range(self._lines[event].qsize())]
 
     def kill(self) -> None:

@@ -1,6 +1,7 @@
 """The official Python client, driven by JSON lines; see drivers.py."""
 
 import json
+import os
 import sys
 import threading
 
@@ -53,9 +54,11 @@ class Listener(rocketmq.MessageListener):
 
 
 class Operations:
-    def __init__(self, endpoints, tls, namespace, key_id, secret):
+    def __init__(self, endpoints, tls, namespace, key_id, secret, ca="", timeout_s=30):
+        if ca:
+            os.environ["GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"] = ca
         credentials = rocketmq.Credentials(key_id, secret)
-        self._configuration = rocketmq.ClientConfiguration(endpoints, credentials, namespace, request_timeout=30)
+        self._configuration = rocketmq.ClientConfiguration(endpoints, credentials, namespace, request_timeout=timeout_s)
         self._tls = tls
         self._consumers, self._received, self._transactions = {}, {}, {}
 

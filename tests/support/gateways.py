@@ -10,14 +10,18 @@ from tests.support.secure import Certificates
 
 
 def create_gateway(
-    cluster: Cluster, name: str = "gateway-1", settings: Mapping[str, object] | None = None, servers: str = ""
+    cluster: Cluster,
+    name: str = "gateway-1",
+    settings: Mapping[str, object] | None = None,
+    servers: str = "",
+    host: str = "127.0.0.1",
 ) -> Node:
     """Configure a gateway of `cluster` without starting it. `servers` defaults to the addresses of all nodes.
 
     It gets a certificate if the nodes have theirs, and the same rules for clients. A setting of None is left out.
     """
     root, first = cluster.nodes[0].folder.parent, cluster.nodes[0]
-    gateway = Node(name, root / name, certificates=first.certificates, spreads_queues=False)
+    gateway = Node(name, root / name, host=host, certificates=first.certificates, spreads_queues=False)
     gateway.folder.mkdir()
     values: dict[str, object] = {
         "gateway": True,

@@ -1,4 +1,4 @@
-"""An HTTP server on loopback that records the requests of webhooks."""
+"""An HTTP server, by default on loopback, that records the requests of webhooks."""
 
 import base64
 import inspect
@@ -44,15 +44,15 @@ class Request:
 class Receiver:
     """`answer` returns a status or a response, and may be async. The port is reserved even while it does not listen."""
 
-    def __init__(self, *, tls=None, listens=True):
+    def __init__(self, *, tls=None, listens=True, host="127.0.0.1"):
         self.requests = []
         self.answer = lambda _: 204
         self.in_flight = self.in_flight_max = 0
         self._tls, self._listens = tls, listens
         self._socket = socket.socket()
-        self._socket.bind(("127.0.0.1", 0))
+        self._socket.bind((host, 0))
         self.port = self._socket.getsockname()[1]
-        self.address = f"127.0.0.1:{self.port}"
+        self.address = f"{host}:{self.port}"
         self.url = f"{'https' if tls else 'http'}://{self.address}/hook?token=canary"
         server = web.Server(self._handle, handler_cancellation=True, access_log=None)
         self._runner = web.ServerRunner(server, shutdown_timeout=0.01)

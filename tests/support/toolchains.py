@@ -15,8 +15,8 @@ ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
 BUILD_S = 600
 """The first build on a machine downloads and compiles the dependencies."""
-QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
-"""Halves the CPU time of a short run."""
+QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData")
+"""Halves the CPU time of a short run, and leaves no file behind when it is killed."""
 
 
 def run(folder: Path, program: str, *arguments: str, **environment: str) -> str:
@@ -74,6 +74,11 @@ def compile_maven(project: Path) -> str:
     """Compile a Maven project that copies its dependencies, and return its class path."""
     with exclusive("java"):
         run(project, "mvn", "--batch-mode", "--quiet", "compile", MAVEN_OPTS=" ".join(QUICK_JVM))
+    return class_path(project)
+
+
+def class_path(project: Path) -> str:
+    """Return the class path of a compiled Maven project."""
     return f"{project}/target/classes:{project}/target/dependency/*"
 
 

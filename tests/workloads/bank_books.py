@@ -124,6 +124,10 @@ class Books:
         """Return the amount of each completed transfer, by number."""
         return dict(self._numbers("SELECT number, amount FROM transfer WHERE made = 1"))
 
+    def decisions(self) -> list[tuple[int, int]]:
+        """Return the number of each transfer, with 1 if it was made and 0 if it was declined."""
+        return self._numbers("SELECT number, made FROM transfer")
+
     def receipts(self) -> list[tuple[int, int]]:
         """Return the transfer number and amount of each credit."""
         return self._numbers("SELECT number, amount FROM receipt")

@@ -2,6 +2,7 @@
 
 Run `python -m tests.workloads.bank_clerk CLUSTER TOPIC KIND WHERE`. It runs until stdin is closed.
 BANK_GROUP_COMMIT sets `group_commit=`. With BANK_SAGAS, it also replies to sagas and undoes their credits.
+BANK_MODE is the mode of those replies, and BANK_CERTIFICATES, as FOLDER/NAME, turns TLS on.
 """
 
 import logging
@@ -10,6 +11,7 @@ import sys
 from typing import Any
 
 from tallymq import Decline, Message, Retry, Tally
+from tests.support.secure import parse
 from tests.workloads.bank_books import Books, execute, query
 
 
@@ -35,13 +37,15 @@ def main() -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(name)s %(message)s")
     group_commit = int(os.environ.get("BANK_GROUP_COMMIT", "0"))
     connect, group, has_sagas = Books(kind, where).connect, f"clerk-{kind}", "BANK_SAGAS" in os.environ
-    with Tally(url, inbox=connect, **({"group": group, "checker": connect} if has_sagas else {})) as tally:
+    known = parse(os.environ.get("BANK_CERTIFICATES", ""))
+    replying = {"group": group, "checker": connect, "mode": os.environ.get("BANK_MODE", "half")} if has_sagas else {}
+    with Tally(url, inbox=connect, tls=known and known.tls, **replying) as tally:
         # Allow enough attempts to outlast a database outage.
         options = {"group": group, "lease_s": 10, "retry": Retry(1000, "100ms..2s"), "group_commit": group_commit}
         tally.consumer(topic, **options)(credit)
         if has_sagas:
             tally.consumer(f"{topic}.undo", **options)(undo)
-        tally.start()
+        tally.start(timeout_s=60.0)
         sys.stdin.read()
 
 

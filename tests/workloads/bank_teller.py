@@ -3,6 +3,7 @@
 Run `python -m tests.workloads.bank_teller CLUSTER TOPIC KIND WHERE WORKERS`. Each line of stdin is a number up to which
 it processes transfers. It runs until stdin is closed. BANK_MODE is the client's mode, or "relay" for a teller that has
 no client and inserts its messages into tallymq_messages. With BANK_SAGAS, some transfers are sagas with a refund.
+BANK_CERTIFICATES, as FOLDER/NAME, turns TLS on.
 """
 
 import json
@@ -14,6 +15,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from tallymq import Retry, Saga, SagaResult, Step, Tally
+from tests.support.secure import parse
 from tests.workloads.bank_books import SAGA_EVERY, Books, execute, move
 from tests.workloads.numbered import Numbered
 
@@ -98,7 +100,9 @@ def main() -> None:
     if mode == "relay":
         transfers.serve(lambda bank, number: see_to(PlainSql, bank, topic, number), int(workers), done)
         return
-    with Tally(url, group=f"teller-{kind}", checker=books.connect, timeout_s=10.0, mode=mode) as tally:
+    known = parse(os.environ.get("BANK_CERTIFICATES", ""))
+    options = {"checker": books.connect, "timeout_s": 10.0, "mode": mode, "tls": known and known.tls}
+    with Tally(url, group=f"teller-{kind}", **options) as tally:
         saga = declare_saga(tally, topic) if "BANK_SAGAS" in os.environ else None
         # Starting the consumer of the replies must outlast an election.
         tally.start(timeout_s=60.0)

@@ -2,8 +2,6 @@
 
 from collections import Counter
 
-import grpc
-
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.support.nodes import Cluster
 
@@ -20,7 +18,7 @@ def decided(cluster: Cluster, *, in_doubt: bool = False) -> Counter[str]:
     """Count transactions by state and by who decided them. With `in_doubt`, count only the undecided ones."""
     seen: dict[bytes, str] = {}
     for node in cluster.nodes:
-        with grpc.insecure_channel(node.client_address) as channel:
+        with node.channel() as channel:
             admin = admin_pb2_grpc.AdminStub(channel)
             after = b""
             while True:

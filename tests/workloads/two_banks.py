@@ -116,13 +116,14 @@ class Watch(threading.Thread):
     def __init__(self, first: Books, second: Books) -> None:
         super().__init__(daemon=True)
         self.looks = 0
+        self.pause_s = LOOK_PAUSE_S
         self.wrong: list[str] = []
         self._banks = first, second
         self._ended = threading.Event()
 
     def run(self) -> None:
         """Audit until `end` is called."""
-        while not self._ended.wait(LOOK_PAUSE_S):
+        while not self._ended.wait(self.pause_s):
             try:
                 self.look()
             except ERRORS:
@@ -264,7 +265,8 @@ class Run:
         return in_flight == 0 and not any(bank.open_sagas for bank in totals)
 
     def _stored(self, topic: str) -> int:
-        with Tally(self.cluster.url) as tally:
+        certificates = self.cluster.nodes[0].certificates
+        with Tally(self.cluster.url, tls=certificates and certificates.tls) as tally:
             return tally.admin.describe_topic(topic).messages
 
     def outcome(self, settled_s: float) -> Outcome:

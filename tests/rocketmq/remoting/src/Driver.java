@@ -22,6 +22,9 @@ public class Driver {
   static class Configuration {
     String endpoints, namespace, key_id, secret;
     boolean tls;
+    /** How often clients poll routes, send heartbeats and rebalance. */
+    int interval_ms = 1_000;
+    int commit_interval_ms = 200;
   }
 
   /** A command. Each operation reads the fields that it needs. */
@@ -42,6 +45,9 @@ public class Driver {
   public static void main(String[] arguments) throws Exception {
     configuration = GSON.fromJson(arguments[0], Configuration.class);
     System.setProperty("tls.enable", "" + configuration.tls);
+    // A client that finds its queue locked or moved tries again at its next rebalancing, by default after 20 s.
+    System.setProperty("rocketmq.client.rebalance.waitInterval", "" + configuration.interval_ms);
+    System.setProperty("rocketmq.client.rebalance.lockInterval", "" + 2 * configuration.interval_ms);
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     for (String line; (line = input.readLine()) != null; ) {
       try {
@@ -87,9 +93,9 @@ public class Driver {
     client.setInstanceName(command.name + ProcessHandle.current().pid() + "-" + instances++);
     client.setUseTLS(configuration.tls);
     client.setMqClientApiTimeout(30_000);
-    client.setPollNameServerInterval(1_000);
-    client.setHeartbeatBrokerInterval(1_000);
-    client.setPersistConsumerOffsetInterval(200);
+    client.setPollNameServerInterval(configuration.interval_ms);
+    client.setHeartbeatBrokerInterval(configuration.interval_ms);
+    client.setPersistConsumerOffsetInterval(configuration.commit_interval_ms);
     if (!configuration.namespace.isEmpty()) {
       client.setNamespace(configuration.namespace);
     }

@@ -1,0 +1,1 @@
+"""The workloads of the chaos run with everything on: one file for each, behind the interface of `workload.py`."""
