@@ -60,7 +60,11 @@ def run(folder: Path, seconds: float) -> bool:
         site = start_cluster(cluster, work)
         with (work / "client.txt").open("w") as log:
             command = [*OWN_SESSION, sys.executable, "-m", "tests.endurance.client_program"]
-            client = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, text=True)
+            # With a heap for every few threads, glibc takes long to reach the peak of each.
+            environment = os.environ | {"MALLOC_ARENA_MAX": "1"}
+            client = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=log, stderr=log, text=True, env=environment
+            )
         with client:
             print(json.dumps(site._asdict()), file=client.stdin, flush=True)
             wait_for("the load", lambda: (work / COUNTS_FILE).exists() or client.poll() is not None, START_S)

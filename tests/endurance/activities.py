@@ -3,6 +3,7 @@
 import itertools
 import json
 import logging
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -66,11 +67,13 @@ class Activities:
         threading.Thread(target=repeat, daemon=True).start()
 
     def start_reporting(self) -> None:
-        """Keep the counts in a file, which the sampler reads."""
+        """Keep the counts and the number of Python's allocations in a file, as a part of a sample."""
 
         def report() -> None:
             while True:
-                self._path.with_suffix(".new").write_text(json.dumps(self._counts))
+                found = {f"done: {name}/SDK": count for name, count in self._counts.items()}
+                found["objects: SDK/SDK"] = sys.getallocatedblocks()
+                self._path.with_suffix(".new").write_text(json.dumps(found))
                 self._path.with_suffix(".new").replace(self._path)
                 time.sleep(1)
 

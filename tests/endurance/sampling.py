@@ -28,7 +28,7 @@ _KINDS = {
 def sample(nodes: list[Node], client_pid: int, folder: Path) -> dict[str, float]:
     """Return one sample. It lacks a node's keys or files if RocksDB replaced a file meanwhile."""
     found = _process("SDK", client_pid) | _tables(folder)
-    found |= {f"done: {name}/SDK": count for name, count in json.loads((folder / COUNTS_FILE).read_text()).items()}
+    found |= json.loads((folder / COUNTS_FILE).read_text())
     for node in nodes:
         found |= _process(node.name, node.process.pid)
         with contextlib.suppress(FileNotFoundError, shutil.Error):

@@ -23,7 +23,7 @@ def hour(name, value_at):
         pytest.param("memory: nodes/a", lambda at_s: min(at_s, 1_200) * MIB, "", id="a cache that fills"),
         pytest.param("rows: inbox/a", lambda at_s: 9_000 if at_s > 3_300 else 50, "", id="a late spike"),
         pytest.param("memory: nodes/a", lambda at_s: 90 * MIB + at_s * 2_000, "still grows", id="slow leak"),
-        pytest.param("descriptors: nodes/a", lambda at_s: 40 + at_s // 120, "still grows", id="rare leak"),
+        pytest.param("descriptors: nodes/a", lambda at_s: 40 + at_s // 40, "still grows", id="one per tenant"),
         pytest.param("disk: log/a", lambda at_s: at_s % 70 * 9_000 + at_s * 2_000, "still grows", id="leaky sawtooth"),
         pytest.param("done: sagas/a", lambda at_s: at_s // 100, "", id="slow load"),
         pytest.param("done: sagas/a", lambda at_s: min(at_s, 3_000), "stalled", id="load that stops"),

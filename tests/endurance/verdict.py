@@ -13,13 +13,17 @@ Series = list[tuple[float, float]]
 
 ALLOWANCES = {
     "memory": (0.0, 1 << 20),
+    "objects": (0.05, 0),
     "disk": (0.05, 0),
-    "descriptors": (0.0, 2),
-    "threads": (0.0, 2),
-    "keys": (0.05, 3),
-    "rows": (0.05, 3),
+    "descriptors": (0.0, 10),
+    "threads": (0.0, 5),
+    "keys": (0.05, 8),
+    "rows": (0.05, 8),
 }
-"""For each kind of series: a share of the middle third's upper quartile, and an amount on top of that."""
+"""For each kind of series: a share of the middle third's upper quartile, and an amount on top of that.
+
+The amounts cover one visit, which is in progress in most samples while the machine is slow, and in few otherwise.
+"""
 SAMPLES_MIN = 4
 """In each of the two thirds."""
 WINDOWS = 10

@@ -85,9 +85,11 @@ async def test_groups_from_before_and_after_the_removal_of_a_tombstone_are_the_s
     await forget(instant)
     # The leader of shard 1 still sees the tombstone, and so does the next leader of shard 2.
     await shards[1].propose(replace(default_group(GROUP), deletion=deletion))
+    shards[2]._apply(default_group(GROUP), ())
+    shards[2]._apply(DropGroup(GROUP, deletion, 9), ())
+    assert lookup.group(shards[2].view, GROUP) is not None
     await instant.admin.PutGroup(admin_pb2.PutGroupRequest(name=GROUP, settings={"attempts_max": 2}))
     await until(lambda: len({lookup.group(shard.view, GROUP) for shard in shards.values()}) == 1)
-    await shards[2].propose(DropGroup(GROUP, deletion, 9))
     assert [lookup.group(shard.view, GROUP).attempts_max for shard in shards.values()] == [2] * len(shards)
     assert await shards[1].propose(ResetQueue(GROUP, 0, "none", 1, 0, 0, 1, False, 9)) != Rejection.UNKNOWN_GROUP
 
