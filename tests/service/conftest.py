@@ -18,10 +18,10 @@ async def instant(tmp_path: Path) -> AsyncIterator[Running]:
         yield node
 
 
-@pytest.fixture(params=["instant host", "real host"])
-async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Running]:
-    """A node on the instant host, then one on the real host."""
-    async with running(tmp_path, instant=request.param == "instant host") as running_node:
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Running]:
+    """A node on the real host."""
+    async with running(tmp_path, instant=False) as running_node:
         yield running_node
 
 

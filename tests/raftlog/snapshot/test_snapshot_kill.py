@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.raftlog.node.processes import Process, processes
-from tests.raftlog.node.test_kill import NAMES, Load, check_nothing_lost, leader_of, make_queues
+from tests.raftlog.node.publishers import NAMES, Load, check_nothing_lost, leader_of, make_queues
 
 BYTES_PER_S = 150_000
 """A snapshot rate low enough to interrupt a transfer in the middle."""

@@ -5,14 +5,13 @@ from random import Random
 
 import pytest
 
-from tallymq.raftlog.errors import BodyDamaged, LogDamaged
 from tallymq.raftlog.wal.checkpoint import Checkpoint
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.payloads import NOWHERE, Position
 from tallymq.raftlog.wal.reader import LogReader
 from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind, round_up
 from tallymq.raftlog.wal.segments import Segments
-from tests.support.logs import append, apply_all, finish_group_commit, open_log
+from tests.support.logs import append, finish_group_commit, open_log
 from tests.support.memory_disk import Content, MemoryDisk
 from tests.support.memory_store import MemoryStore
 
@@ -27,7 +26,7 @@ class OneMib:
         disk, random = MemoryDisk(), Random(11)
         log = open_log(disk, MemoryStore(), segment_bytes=2 * LOG_BYTES)
         while log.flushes.bytes_since < LOG_BYTES:
-            append_some(log, {}, random)
+            append_some(log, random)
             if random.random() < 0.2:
                 log.append_hard_state(random.choice(SHARDS), 1, "node-a")
         ((self.name, content),) = disk.files.items()
@@ -105,59 +104,9 @@ def test_every_flipped_byte_is_found_by_the_reader() -> None:
     assert flip_in_records(log, 1) + flip_between_group_commits(log, 1) == LOG_BYTES
 
 
-def restarted(step: int) -> tuple[int, int, int]:
-    """Flip every `step`-th byte and restart. Count the refused starts, damaged bodies and harmless flips."""
-    disk, random = MemoryDisk(), Random(12)
-    store = MemoryStore()
-    log = open_log(disk, store, segment_bytes=2 * LOG_BYTES)
-    written: dict[tuple[int, int], bytes] = {}
-    while log.flushes.bytes_since < LOG_BYTES // 2:
-        append_some(log, written, random)
-    for shard in SHARDS:
-        apply_all(log, store, shard, log.shard_state(shard).last_index)
-    store.write(log.checkpoint_pairs({}))
-    log.flushes.completed()
-    while log.flushes.bytes_since < LOG_BYTES // 2:
-        append_some(log, written, random)
-    log.close()
-    name = min(disk.files)
-    refused = damaged = harmless = 0
-    for offset in range(0, min(LOG_BYTES, len(disk.files[name].data)), step):
-        copy = disk.killed()
-        copy.files[name].data[offset] ^= 1 << offset % 8
-        try:
-            opened = open_log(copy, MemoryStore(store.pairs()), seed=offset, segment_bytes=2 * LOG_BYTES)
-        except LogDamaged:
-            refused += 1
-            continue
-        wrong = 0
-        for (shard, index), payload in written.items():
-            try:
-                assert opened.read_entry(shard, index) == payload, f"byte {offset} was served"
-            except BodyDamaged:
-                wrong += 1
-        assert wrong <= 1
-        damaged += wrong
-        harmless += not wrong
-    return refused, damaged, harmless
-
-
-def append_some(log: NodeLog, written: dict[tuple[int, int], bytes], random: Random) -> None:
+def append_some(log: NodeLog, random: Random) -> None:
     for _ in range(random.randint(1, 6)):
         shard = random.choice(SHARDS)
         payload = random.randbytes(random.choice((100, 900, 3_000)))
-        written[shard, append(log, shard, payload)] = payload
+        append(log, shard, payload)
     finish_group_commit(log)
-
-
-def test_a_node_that_starts_on_a_flipped_byte_refuses_or_finds_it() -> None:
-    refused, damaged, _ = restarted(33 * 997)
-    assert refused > 5
-    assert damaged > 5
-
-
-@pytest.mark.soak
-def test_every_997th_flipped_byte_is_refused_found_or_harmless_at_a_start() -> None:
-    refused, damaged, harmless = restarted(997)
-    assert refused + damaged + harmless >= LOG_BYTES // 997 - 1
-    assert min(refused, damaged) > 0

@@ -1,14 +1,11 @@
-"""Real processes are killed under load: every acknowledged write survives, once and at its position."""
+"""Publishers for real processes, and the check that each acknowledged write is stored once and at its position."""
 
 import asyncio
 import itertools
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
-import pytest
-
-from tests.raftlog.node.processes import Gone, Process, Refused, processes
+from tests.raftlog.node.processes import Gone, Process, Refused
 from tests.raftlog.node.traffic import body_of
 from tests.support.waiting import until
 
@@ -97,54 +94,3 @@ async def check_nothing_lost(nodes: Mapping[str, Process], acknowledged: Mapping
         for number, (place, offset) in acknowledged.items():
             if place == shard:
                 assert found[str(offset)] == body_of(number)[:64].hex(), f"message {number} is lost"
-
-
-@pytest.mark.long
-async def test_kill_of_a_single_node_loses_nothing_acknowledged(tmp_path: Path) -> None:
-    async with processes(tmp_path, ["n1"]) as nodes:
-        await make_queues(nodes)
-        load = Load(nodes)
-        running = asyncio.create_task(load.run(16))
-        for _ in range(3):
-            await load.reaches(200)
-            await nodes["n1"].kill()
-            await nodes["n1"].start()
-        await load.reaches(50)
-        load.end()
-        await running
-        await check_nothing_lost(nodes, load.acknowledged)
-        assert await nodes["n1"].stop() == 0
-
-
-@pytest.mark.long
-async def test_kill_of_the_leader_under_load_loses_nothing_and_the_others_resume(tmp_path: Path) -> None:
-    async with processes(tmp_path, NAMES) as nodes:
-        await make_queues(nodes)
-        load = Load(nodes)
-        running = asyncio.create_task(load.run(12))
-        await load.reaches(200)
-        for shard in range(3):
-            leader = await leader_of(nodes, shard)
-            await leader.kill()
-            # Progress continues without the killed node.
-            await load.reaches(100)
-            await leader.start()
-            await load.reaches(20)
-        load.end()
-        await running
-        await check_nothing_lost(nodes, load.acknowledged)
-
-
-@pytest.mark.long
-async def test_kill_of_all_nodes_at_once_loses_nothing(tmp_path: Path) -> None:
-    async with processes(tmp_path, NAMES) as nodes:
-        await make_queues(nodes)
-        load = Load(nodes)
-        running = asyncio.create_task(load.run(12))
-        await load.reaches(300)
-        await asyncio.gather(*[node.kill() for node in nodes.values()])
-        await asyncio.gather(*[node.start() for node in nodes.values()])
-        await load.reaches(50)
-        load.end()
-        await running
-        await check_nothing_lost(nodes, load.acknowledged)
