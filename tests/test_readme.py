@@ -67,6 +67,7 @@ def cluster(tmp_path_factory):
         yield made
 
 
+@pytest.mark.long
 def test_the_transfer_runs_as_pasted(cluster, tmp_path):
     terminal = Terminal("README.md", cluster, tmp_path)
     _make, commands = terminal.blocks("sh")

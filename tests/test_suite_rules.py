@@ -135,21 +135,25 @@ def test_a_test_left_out_by_other_means_than_a_mark_fails_every_run(tmp_path: Pa
         assert re.search(told, ran.stdout), OTHER_MEANS[number]
 
 
+@pytest.mark.long
 def test_a_mark_leaves_a_test_out_where_its_program_is_missing(tmp_path: Path) -> None:
     ran = run(tmp_path, "", WANTS_WHAT_IS_MISSING, path=str(tmp_path))
     assert (ran.returncode, "1 skipped" in ran.stdout) == (0, True), ran.stdout
 
 
+@pytest.mark.long
 def test_in_ci_a_missing_program_fails_the_run(tmp_path: Path) -> None:
     ran = run(tmp_path, "1", WANTS_WHAT_IS_MISSING, path=str(tmp_path))
     assert (ran.returncode, "this run allows no skips: " in ran.stdout) == (1, True), ran.stdout
 
 
+@pytest.mark.long
 def test_a_mark_of_no_known_need_fails_the_run(tmp_path: Path) -> None:
     ran = run(tmp_path, "", WANTS_WHAT_IS_MISSING.replace("needs_eatmydata", "needs_nothing"))
     assert ran.returncode != 0, ran.stdout
 
 
+@pytest.mark.long
 def test_a_passing_test_passes_in_ci(tmp_path: Path) -> None:
     assert run(tmp_path, "1", PASSES).returncode == 0
 

@@ -319,6 +319,7 @@ def test_the_death_of_the_node_it_talked_to_is_survived(bare: Tallymq, server: C
     assert len(other.asked["GetOperation"]) == 1
 
 
+@pytest.mark.long
 def test_ctrl_c_leaves_it_running_and_says_how_to_come_back(server: Canned) -> None:
     server.will("GetOperation", admin.GetOperationReply(operation=operation()))
     running = subprocess.Popen(

@@ -138,6 +138,7 @@ def test_the_program_completes_a_partial_command() -> None:
     assert "transaction" in ran.stdout
 
 
+@pytest.mark.long
 def test_a_closed_output_pipe_is_no_failure(server: Canned) -> None:
     topics = [replies.topic(f"topic-with-a-long-name-{number:04}") for number in range(999)]
     server.will("ListTopics", admin.ListTopicsReply(topics=topics))
@@ -166,6 +167,7 @@ def test_a_terminal_that_cannot_encode_chinese_is_no_failure(server: Canned) -> 
         assert shown in ran.stdout
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("call", "words", "said"),
     [

@@ -86,6 +86,7 @@ def test_years_later_everything_is_there_and_pending_work_completes(archive, tmp
             assert lasting_state(wire) | momentary_state(wire) == continued
 
 
+@pytest.mark.long
 @pytest.mark.needs_faketime
 @pytest.mark.parametrize("archive", cases("one-node.data.tar.xz", in_ci=LATEST_RELEASE))
 def test_an_hour_later_leases_retries_and_delays_still_hold(archive, tmp_path):

@@ -3,7 +3,10 @@
 import subprocess
 import sys
 
+import pytest
 
+
+@pytest.mark.long
 def test_a_load_process_without_input_exits_silently() -> None:
     """Ctrl-C may end `tallymq bench` after it starts the process and before it sends the job."""
     command = [sys.executable, "-P", "-m", "tallymq.load"]

@@ -36,6 +36,7 @@ def call(channel: grpc.Channel, pool: DescriptorPool, service: str, method: str)
     return lambda fields: ask(request(**fields), timeout=TIMEOUT_S)
 
 
+@pytest.mark.long
 def test_a_session_needs_no_proto_file(channel: grpc.Channel) -> None:
     database = ProtoReflectionDescriptorDatabase(channel)
     assert {"tallymq.v1.Messaging", "tallymq.v1.Admin"} <= set(database.get_services())

@@ -113,6 +113,7 @@ async def test_a_bootstrap_member_that_lost_its_disk_is_detected_by_the_shard_it
         await on_rejected()
 
 
+@pytest.mark.long
 async def test_an_existing_cluster_records_storage_ids_and_locks_no_member_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -330,6 +330,7 @@ async def test_while_the_disk_is_full_one_timer_tries_again_however_often_the_no
     assert len(attempts) == 1, "each goes through all that waits"
 
 
+@pytest.mark.long
 async def test_a_follower_with_a_full_log_stops_appending_and_resumes_with_little_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

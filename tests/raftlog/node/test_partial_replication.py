@@ -47,6 +47,7 @@ async def spread(folder: Path, **more: object) -> AsyncIterator[Spread]:
         await asyncio.gather(*[host.stop() for host in cluster.hosts.values()])
 
 
+@pytest.mark.long
 async def test_each_shard_lives_on_three_of_five_nodes_and_goes_on_without_any_one(tmp_path: Path) -> None:
     async with spread(tmp_path) as cluster:
         held = {

@@ -62,6 +62,7 @@ async def test_unrepairable_damage_is_logged_once(tmp_path: Path, caplog: pytest
         assert len([text for text in caplog.messages if "cannot be read here" in text]) == 2
 
 
+@pytest.mark.long
 async def test_unread_damage_on_each_of_three_nodes_is_repaired_from_peers(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

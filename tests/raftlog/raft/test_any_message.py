@@ -66,6 +66,7 @@ def any_message(chance: Random) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(40))
+@pytest.mark.sample(10, rest="long")
 def test_no_peer_message_crashes_a_node(seed: int) -> None:
     chance, world, heard = Random(seed), led_world(), 0
     while heard < MESSAGES:

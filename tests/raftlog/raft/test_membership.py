@@ -350,6 +350,7 @@ def disturb(world: World) -> None:
             node.start()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.sample(3)
 def test_membership_changes_under_faults_lose_no_acknowledged_entry(seed: int) -> None:

@@ -86,6 +86,7 @@ def recover(world: World) -> None:
     assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("forgetful", [False, True], ids=["whole logs", "logs that forget"])
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.sample(12)

@@ -127,6 +127,7 @@ def test_stock_loses_acknowledged_entries_when_killed_during_a_dump(monkeypatch,
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.sample(2, rest="long")
 def test_killing_all_nodes_during_snapshots_and_compaction_loses_nothing(seed: int) -> None:
     world = World("abc", seed=seed)
     chance = Random(seed)

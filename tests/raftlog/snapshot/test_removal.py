@@ -152,6 +152,7 @@ def test_a_snapshot_switch_finishes_before_removal(monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.sample(1, rest="long")
 def test_removal_is_atomic_when_killed_at_any_step(power: bool, moment: str) -> None:
     seen: set[bool] = set()
     for last in range(1, 1_000):

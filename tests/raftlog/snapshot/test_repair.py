@@ -255,6 +255,7 @@ def test_a_snapshot_sender_repairs_unreadable_bodies_from_peers(
         assert {reference: node.read(reference) for reference in wanted} == whole
 
 
+@pytest.mark.long
 def test_a_snapshot_waits_a_bounded_time_for_repairs_and_the_rest_is_requested_afterwards() -> None:
     # The timeout expires during the wait for the second body.
     pair = pair_of_three(PENDING_MAX + 60, replace(SETTINGS, retry_ms=4_000, patience_ms=30_000))

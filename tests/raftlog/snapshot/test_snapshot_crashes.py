@@ -49,10 +49,10 @@ def revive(pair: Pair2, victim: str, *, power: bool) -> Node:
     return node
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["b", "a"])
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize("moment", ["before", "after"])
-@pytest.mark.sample(2, rest="long")
 def test_a_kill_at_any_step_leaves_one_whole_state_and_the_transfer_completes(
     victim: str, power: bool, moment: str
 ) -> None:

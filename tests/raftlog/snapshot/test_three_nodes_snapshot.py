@@ -99,6 +99,7 @@ def flip(host: Host, folder: Path, reference: Reference, shard: int) -> None:
         file.write(bytes([byte ^ 1]))
 
 
+@pytest.mark.long
 async def test_damaged_bodies_on_every_node_are_repaired_and_stop_nothing(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         await filled(cluster, 1)

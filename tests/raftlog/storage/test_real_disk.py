@@ -172,6 +172,7 @@ def test_large_writes_are_not_zero_filled_first(tmp_path: Path, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.sample(4, rest="long")
 def test_zeros_that_are_written_ahead_change_nothing_that_can_be_read(tmp_path: Path, seed: int) -> None:
     random, disk = Random(seed), RealDisk(tmp_path)
     expected = bytearray(random.randbytes(random.choice((0, 300_000))))

@@ -35,6 +35,7 @@ def feed(reader: FrameReader, data: bytes, sizes: random.Random) -> list[Frame]:
 
 
 @pytest.mark.parametrize("seed", range(30))
+@pytest.mark.sample(6, rest="long")
 def test_frames_round_trip_however_the_stream_is_split(seed: int) -> None:
     chance = random.Random(seed)
     lengths = [

@@ -11,6 +11,7 @@ from tests.support.power_cut_store import PowerCutStore
 from tests.support.removal_machine import RemovalMachine
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(60))
 @pytest.mark.sample(12)
 def test_discarded_and_restored_replicas_keep_live_bodies_through_power_cuts(

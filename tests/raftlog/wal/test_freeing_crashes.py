@@ -135,6 +135,7 @@ def operations(*, after: bool) -> int:
 
 @pytest.mark.parametrize("after", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("power", [False, True], ids=["killed", "power cut"])
+@pytest.mark.sample(1, rest="long")
 def test_a_crash_at_every_step_of_compaction_loses_no_live_body(after: bool, power: bool) -> None:
     disk, store = filled()
     total = operations(after=after)

@@ -17,6 +17,7 @@ def test_synced_data_survives_power_cuts_and_nothing_is_invented(seed: int) -> N
 
 
 @pytest.mark.parametrize("seed", range(1000, 1015))
+@pytest.mark.sample(3, rest="long")
 def test_a_killed_process_loses_nothing_it_wrote(seed: int) -> None:
     machine = LogMachine(seed)
     for _ in range(4):

@@ -78,6 +78,7 @@ def test_mistakes_get_their_exit_codes(saga, stuck, world):
     assert "tallymq migrate" in saga("list", f"sqlite:///{world.stock_path}").err
 
 
+@pytest.mark.long
 def test_the_metrics_count_stuck_sagas(saga, stuck):
     def samples(page):
         return {
@@ -129,6 +130,7 @@ def test_retry_ends_stuck_sagas(saga, cluster, path, monkeypatch):
         wait_for("all to end", lambda: states() == ["failed"] * 3)
 
 
+@pytest.mark.long
 def test_the_example_refunds_a_transfer_and_cancels_an_order(tmp_path):
     path = tmp_path / "bank.db"
     command = [sys.executable, str(toolchains.EXAMPLES / "python/sagas.py"), "memory://", f"sqlite:///{path}"]

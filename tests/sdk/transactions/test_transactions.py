@@ -131,6 +131,7 @@ def test_without_the_tables_it_is_an_error_at_start(cluster: Cluster, tmp_path: 
         assert "tallymq migrate" in str(caught.value)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("point", "state", "left"),
     [("after", admin_pb2.TRANSACTION_STATE_COMMITTED, 900), ("before", admin_pb2.TRANSACTION_STATE_ROLLED_BACK, 1_000)],

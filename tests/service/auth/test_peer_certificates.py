@@ -73,6 +73,7 @@ def said(log: Path, what: str) -> None:
     wait_for(f"{what!r} in {log.name}", lambda: any(what in event for event in warnings(log)))
 
 
+@pytest.mark.long
 def test_another_nodes_certificate_is_a_clear_error_and_nothing_is_made(tmp_path: Path, authority: Authority) -> None:
     free = ("--listen", "127.0.0.1:0", "--listen-metrics", "127.0.0.1:0", "--set", "free_bytes_min=0")
     ended = refused(tmp_path, *free, *arguments("node-1", free_ports(2), authority.issue("node-2")))

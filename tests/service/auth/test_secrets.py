@@ -218,6 +218,7 @@ def test_no_secret_reaches_the_log(
     assert_silent(output.text + running.line, folder)
 
 
+@pytest.mark.long
 def test_on_a_terminal_the_log_is_for_people(tmp_path: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with node(folder, tmp_path, monkeypatch, terminal=True) as (running, output):
         running.process.send_signal(signal.SIGTERM)

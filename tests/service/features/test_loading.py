@@ -45,6 +45,7 @@ async def save_imports(data):
         (data / "imports.json").write_text(json.dumps([plain, imported()]))
 
 
+@pytest.mark.long
 def test_a_node_imports_only_the_declarations_until_a_feature_is_called(tmp_path):
     command = [sys.executable, "-m", "tests.service.features.test_loading", tmp_path]
     subprocess.run(command, env={"PYTHONPATH": str(Path(__file__).parents[3])}, check=True, timeout=SECONDS)

@@ -93,6 +93,7 @@ async def valid_calls(call, new_identity):
         yield name, arguments.copy
 
 
+@pytest.mark.long
 async def test_no_bad_value_causes_an_internal_error_or_stops_a_shard(link):
     call, new_identity = link
     async for name, make in valid_calls(call, new_identity):

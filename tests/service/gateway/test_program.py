@@ -69,6 +69,7 @@ def test_check_looks_at_the_certificate(made, capsys):
     assert "on 127.0.0.1:7080, for the cluster at 127.0.0.1:7070" in printed.out
 
 
+@pytest.mark.long
 def test_it_serves_a_plain_node_without_files_or_a_storage_engine(tmp_path, monkeypatch):
     gateway, empty = Node("gateway", tmp_path), tmp_path / "empty"
     empty.mkdir()

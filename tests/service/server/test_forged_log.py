@@ -7,6 +7,8 @@ import signal
 import socket
 from pathlib import Path
 
+import pytest
+
 from tests.service.running import SECONDS
 from tests.service.server.test_program import program
 
@@ -19,6 +21,7 @@ def frame(kind: int, payload: bytes) -> bytes:
     return len(payload).to_bytes(3, "big") + bytes((kind, 0)) + bytes(4) + payload
 
 
+@pytest.mark.long
 def test_client_input_cannot_inject_log_lines(tmp_path: Path) -> None:
     said = tmp_path / "said.txt"
     with said.open("wb") as log, program(tmp_path, errors=log) as running:

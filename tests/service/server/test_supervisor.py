@@ -77,6 +77,7 @@ def test_more_nodes_get_longer_to_start_before_the_wait_is_reported(
         assert runner.run(greet(16)).startswith("TallyMQ: 16 nodes are ready on")
 
 
+@pytest.mark.long
 async def test_a_node_with_wrong_settings_is_not_started_forever(tmp_path: Path) -> None:
     said = io.StringIO()
     node = one_of_two(tmp_path, said)
@@ -86,6 +87,7 @@ async def test_a_node_with_wrong_settings_is_not_started_forever(tmp_path: Path)
     assert said.getvalue().startswith("node-1: tallymqd: ")
 
 
+@pytest.mark.long
 async def test_a_failing_node_is_restarted_until_shutdown(tmp_path: Path) -> None:
     node = one_of_two(tmp_path, io.StringIO())
     with socket.socket() as taken:

@@ -104,19 +104,20 @@ class History:
 
 
 @pytest.mark.parametrize("ordered", [False, True])
-def test_a_message_is_charged_only_its_own_failures_and_none_is_stranded(ordered):
-    for seed in range(25):
-        history = History(seed, ordered)
-        steps = (history.lease, history.handle, history.release, history.expire)
-        while len(history.done) < COUNT:
-            if history.held:
-                history.random.choices(steps, (6, 10, 3, 1))[0]()
-            else:
-                history.lease()
-                assert history.held, seed
-            assert lookup.group_queue(history.shard.view, "g", "pay", 0).leased == len(history.held), seed
-        end = lookup.group_queue(history.shard.view, "g", "pay", 0)
-        assert (end.floor_offset, end.waiting, end.behind, end.dead_letters) == (COUNT, 0, 0, 0)
+@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.sample(6, rest="long")
+def test_a_message_is_charged_only_its_own_failures_and_none_is_stranded(seed, ordered):
+    history = History(seed, ordered)
+    steps = (history.lease, history.handle, history.release, history.expire)
+    while len(history.done) < COUNT:
+        if history.held:
+            history.random.choices(steps, (6, 10, 3, 1))[0]()
+        else:
+            history.lease()
+            assert history.held
+        assert lookup.group_queue(history.shard.view, "g", "pay", 0).leased == len(history.held)
+    end = lookup.group_queue(history.shard.view, "g", "pay", 0)
+    assert (end.floor_offset, end.waiting, end.behind, end.dead_letters) == (COUNT, 0, 0, 0)
 
 
 def test_at_the_policy_limit_only_those_of_deleted_topics_are_evicted():

@@ -217,6 +217,7 @@ async def test_a_fenced_prepare_is_tried_again(stub, monkeypatch):
     assert bodies_by_id(await receive_all(stub, 20)) == expected(prepared, keyed(20))
 
 
+@pytest.mark.long
 async def test_one_message_wakes_exactly_one_of_a_thousand_long_polls(node, stub):
     polls = [asyncio.ensure_future(receive(stub, wait_ms=60_000)) for _ in range(1_000)]
     open_calls = node.node.parts.core.pools.by_name["Broker.Receive"]
