@@ -111,8 +111,12 @@ COLLECT := $(PYTEST) --collect-only -p no:cacheprovider
 	@{ $(COLLECT) tests/sdk tests/cli & $(COLLECT) --ignore tests/sdk --ignore tests/cli || true; wait; } >/dev/null 2>&1
 	@touch $@
 
+# Every worker would import these files only to deselect all their tests.
+SLOW_FILES = $(shell grep -rlE --include='test_*.py' '^pytestmark = .*mark\.(long|soak)\b' tests)
+
 test: .venv/installed .venv/compiled ## The quick tests (ARGS="-k name" selects)
-	@$(IN_MEMORY) $(PYTEST) -m 'not long and not soak' $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,3)) $(ARGS)
+	@$(IN_MEMORY) $(PYTEST) -m 'not long and not soak' $(SLOW_FILES:%=--ignore=%) \
+		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,3)) $(ARGS)
 
 # Runs `make PREFIX-PART` for every part, also after one has failed, and names the parts that failed.
 define run_parts

@@ -11,6 +11,7 @@ import asyncio
 import inspect
 import struct
 from collections.abc import Awaitable, Callable, Sequence
+from functools import cache
 from random import Random
 from typing import Any, TypeVar, cast, get_type_hints
 
@@ -60,12 +61,16 @@ class QueryCodec:
             raise Refused(Error.INTERNAL_ERROR, f"{node} sent a malformed query result: {error}") from None
 
 
+# Building the decoders is a quarter of a node's start, and the nodes of one process can share them.
+_codec_of = cache(QueryCodec)
+
+
 class RemoteShards:
     """Sends and receives the leader announcements and the queries of one node."""
 
     def __init__(self, cluster: Cluster, queries: Sequence[tuple[str, Callable[..., Any]]], random: Random) -> None:
         self._cluster = cluster
-        self._queries = {name: QueryCodec(function) for name, function in queries}
+        self._queries = {name: _codec_of(function) for name, function in queries}
         self._wire_names = {function: name for name, function in queries}
         assert len(self._queries) == len(queries), "duplicate wire name"
         self._unannounced: dict[str, set[int]] = {}

@@ -35,9 +35,9 @@ def test_no_module_has_another_logger_or_prints(path: Path) -> None:
     # `tallymq relay` shows the INFO lines of its own package, which therefore has a child logger.
     logger = "tallymq.relay" if path.parent.name == "relay" else "tallymq"
     for call in calls_of(path):
-        text = ast.unparse(call)
         name = ast.unparse(call.func)
-        assert not name.endswith("getLogger") or text == f"logging.getLogger('{logger}')", text
+        text = f"line {call.lineno}: {name}"
+        assert not name.endswith("getLogger") or ast.unparse(call) == f"logging.getLogger('{logger}')", text
         # The root logger's functions, handlers and levels belong to the application.
         assert not name.startswith("logging.") or name == "logging.getLogger", text
         assert name.rpartition(".")[2] not in {"print", "addHandler", "setLevel", "basicConfig", "warn"}, text

@@ -226,7 +226,8 @@ def test_only_decide_transaction_can_build_a_command_with_operator_rights() -> N
     """The state machine grants those rights by the prefix of `decided_by`, so no client text may start that field."""
     others, forcing = 0, []
     for path in SERVICE.rglob("*.py"):
-        for call in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+        source = path.read_text(encoding="utf-8")
+        for call in ast.walk(ast.parse(source)) if "Decide" in source else ():
             if isinstance(call, ast.Call) and ast.unparse(call.func).rpartition(".")[2] == "Decide":
                 named = {each.arg: each.value for each in call.keywords}
                 decided_by = ast.unparse(named.get("decided_by") or call.args[-1 if "decisions" in named else -2])

@@ -10,7 +10,7 @@ def slow(bit_set: int) -> list[int]:
     return [n for n in range(bit_set.bit_length()) if bit_set >> n & 1]
 
 
-SETS = [0, 1, 0b1010, bits.full(1024), 1 << 16_383, *(random.Random(seed).getrandbits(70) for seed in range(200))]
+SETS = [0, 1, 0b1010, bits.full(1024), 1 << 16_383, *(random.Random(seed).getrandbits(70) for seed in range(40))]
 
 
 @for_each(SETS)

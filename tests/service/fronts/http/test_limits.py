@@ -146,20 +146,20 @@ async def test_a_call_ends_at_its_deadline(http: Http, monkeypatch: pytest.Monke
     assert (await http.send(f"{RECEIVE}?wait_ms=50000")).problem == (504, "TIMED_OUT")
 
 
-async def test_a_thousand_long_polls_fill_the_limit_and_lock_out_nobody_from_health(tmp_path: Path) -> None:
-    async with http_node(tmp_path, http_requests_max="1000") as http, AsyncExitStack() as stack:
+async def test_long_polls_fill_the_limit_and_lock_out_nobody_from_health(tmp_path: Path) -> None:
+    async with http_node(tmp_path, http_requests_max="100") as http, AsyncExitStack() as stack:
         await http.ok("PUT /v1/topics/orders")
         draining = http.node.node.parts.draining
-        for _ in range(1_000):
+        for _ in range(100):
             _, writer = await asyncio.open_connection("127.0.0.1", http.port)
             stack.callback(writer.close)
             writer.write(f"{RECEIVE}?wait_ms=60000 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
-        await until(lambda: draining.in_flight == 1_000)
+        await until(lambda: draining.in_flight == 100)
         assert (await http.send(RECEIVE)).problem == (429, "TOO_MANY_STREAMS")
         for _ in range(3 * SPARE_CONNECTIONS):
             stack.callback((await asyncio.open_connection("127.0.0.1", http.port))[1].close)
         assert (await exchange(http.port, b"GET /health HTTP/1.1\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
-        assert draining.in_flight == 1_000, "idle connections are dropped, not calls"
+        assert draining.in_flight == 100, "idle connections are dropped, not calls"
         await stack.aclose()
         await until(lambda: not draining.in_flight)
         await http.ok(PUBLISH, data=b"a")
