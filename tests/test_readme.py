@@ -60,7 +60,7 @@ def words(command):
     return [SCRIPTS / name, *arguments]
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster(tmp_path_factory):
     with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1, settings={"orphan_after_ms": 500}) as made:
         made.start()
@@ -78,11 +78,10 @@ def test_the_transfer_runs_as_pasted(cluster, tmp_path):
 def test_the_curl_lines_create_a_topic_and_publish(cluster, tmp_path):
     address = f"localhost:{cluster.nodes[0].metrics_port}"
     (block,) = Terminal("README.md", cluster, tmp_path).blocks("console")
-    # Another name, because the tutorial creates `orders` too.
-    for line in block.replace("localhost:7072", address).replace("orders", "curled").splitlines():
+    for line in block.replace("localhost:7072", address).splitlines():
         if line.startswith("curl "):
             subprocess.run([*shlex.split(line), "--fail"], capture_output=True, timeout=120, check=True)
-    receive = f"http://{address}/v1/topics/curled/groups/billing/receive?wait_ms=30000"
+    receive = f"http://{address}/v1/topics/orders/groups/billing/receive?wait_ms=30000"
     with urllib.request.urlopen(receive, b"", timeout=120) as reply:
         assert [each["json"] for each in json.load(reply)["messages"]] == [{"a": 1}]
 
