@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from itertools import count
 
 import xxhash
 from msgspec import Struct, field
@@ -84,7 +83,6 @@ class GatewayDirectory:
         self._topics: dict[str, TopicInfo] = {}
         self._clock_offset_ms = 0.0
         self._polled_s = -FRESH_S * 2
-        self._rotation = count()
 
     @property
     def is_fresh(self) -> bool:
@@ -136,9 +134,12 @@ class GatewayDirectory:
 
     async def run(self) -> None:
         """Poll until cancelled. The metadata shard's leader knows best; without it, the nodes take turns."""
+        node = ""
         while True:
             if peers := self._rpc.peers():
-                node = self.leader(METADATA_SHARD) or peers[next(self._rotation) % len(peers)]
+                # Turn to the next node: after two unanswered polls, the route would no longer be fresh.
+                following = peers.index(node) + 1 if node in peers else 0
+                node = self.leader(METADATA_SHARD) or peers[following % len(peers)]
                 try:
                     async with asyncio.timeout(ANSWER_S):
                         await self._poll(node)
