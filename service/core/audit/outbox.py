@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from contextlib import suppress
 from contextvars import Context
 from itertools import count, islice
@@ -39,6 +40,7 @@ LASTING_ERRORS = frozenset({Error.UPGRADE_UNFINISHED, Error.DISK_FULL})
 """Errors that waiting for a moment does not end."""
 
 log = structlog.get_logger("tallymq.service.core.audit")
+_unfiltered_log = structlog.wrap_logger(None, wrapper_class=structlog.make_filtering_bound_logger(logging.INFO))
 
 
 class Outbox:
@@ -202,10 +204,11 @@ SIGNATURE = Signature(Outbox.store)
 
 
 def write_to_log(record: AuditRecord) -> None:
-    """Write a record to the node's log."""
+    """Write a record to the node's log. One that could not be stored ahead of its change ignores `log_level`."""
+    logger = _unfiltered_log if record.result == STARTED else log
     fields = {name: value for name, value in asdict(record).items() if value and name not in _NOT_LOGGED}
     # Readers of JSON may round the id, which is far above 2^53.
-    (log.warning if record.denied else log.info)("audit", **fields, id_str=str(record.id))
+    (logger.warning if record.denied else logger.info)("audit", **fields, id_str=str(record.id))
 
 
 _NOT_LOGGED = frozenset({"time_ms", "last_time_ms", "tenant", "denied"})

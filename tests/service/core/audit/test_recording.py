@@ -1,7 +1,10 @@
 """What a node writes to the audit log, and who may read it."""
 
+import logging
+
 import grpc
 import pytest
+import structlog
 from structlog.testing import capture_logs
 
 from tallymq.proto import admin_pb2 as pb
@@ -149,6 +152,16 @@ async def test_during_an_upgrade_records_wait_in_a_bounded_queue(instant, monkey
     outdated.clear()
     found = [(each.action, each.resource, each.count) for each in await flushed(instant)]
     assert found == [("create_topic", "a", 1), ("create_topic", "b", 1), ("drop_records", "", 1)]
+
+
+async def test_a_record_that_cannot_be_stored_is_logged_at_any_log_level(instant, monkeypatch, request):
+    usual = structlog.get_config()["wrapper_class"]
+    request.addfinalizer(lambda: structlog.configure(wrapper_class=usual))
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
+    monkeypatch.setattr(instant.node.parts.cluster, "members_without_version", lambda *_: {"node-2"})
+    with capture_logs() as lines:
+        await instant.create_topic("a")
+    assert [(each["resource"], each["result"]) for each in lines if each["event"] == "audit"] == [("a", "STARTED")]
 
 
 async def test_denials_and_failed_logins_are_counted_without_their_secrets(instant):
