@@ -1,6 +1,7 @@
 """`make mutants`: applies each deliberate bug and says which test caught it. A survivor fails the run.
 
-The tests that caught one then run on the unmodified source, because a test that always fails proves nothing.
+The tests that caught one then run on the unmodified source, because a test that always fails proves nothing. Nor does
+a timeout or a failed fixture that does not repeat, or a mutant that only fails on a name that no longer exists.
 """
 
 from __future__ import annotations
@@ -27,6 +28,10 @@ TESTS_PER_BATCH = 20
 """How many tests share a process, and so their servers, in the run on the unmodified source."""
 FAILED_TEST = re.compile(r"^(?:FAILED|ERROR) (tests/\S+::.+?)(?: - (.*))?$", re.MULTILINE)
 """Matches a test and its reason in pytest's summary."""
+MAY_BE_LOAD = re.compile(r"^ERROR tests/|^FAILED tests/.* - .*(?:[Tt]imeout|timed out)", re.MULTILINE)
+"""Matches a failed fixture, or a test that gave up waiting."""
+UNKNOWN_NAME = re.compile(r"(?:Error: name|import name|no attribute|module named|keyword argument) '(?:\w+\.)*(\w+)'")
+"""Matches Python's errors about a name that does not exist."""
 BROKEN_SEED = re.compile(r"^seed (\d+): ", re.MULTILINE)
 """Matches the simulator's report of a failing seed."""
 
@@ -117,17 +122,24 @@ def _passes_unmodified(site: Site, tests: Sequence[str]) -> bool:
 
 def _try(site: Site, mutant: Mutant, minutes: float) -> Verdict:
     """Run the mutant's tests, and if they pass, `minutes` of seeds."""
+    aimed = ("--exitfirst", *mutant.aimed)
     with site.mutated(mutant):
-        code, output, seconds = site.run_tests(("--exitfirst", *mutant.aimed), AIMED_SECONDS)
+        code, output, seconds = site.run_tests(aimed, AIMED_SECONDS)
+        if code is None or MAY_BE_LOAD.search(output):
+            code, output, seconds = site.run_tests(aimed, AIMED_SECONDS)
         seeds = site.run_seeds(minutes) if code == 0 and minutes else ""
-    if code is None:
-        verdict = Verdict("killed by a timeout", mutant.aimed)
+    if code == 0:
+        verdict = Verdict(_by_seed(site, seeds))
+    elif outdated := mutant.new_words().intersection(UNKNOWN_NAME.findall(output)):
+        print(f"{mutant.name} is outdated: it uses {', '.join(sorted(outdated))}, which does not exist")
+        verdict = Verdict("")
+    elif code is None and site.run_tests(aimed, AIMED_SECONDS)[0] == 0:
+        verdict = Verdict("killed by a timeout")
     elif code == 1 and (failed := FAILED_TEST.search(output)):
         verdict = Verdict(f"killed by {failed[1].partition('::')[2]}: {failed[2]}", (failed[1],))
     else:
-        if code != 0:
-            print(output)  # The tests could not run, which says nothing about the mutant.
-        verdict = Verdict(_by_seed(site, seeds))
+        print(f"the tests of {mutant.name} do not run to their end, which says nothing about it:\n{output}")
+        verdict = Verdict("")
     print(f"{mutant.group:12} {mutant.name} ({seconds:.0f} s) {verdict.text or f'SURVIVED: {mutant.says}'}", flush=True)
     return verdict
 

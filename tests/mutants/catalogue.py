@@ -6,6 +6,7 @@ catch it. `breaks` names the promises of docs/promises.md that it breaks; each o
 
 from __future__ import annotations
 
+import re
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -40,6 +41,10 @@ class Mutant(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         changed = text.replace(self.find, self.replace)
         compile(changed, self.file, "exec")
         return changed
+
+    def new_words(self) -> set[str]:
+        """Return the words that only `replace` has. Unlike those of `find`, a rename leaves them outdated unnoticed."""
+        return set(re.findall(r"\w+", self.replace)).difference(re.findall(r"\w+", self.find))
 
 
 def load() -> tuple[Mutant, ...]:

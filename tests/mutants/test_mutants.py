@@ -10,8 +10,9 @@ from types import SimpleNamespace
 from typing import cast
 
 import pytest
+from msgspec.structs import replace
 
-from tests.mutants.__main__ import _by_seed, choose, main
+from tests.mutants.__main__ import _by_seed, _try, choose, main
 from tests.mutants.catalogue import LEAST, ROOT, Mutant, load
 from tests.mutants.site import Site
 from tests.simulator.__main__ import line_of
@@ -155,6 +156,34 @@ def test_a_test_that_also_fails_without_the_mutant_fails_the_run(
     said = capfd.readouterr().out
     assert "killed by test_it[a b]: assert 1 == 2" in said
     assert "UNSOUND" in said
+
+
+PASSED, HUNG, FAILED = (0, ""), (None, ""), "FAILED tests/test_it.py::test_it - "
+
+
+@pytest.mark.parametrize(
+    ("runs", "is_killed"),
+    [
+        ([(1, f"{FAILED}assert 1 == 2")], True),
+        ([(1, f"{FAILED}TimeoutError")] * 2, True),
+        ([(1, f"{FAILED}TimeoutError"), PASSED], False),
+        ([(1, "ERROR tests/test_it.py::test_it - OSError: address in use"), PASSED], False),
+        ([HUNG, HUNG, PASSED], True),
+        ([HUNG, PASSED], False),
+        ([HUNG, HUNG, HUNG], False),
+        ([(2, "ERROR tests/test_it.py")] * 2, False),
+        ([(1, f"{FAILED}NameError: name 'renamed' is not defined")], False),
+        ([(1, f"AttributeError: 'Log' object has no attribute 'renamed'\n{FAILED}INTERNAL_ERROR")], False),
+        ([(1, f"{FAILED}AttributeError: 'NoneType' object has no attribute 'sync'")], True),
+    ],
+)
+def test_load_slow_tests_and_outdated_names_kill_nothing(runs: list[tuple[int | None, str]], is_killed: bool) -> None:
+    """`runs` are pytest's exit codes and outputs. A third one is that of the unmodified source."""
+    left = iter(runs)
+    site = SimpleNamespace(mutated=nullcontext, run_tests=lambda *_: (*next(left), 0.0))
+    mutant = replace(HARMLESS, find="log.sync()", replace="log.sync(renamed)")
+    assert bool(_try(cast("Site", site), mutant, 0).text) == is_killed
+    assert next(left, None) is None
 
 
 @pytest.mark.parametrize(("failing", "verdict"), [({"7"}, "killed by seed 9"), ({"7", "9"}, "")])
