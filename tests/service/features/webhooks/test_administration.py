@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from contextlib import suppress
+from functools import partial
 
 import pytest
 from structlog.testing import capture_logs
@@ -11,8 +12,11 @@ from tallymq.service.config.loading import SettingsError
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets
+from tallymq.service.core.simple.model import Message
 from tallymq.service.features.webhooks import assignment as webhook_assignment
 from tallymq.service.features.webhooks.assignment import Assigner, Status
+from tallymq.service.features.webhooks.model import Run
+from tallymq.service.features.webhooks.worker import Worker
 from tallymq.txn.model.access import Grant
 from tests.service.core.audit.test_recording import flushed
 from tests.service.core.identity.support import Users
@@ -187,6 +191,32 @@ async def test_a_gateway_sends_for_nodes_that_may_not(tmp_path, receiver, made):
             await hooks.until_settled()
             assert (await hooks.until_state("active")).server == "gateway-1"
             assert receiver.requests[0].is_signed_by(SECRET)
+
+
+@pytest.mark.long
+async def test_a_worker_that_missed_a_deletion_sends_nothing_for_a_successor(tmp_path, receiver, made, monkeypatch):
+    settings = {"webhook_targets": "", "orphan_after_ms": "0", "check_after_ms": "1000"}
+    async with webhook_node(tmp_path, receiver, **settings, **as_peer(made.issue("node-1"))) as hooks:
+        users, errors = Users(hooks.node), {}
+        await users.grant_all("ann")
+        await users.enforce()
+        certificate = as_peer(made.issue("gateway-1", is_gateway=True))
+        async with linked(hooks.node.node.address, webhook_targets=receiver.address, **certificate):
+            await eventually(lambda: is_created(hooks))
+            await hooks.create("shop", "", by=ANN)
+            await hooks.until_state("active")
+            checking = partial(hooks.admin.webhooks.get_webhook, SYSTEM, "shop", checks=True)
+            await eventually(checking, lambda found: found.status.state == "active")
+
+            monkeypatch.setattr(Worker, "_assign", lambda *_: None)
+            await hooks.admin.access.delete_user(SYSTEM, "ann")
+            await users.grant_all("ann")
+            await hooks.publish(1)
+            await hooks.simple.prepare(SYSTEM, "shop", [Message("orders", b"2")])
+            monkeypatch.setattr(Run, "note_error", lambda run, error: errors.update({run.webhook.name: error}))
+            await until(lambda: receiver.requests or len(errors) == 2)
+            assert not receiver.requests
+            assert all(error.startswith("UNAUTHENTICATED") for error in errors.values()), errors
 
 
 @pytest.mark.long
