@@ -46,7 +46,7 @@ def svg(series: Mapping[str, Series], failed: Collection[str]) -> str:
 def _panel(title: str, lines: list[Series], end_s: float, has_failed: bool) -> str:
     kind = title.partition(":")[0]
     if kind in ("done", "cpu"):
-        title, lines = f"{title} per minute", [_per_minute(points) for points in lines]
+        title, lines = title.removeprefix("done: ") + "/min", [_per_minute(points) for points in lines]
     slots = min(SLOTS, *(max(len(points) // 2, 2) for points in lines))
     drawn = [
         charts.Series("", COLOURS[number] if number < len(COLOURS) else "#222", _slotted(points, end_s, slots))
