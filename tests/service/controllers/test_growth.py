@@ -9,6 +9,7 @@ import pytest
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2
+from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.service.controllers import worklist
 from tallymq.service.controllers.retention import ShardRetention
 from tallymq.txn.consumption.group import default_group
@@ -130,6 +131,19 @@ async def test_retention_reads_a_queues_oldest_message_once_until_it_expires(
     await retention._scan()
     retention.alarm.stop()
     assert retention.held == OTHERS
+
+
+async def test_the_lag_scan_ranks_each_lag_once_and_passes_groups_that_have_caught_up(
+    instant: Running, reads: Counter[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await instant.host.shards[1].propose(Lease("last", "other-0", 0, 1, 1, 1 << 20, 600_000, True))
+    compared, is_less, asked, visible_ms = [], GroupLag.__lt__, [], lookup.visible_ms
+    monkeypatch.setattr(GroupLag, "__lt__", lambda *both: compared.append(both) or is_less(*both))
+    monkeypatch.setattr(lookup, "visible_ms", lambda *each: asked.append(each) or visible_ms(*each))
+    lags = instant.node.parts.group_lags
+    await lags.refresh()
+    assert len(lags.shown) == len(asked) == OTHERS
+    assert len(compared) < OTHERS * OTHERS // 3
 
 
 async def test_after_a_snapshot_everything_counts_as_changed(instant: Running) -> None:

@@ -6,10 +6,9 @@ ranked by the age of their oldest unfinished message, because a count cannot tel
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from heapq import nlargest
+from heapq import heappush, heappushpop
 
 import structlog
 
@@ -55,16 +54,17 @@ class GroupLags:
         return self._shown if self._cluster.metadata.is_leader else []
 
     async def refresh(self) -> None:
-        """Scan all topics, yielding to the event loop after each queue."""
+        """Scan all topics, in time slices."""
         shown: list[GroupLag] = []
         after = ""
         metadata = self._cluster.metadata
         began_ms = metadata.clock_ms
         while metadata.is_leader and (page := lookup.topics(metadata.view, after, PAGE)):
             for topic in page:
-                shown = nlargest(SHOWN_MAX, shown + await self._lags_of(topic))
+                for lag in await self._lags_of(topic):
+                    (heappush if len(shown) < SHOWN_MAX else heappushpop)(shown, lag)
             after = page[-1].name
-        self._shown, self.scanned_ms = shown, began_ms
+        self._shown, self.scanned_ms = sorted(shown, reverse=True), began_ms
         now_ms = metadata.clock_ms
         pause_ms = min(max(INTERVAL_MS, PAUSE_FACTOR * (now_ms - began_ms)), INTERVAL_MS_MAX)
         self.alarm.set_due(now_ms + pause_ms)
@@ -77,19 +77,21 @@ class GroupLags:
             with self._skip_on_error(topic, queue):
                 shard = self._cluster.shards[number]
                 watermarks_of[queue] = await self._cluster.query(group_watermarks, shard, topic.name, queue)
-            await asyncio.sleep(0)
+            await self._cluster.query_slice.pause()
         lags = {group: GroupLag(0, 0, group, topic.name) for each in watermarks_of.values() for group in each}
-        groups, infos = [*lags], await self._queues_of(topic) if lags else {}
+        infos = await self._queues_of(topic) if lags else {}
         for queue in sorted(watermarks_of.keys() & infos.keys()):
             shard = self._cluster.shards[topic.queue_shards[queue]]
             clock_ms = shard.clock_ms
-            for first in range(0, len(groups), GROUPS_AT_ONCE):
-                # A group that consumes any queue of the topic also lags on the queues that it never started.
-                some = {group: watermarks_of[queue].get(group, 0) for group in groups[first : first + GROUPS_AT_ONCE]}
+            # A group that consumes any queue of the topic also lags on the queues that it never started.
+            watermarks = [(group, watermarks_of[queue].get(group, 0)) for group in lags]
+            behind = [(group, offset) for group, offset in watermarks if offset < infos[queue].next_offset]
+            for first in range(0, len(behind), GROUPS_AT_ONCE):
+                some = dict(behind[first : first + GROUPS_AT_ONCE])
+                await self._cluster.query_slice.pause()
                 with self._skip_on_error(topic, queue):
                     for group, lag in (await self._cluster.query(group_lags, shard, topic, queue, some)).items():
                         lags[group] = lags[group].plus(infos[queue], lag.messages, clock_ms - lag.visible_ms)
-                await asyncio.sleep(0)
         return [lag for lag in self._with_trends(lags.values(), is_complete=self._skipped == skipped) if lag.messages]
 
     async def _queues_of(self, topic: TopicInfo) -> dict[int, QueueInfo]:
