@@ -10,7 +10,7 @@ import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from itertools import count
 from multiprocessing import get_context
@@ -19,13 +19,14 @@ from pathlib import Path
 from tests.conftest import find_program
 from tests.linearizability.models import build_models
 from tests.simulator.reduction import Reduction
-from tests.simulator.run import Report, run, run_with
-from tests.simulator.shape import THINK_US, draw_faults, draw_shape
-from tests.simulator.world import World
+from tests.simulator.run import LEVELS, RAFT, Report, build, draw, run, run_with
+from tests.simulator.shape import THINK_US, draw_shape
+from tests.simulator.swarm.coverage import COMMANDS, MEETINGS
 from tests.workloads.history import write
 
 TRACE_LINES_SHOWN = 80
 FOUND_MAX = 3
+RAREST_SHOWN = 8
 HOUR_US = 3_600_000_000
 
 
@@ -38,10 +39,9 @@ def models_in(folder: Path) -> Path | None:
     return build_models(folder)
 
 
-def replay(seed: int, folder: Path, models: Path | None = None) -> int:
+def replay(seed: int, level: str, folder: Path, models: Path | None = None) -> int:
     """Run one seed. If it violates an invariant, minimize the fault schedule and print the trace."""
-    shape = draw_shape(seed)
-    faults = draw_faults(seed, shape)
+    shape, faults = draw(seed, level)
     report = run_with(seed, shape, faults, models)
     print(line_of(report))
     if not report.violation:
@@ -49,16 +49,17 @@ def replay(seed: int, folder: Path, models: Path | None = None) -> int:
     reduction = Reduction(report, shape, faults, models)
     reduction.reduce()
     trace: list[str] = []
-    world = World(seed, reduction.shape, reduction.faults, trace)
+    world = build(seed, reduction.shape, reduction.faults, trace)
     try:
         world.run()
     except BaseException as violation:  # noqa: BLE001 - it is what is looked for
         trace.append(f"{type(violation).__name__}: {violation}")
     folder.mkdir(parents=True, exist_ok=True)
-    path = folder / f"seed-{seed}.trace"
+    path = folder / f"seed-{seed}-{level}.trace"
     path.write_text("\n".join(trace) + "\n", encoding="utf-8")
-    write(folder / f"seed-{seed}.history", world.history)
-    print(f"\nreduced in {reduction.runs} runs from {len(faults)} to {len(reduction.faults)} faults")
+    if level == RAFT:
+        write(folder / f"seed-{seed}.history", world.history)
+    print(f"\nreduced in {reduction.runs} runs from {len(faults)} to {len(reduction.faults)} events")
     print(f"{reduction.shape}\n{reduction.report.violation}")
     print("\n".join(fault.line() for fault in reduction.faults))
     print(f"\nthe end of its trace, the whole is in {path}:")
@@ -70,17 +71,19 @@ def line_of(report: Report) -> str:
     """Return one line about a run."""
     figures = report.figures
     return (
-        f"seed {report.seed}: {report.violation or 'every promise kept'}; "
+        f"seed {report.seed}: {report.level} level: {report.violation or 'every promise kept'}; "
         f"{figures.simulated_us / 1e6:.1f} s simulated, {figures.faults} faults, "
-        f"{figures.acknowledged} acknowledged operations, {figures.messages} messages, "
+        f"{figures.acknowledged} acknowledged operations, {figures.applied} applied entries, "
         f"hash {figures.trace_hash:08x}"
     )
 
 
 class Summary:
-    """Totals over many runs."""
+    """Totals over the runs of one level."""
 
-    def __init__(self) -> None:
+    def __init__(self, level: str) -> None:
+        self.level = level
+        self.counts: Counter[str] = Counter()
         self.totals: Counter[str] = Counter()
         self.broken: list[Report] = []
 
@@ -95,19 +98,30 @@ class Summary:
         self.totals["applied"] += figures.applied
         self.totals["snapshots"] += figures.snapshots
         self.totals["changes"] += figures.changes
+        self.counts.update(figures.counts)
         if report.violation:
             self.broken.append(report)
             print(line_of(report), flush=True)
 
     def line(self) -> str:
         totals = self.totals
-        return (
-            f"{totals['seeds']} seeds, {totals['simulated_us'] / HOUR_US:.2f} simulated hours, "
-            f"{totals['faults']} faults, {totals['acknowledged']} acknowledged operations, "
-            f"{totals['messages']} messages, {totals['applied']} applied entries, {totals['snapshots']} snapshots, "
-            f"{totals['changes']} changes of members, {totals['judged']} seeds judged by the models, "
-            f"{len(self.broken)} broken promises"
+        details = (
+            f"{totals['messages']} messages, {totals['snapshots']} snapshots, {totals['changes']} changes of members, "
+            f"{totals['judged']} seeds judged by the models"
+            if self.level == RAFT
+            else f"{sum(self.counts[name] > 0 for name in COMMANDS)} of {len(COMMANDS)} kinds of commands took effect"
         )
+        return (
+            f"{self.level} level: {totals['seeds']} seeds, {totals['simulated_us'] / HOUR_US:.2f} simulated hours, "
+            f"{totals['faults']} faults, {totals['acknowledged']} acknowledged operations, "
+            f"{totals['applied']} applied entries, {details}, {len(self.broken)} broken promises"
+        )
+
+    def coverage(self) -> Iterator[str]:
+        """Yield how often features met, and how often the rarest commands took effect."""
+        yield from (f"{self.counts[name]:9} times {name}" for name in MEETINGS)
+        rarest = sorted(COMMANDS, key=self.counts.__getitem__)[:RAREST_SHOWN]
+        yield "rarest commands: " + ", ".join(f"{name} {self.counts[name]}" for name in rarest)
 
 
 def seeds_from(first: int, think_us: int | None, *, only_light: bool) -> Iterator[int]:
@@ -118,38 +132,44 @@ def seeds_from(first: int, think_us: int | None, *, only_light: bool) -> Iterato
             yield seed
 
 
-def run_many(minutes: float, seeds: Iterator[int], processes: int, folder: Path, judge_every: int = 0) -> int:
+def run_many(
+    minutes: float, seeds: Iterator[int], levels: Sequence[str], processes: int, folder: Path, judge_every: int = 0
+) -> int:
     """Run seeds until time runs out or FOUND_MAX fail. Model-check every `judge_every`-th seed (0 for none)."""
-    models = models_in(folder) if judge_every else None
+    models = models_in(folder) if judge_every and RAFT in levels else None
     end_s = time.monotonic() + 60 * minutes
     said_s = time.monotonic()
-    summary = Summary()
-    seed = next(seeds)
+    summaries, broken = {level: Summary(level) for level in levels}, list[Report]()
+    runs = ((seed, level) for seed in seeds for level in levels)
+    seed, level = next(runs)
     print(f"from seed {seed}, {processes} processes, {minutes:g} minutes", flush=True)
     with ProcessPoolExecutor(processes, mp_context=get_context("spawn")) as pool:
         waiting: set[Future[Report]] = set()
         while waiting or time.monotonic() < end_s:
-            while len(waiting) < 2 * processes and time.monotonic() < end_s and len(summary.broken) < FOUND_MAX:
-                waiting.add(pool.submit(run, seed, models if judge_every and seed % judge_every == 0 else None))
-                seed = next(seeds)
+            while len(waiting) < 2 * processes and time.monotonic() < end_s and len(broken) < FOUND_MAX:
+                waiting.add(pool.submit(run, seed, models if judge_every and seed % judge_every == 0 else None, level))
+                seed, level = next(runs)
             if not waiting:
                 break
             done, waiting = wait(waiting, return_when=FIRST_COMPLETED)
-            for future in done:
-                summary.add(future.result())
+            for report in (future.result() for future in done):
+                summaries[report.level].add(report)
+            broken = [report for summary in summaries.values() for report in summary.broken]
             if time.monotonic() - said_s > 60:
                 said_s = time.monotonic()
-                print(summary.line(), flush=True)
-    print(summary.line())
-    for report in summary.broken:
-        replay(report.seed, folder, models if report.is_judged else None)
-    return 1 if summary.broken else 0
+                print(*(summary.line() for summary in summaries.values()), sep="\n", flush=True)
+    for summary in summaries.values():
+        print(summary.line(), *(summary.coverage() if summary.counts else ()), sep="\n")
+    for report in broken:
+        replay(report.seed, report.level, folder, models if report.is_judged else None)
+    return 1 if broken else 0
 
 
 def main() -> int:
     """Parse the command line, run the simulator and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulator", description=__doc__)
     parser.add_argument("--seed", type=int, help="replay this one")
+    parser.add_argument("--level", choices=LEVELS, help="run only this one; by default each seed runs both")
     parser.add_argument("--minutes", type=float, default=1.0, help="of wall clock, for many seeds")
     parser.add_argument("--first", type=int, default=None, help="the first of many seeds; drawn if not given")
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
@@ -166,11 +186,13 @@ def main() -> int:
         parser.error(f"--judge is {options.judge}: it must be 0 or more")
     if options.light and options.think_us == min(THINK_US):
         parser.error("no light run has the quickest clients")
+    levels = [options.level] if options.level else LEVELS
     if options.seed is not None:
-        return replay(options.seed, options.folder, models_in(options.folder) if options.judge else None)
+        models = models_in(options.folder) if options.judge else None
+        return max(replay(options.seed, level, options.folder, models) for level in levels)
     first = options.first if options.first is not None else time.time_ns() // 1_000_000 % 1_000_000_000
     seeds = seeds_from(first, options.think_us, only_light=options.light)
-    return run_many(options.minutes, seeds, options.processes, options.folder, options.judge)
+    return run_many(options.minutes, seeds, levels, options.processes, options.folder, options.judge)
 
 
 if __name__ == "__main__":

@@ -20,6 +20,17 @@ class Crash(BaseException):
     """The process crashes at this point. Not an Exception, so that product code cannot catch it and continue."""
 
 
+class _Task(asyncio.Task[Any]):
+    """Hashed by its number and not by its address, so that a set of tasks has the same order in every replay."""
+
+    def __init__(self, number: int, *arguments: Any, **named: Any) -> None:
+        self._number = number
+        super().__init__(*arguments, **named)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
 class ProcessLoop(asyncio.AbstractEventLoop):
     """Runs on its machine's clock until `end`. An exception from a callback aborts the node's current event."""
 
@@ -28,6 +39,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self._life = node.life
         self._ready: deque[tuple[asyncio.Handle, Work]] = deque()
         self._is_planned = False
+        self._tasks = 0
         self.is_over = False
 
     def run(self, work: Callable[..., object], *arguments: object) -> None:
@@ -42,9 +54,10 @@ class ProcessLoop(asyncio.AbstractEventLoop):
     def end(self) -> None:
         """Cancel all tasks silently, because the process has ended."""
         self.is_over = True
-        for task in asyncio.all_tasks(self):
-            task.cancel()
-        while self._ready:
+        # A cancelled task may start another.
+        while (tasks := asyncio.all_tasks(self)) or self._ready:
+            for task in tasks:
+                task.cancel()
             self.run(self._do_ready)
 
     def _do_ready(self) -> None:
@@ -78,7 +91,8 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         return asyncio.Future(loop=self)
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Context | None = None) -> asyncio.Task[Any]:
-        task = asyncio.Task(coro, loop=self, name=name, context=context)
+        self._tasks += 1
+        task = _Task(self._tasks, coro, loop=self, name=name, context=context)
         task.add_done_callback(self._look_at_end)
         return task
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tests.simulator.run import Report, run_with
 from tests.simulator.shape import SECOND_US, Fault, Shape
+from tests.simulator.swarm.plan import Plan
 
 RUNS_MAX = 80
 SECONDS_MAX = 90.0
@@ -19,7 +20,9 @@ SECONDS_MAX = 90.0
 class Reduction:
     """The minimization of one failing run. `shape`, `faults` and `report` describe the smallest run so far."""
 
-    def __init__(self, report: Report, shape: Shape, faults: Sequence[Fault], models: Path | None = None) -> None:
+    def __init__(
+        self, report: Report, shape: Shape | Plan, faults: Sequence[Fault], models: Path | None = None
+    ) -> None:
         self.report = report
         self.shape = shape
         self.faults = list(faults)
@@ -63,7 +66,7 @@ class Reduction:
     def _may_run(self) -> bool:
         return self.runs < RUNS_MAX and time.monotonic() < self._end_s
 
-    def _try(self, shape: Shape, faults: list[Fault]) -> bool:
+    def _try(self, shape: Shape | Plan, faults: list[Fault]) -> bool:
         if not self._may_run():
             return False
         self.runs += 1

@@ -1,12 +1,9 @@
 """The simulated world: nodes, network, clients and faults on one virtual clock, fully determined by a seed."""
 
-import heapq
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import chain
-from random import Random
 from typing import Any
-from zlib import crc32
 
 from structlog.testing import capture_logs
 
@@ -31,6 +28,7 @@ from tests.simulator.redrive import start_redrive
 from tests.simulator.resets import Resetter
 from tests.simulator.roster import Roster
 from tests.simulator.shape import SECOND_US, Fault, Shape, names_of
+from tests.simulator.timeline import Timeline
 from tests.simulator.watch import Violation, Watch
 from tests.workloads.checker import check
 from tests.workloads.history import Calm, History, Outcome
@@ -39,7 +37,6 @@ SERVES_US_MAX = 40 * SECOND_US
 """Every shard must accept a command within this time after the faults are healed."""
 DRAINS_US_MAX = 600 * SECOND_US
 CHECK_GAP_US_MAX = 10 * SECOND_US
-TRACE_MAX = 100_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,24 +51,19 @@ class Figures:
     snapshots: int
     changes: int
     trace_hash: int
+    counts: Mapping[str, int] = field(default_factory=dict)
+    """At the service level: the commands that took effect and the meetings of features, by name."""
 
 
-class World:
+class World(Timeline):
     """One simulation. `run` executes it and raises Violation if an invariant fails."""
 
     def __init__(self, seed: int, shape: Shape, faults: Sequence[Fault], trace: list[str] | None = None) -> None:
-        self.seed = seed
+        super().__init__(seed, trace)
         self.shape = shape
         self.names = names_of(shape.nodes + shape.spares)
         self.bootstrap_members = self.names[: shape.nodes]
-        self.now_us = 0
-        self.trace = trace
-        self.trace_hash = 0
-        self._queue: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
-        self._ticket = 0
         self.history: list[History] = []
-        self.broken: list[str] = []
-        """Exceptions on nodes that no caller awaited."""
         self.roster = Roster(self)
         self.watch = Watch(self)
         self.steward = (Reconciler if shape.copies == VOTERS_MAX else Placer)(self, "steward", 8_000)
@@ -93,45 +85,10 @@ class World:
         """Return a shard's bootstrap members. Nodes that join later learn the members from its log."""
         return desired_members([NodePlace(name) for name in self.bootstrap_members], shard, self.shape.copies)
 
-    def random(self, what: str) -> Random:
-        """Return an independent random stream named `what`."""
-        return Random(f"{self.seed} {what}")
-
-    # Time
-
-    def at(self, due_us: int, action: Callable[..., None], *arguments: Any) -> None:
-        """Schedule an action at an absolute time."""
-        self._ticket += 1
-        heapq.heappush(self._queue, (due_us, self._ticket, action, arguments))
-
-    def after(self, delay_us: int, action: Callable[..., None], *arguments: Any) -> None:
-        """Schedule an action after a delay."""
-        self.at(self.now_us + delay_us, action, *arguments)
-
     def sync_us(self, node: Node) -> int:
         """Return how long a sync takes now."""
         low, high = self.shape.sync_us
         return node.chance.randrange(low, high) + node.slow_sync_us
-
-    def pass_time(self, duration_us: int, until: Callable[[], bool] = lambda: False) -> bool:
-        """Run events for `duration_us`, returning True as soon as `until` holds."""
-        end_us = self.now_us + duration_us
-        queue = self._queue
-        while queue and queue[0][0] <= end_us:
-            due_us, _, action, arguments = heapq.heappop(queue)
-            self.now_us = max(self.now_us, due_us)
-            action(*arguments)
-            if until():
-                return True
-        self.now_us = end_us
-        return until()
-
-    def note(self, *what: object) -> None:
-        """Add an event to the run's hash, and to its trace if one is kept."""
-        text = " ".join(map(str, what))
-        self.trace_hash = crc32(f"{self.now_us} {text}".encode(), self.trace_hash)
-        if self.trace is not None and len(self.trace) < TRACE_MAX:
-            self.trace.append(f"{self.now_us / SECOND_US:11.6f} {text}")
 
     def record(self, event: History) -> None:
         """Add an event to the client history."""

@@ -41,9 +41,9 @@ def wrong_usage(view: View) -> dict[bytes, tuple[int, int]]:
     def share(reference: Reference, packed: bytes) -> int:
         return reference.length * int.from_bytes(packed, "little").bit_count() // reference.count
 
-    for key, dead in _pairs(view, keys.DEAD_LETTERS, DeadState):
+    for key, dead in pairs(view, keys.DEAD_LETTERS, DeadState):
         wanted[keys.QUEUE_USAGE + key[1:13]] += share(dead.entry.source.reference, dead.outstanding)
-    for key, state in (*_pairs(view, keys.DELAYED, DelayedState), *_pairs(view, keys.HELD, HeldState)):
+    for key, state in (*pairs(view, keys.DELAYED, DelayedState), *pairs(view, keys.HELD, HeldState)):
         wanted[keys.QUEUE_USAGE + key[1:13]] += share(state.source.reference, state.selected)
     for half in _all(view, keys.HALVES, HalfState):
         reference, decided = half.source.reference, int.from_bytes(half.committed + half.rolled_back, "little")
@@ -54,14 +54,14 @@ def wrong_usage(view: View) -> dict[bytes, tuple[int, int]]:
     wills: Counter[bytes] = Counter()
     for attached in _all(view, layout.ATTACHMENTS, layout.Attachment):
         wills[attached.session] += len(attached.will)
-    for key, pending in _pairs(view, layout.WILLS, layout.PendingWill):
+    for key, pending in pairs(view, layout.WILLS, layout.PendingWill):
         wills[key[2:-16]] += len(pending.will)
-    for key, session in _pairs(view, layout.SESSIONS, layout.Session):
+    for key, session in pairs(view, layout.SESSIONS, layout.Session):
         if session.tenant:
             wanted[keys.SESSION_USAGE + session.tenant.encode()] += 1_024 + len(session.progress) + wills[key[2:]]
     wanted.update(_tenants_usage(view))
     prefixes = keys.QUEUE_USAGE, keys.SESSION_USAGE, keys.REMAINDER_USAGE, keys.REMEMBERED_USAGE
-    stored = Counter({key: each.size for prefix in prefixes for key, each in _pairs(view, prefix, StoredBytes)})
+    stored = Counter({key: each.size for prefix in prefixes for key, each in pairs(view, prefix, StoredBytes)})
     return {key: (stored[key], wanted[key]) for key in {*stored, *wanted} if stored[key] != wanted[key]}
 
 
@@ -74,8 +74,8 @@ def _tenants_usage(view: View) -> Counter[bytes]:
         if "/" in topic and reference.index > since_index:
             wanted[counter + topic.split("/")[0].encode() + b"/"] += size
 
-    topics = {queue.topic_id: keys.queue_name(key)[0] for key, queue in _pairs(view, keys.QUEUES, QueueState)}
-    for key, entry in _pairs(view, keys.ENTRIES, QueueEntry):
+    topics = {queue.topic_id: keys.queue_name(key)[0] for key, queue in pairs(view, keys.QUEUES, QueueState)}
+    for key, entry in pairs(view, keys.ENTRIES, QueueEntry):
         records[topics[keys.number_at(key, 1)], entry.source.reference] += entry.count
     for state in (*_all(view, keys.DELAYED, DelayedState), *_all(view, keys.HELD, HeldState)):
         records[state.topic, state.source.reference] += int.from_bytes(state.selected).bit_count()
@@ -95,12 +95,13 @@ def _tenants_usage(view: View) -> Counter[bytes]:
 
 
 def _all(view: View, letter: bytes, kind: type) -> Iterator:
-    return (value for _, value in _pairs(view, letter, kind))
+    return (value for _, value in pairs(view, letter, kind))
 
 
-def _pairs(view: View, letter: bytes, kind: type) -> Iterator:
+def pairs(view: View, letter: bytes, kind: type) -> Iterator:
+    """Yield the keys and decoded values under a prefix."""
     start, end = letter, keys.end_of(letter)
-    while pairs := view.range(start, end, _CHUNK):
-        for key, value in pairs:
+    while page := view.range(start, end, _CHUNK):
+        for key, value in page:
             yield key, decode(value, kind)
-        start = pairs[-1][0] + b"\0"
+        start = page[-1][0] + b"\0"

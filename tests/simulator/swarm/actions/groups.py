@@ -1,0 +1,81 @@
+"""What operators do to consumer groups: settings, resets, dead letters and deletion."""
+
+from tallymq.proto import admin_pb2 as pb
+from tallymq.txn.model import commands as c
+from tests.simulator.swarm.actions.client import Client, action
+
+
+def settings(client: Client) -> dict[str, int]:
+    """Draw a retry policy. Attempts run out only in a run with dead letters."""
+    attempts_max = client.chance.choice((1, 3)) if "dead letters" in client.world.shape.features else 1_000
+    return {"attempts_max": attempts_max, "lease_ms": 1_000, "backoff_ms_min": 100, "backoff_ms_max": 500}
+
+
+@action("group settings", 0.4, c.PutGroup, c.PutTopicPolicy)
+async def set_policy(client: Client) -> None:
+    topic = client.topic() if client.maybe() else ""
+    await client.admin("PutGroup", name=client.group(), settings=settings(client), topic=topic)
+
+
+@action("group settings", 0.3, c.ExpireGroup)
+async def let_expire(client: Client) -> None:
+    await client.admin("UpdateGroup", name=client.group(), create=True, options={"expires_after_ms": 3_600_000})
+    client.world.wake_controllers(lambda parts: [parts.group_expiry])
+
+
+@action("pauses", 0.3, c.UpdateGroup)
+async def pause_group(client: Client) -> None:
+    name = client.group()
+    await client.admin("UpdateGroup", name=name, options={"paused": True})
+    await client.pause(1)
+    await client.admin("UpdateGroup", name=name, options={"paused": False})
+
+
+@action("deletion", 0.5, c.DeleteGroup, c.DropGroup)
+async def delete_group(client: Client) -> None:
+    await client.admin("DeleteGroup", name=client.group())
+
+
+@action("deletion", 2, c.ForgetGroups)
+async def remove_tombstones(client: Client) -> None:
+    client.world.wake_controllers(lambda parts: [parts.reconcile.tombstones])
+
+
+@action("resets", 1.2, c.BeginReset, c.ResetQueue, c.EndReset)
+async def reset(client: Client) -> None:
+    topic, queue = await client.queue(client.source())
+    to = client.chance.choice((pb.RESET_TO_EARLIEST, pb.RESET_TO_LATEST, pb.RESET_TO_TIME))
+    fields = {"time_ms": client.world.now_ms - client.chance.randrange(3_000)} if to == pb.RESET_TO_TIME else {}
+    fields |= {"queue": queue} if client.maybe(0.3) else {}
+    await client.admin("ResetGroup", group=client.group(), topic=topic.name, to=to, reapply=client.maybe(), **fields)
+
+
+@action("dead letters", 1.5, c.RedriveDeadLetters, c.DiscardDeadLetters)
+async def remove_dead_letters(client: Client) -> None:
+    """Redrive or discard them, page by page."""
+    method = "RedriveDeadLetters" if client.maybe(0.7) else "DiscardDeadLetters"
+    fields, after = {"group": client.group(), "topic": client.source(), "limit": client.chance.choice((2, 100))}, b""
+    while after := (await client.admin(method, after=after, **fields)).next:
+        await client.pause(0.2)
+
+
+@action("dead letters", 0.5, c.DropDeadLetters)
+async def delete_old_dead_letters(client: Client) -> None:
+    topic, first = await client.queue(client.topic())
+    fields = {"group": client.group(), "until_time_ms": client.world.now_ms - client.chance.choice((0, 500))}
+    for queue in range(first + 1):
+        await client.admin("DeleteDeadLetters", topic=topic.name, queue=queue, **fields)
+
+
+@action("retention", 1, c.CompactDeadLetters)
+async def scan_dead_letters(client: Client) -> None:
+    client.world.wake_controllers(lambda parts: parts.dead_letters.values())
+
+
+@action("redelivery", 0.7, c.Redeliver)
+async def redeliver(client: Client) -> None:
+    topic, queue = await client.queue(client.topic())
+    named = {"topic": topic.name, "topic_id": topic.topic_id, "queue": queue}
+    await client.admin(
+        "RedeliverMessages", group=client.group(), offsets=sorted(client.chance.sample(range(12), 4)), **named
+    )

@@ -1,0 +1,104 @@
+"""Counts the commands that took effect, and the situations in which features met."""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, get_args
+
+from tallymq.txn.model import commands as c
+from tallymq.txn.model import keys, outcomes
+from tallymq.txn.model.draft import reading
+from tallymq.txn.model.state import Counting, HalfState
+from tallymq.txn.model.types import STATE_MACHINE_VERSION, Delete, Effect, Put, Role, View
+from tests.support.reference_counts import pairs
+
+if TYPE_CHECKING:
+    from tests.simulator.swarm.shard_model import ShardModel
+    from tests.simulator.swarm.world import Swarm
+
+COMMANDS = tuple(kind.__name__ for kind in get_args(c.Command))
+
+RESET_IN_REDRIVE = "a reset while redriven messages are unfinished"
+GROWTH_IN_TRANSACTION = "a topic grows during a transaction across shards"
+DELETION_IN_TRANSACTION = "a topic's deletion meets a transaction in doubt"
+QUOTA_IN_NEW_EPOCH = "a restored quota refuses a call"
+TRANSACTION_IN_NEW_EPOCH = "a new epoch inherits a transaction in doubt"
+MIXED_VERSIONS = "a call is refused because versions are mixed"
+UPGRADE_WITH_DATA = "a shard with messages moves to the newest version"
+CHANGE_IN_COUNTING = "a shard that counts its usage changes what it has yet to count"
+MEETINGS = (
+    RESET_IN_REDRIVE,
+    GROWTH_IN_TRANSACTION,
+    DELETION_IN_TRANSACTION,
+    QUOTA_IN_NEW_EPOCH,
+    TRANSACTION_IN_NEW_EPOCH,
+    MIXED_VERSIONS,
+    UPGRADE_WITH_DATA,
+    CHANGE_IN_COUNTING,
+)
+
+
+def took_effect(command: c.Command, result: outcomes.Result, effects: Sequence[Effect]) -> bool:
+    """Return whether a command succeeded and did something. `effects` are those of its whole entry."""
+    match result:
+        case outcomes.Rejection():
+            return False
+        case outcomes.RangesDone() | outcomes.Resolved():
+            is_done = None in result.results
+        case outcomes.Decided():
+            is_done = outcomes.DecisionOutcome(0, 0) in result.outcomes
+        case _:
+            is_done = all(getattr(result, name, True) for name in ("runs", "count", "dropped", "removed", "handled"))
+    # A barrier never writes, nor does an inquiry whose coordinator exists.
+    return is_done and (isinstance(command, c.Barrier | c.Inquire) or any(isinstance(e, Put | Delete) for e in effects))
+
+
+def _is_ahead_of_counting(view: View, effects: Sequence[Effect]) -> bool:
+    counting = reading(view).get(keys.COUNTING, Counting)
+    stored = [each.key for each in effects if isinstance(each, Put | Delete) and each.key[:1] == keys.DELAYED]
+    return counting is not None and any(key >= counting.next_key for key in stored)
+
+
+class Coverage:
+    """`counts` is by the name of a command or meeting."""
+
+    def __init__(self, world: "Swarm") -> None:
+        self.counts = Counter[str]()
+        self.has_restored_quota = False
+        """Whether the tenant's quotas are those that an epoch began with."""
+        self._world = world
+
+    def applied(
+        self, shard: "ShardModel", command: c.Command, result: outcomes.Result, effects: Sequence[Effect]
+    ) -> None:
+        """Count a command. The shard's state and model are still those before its entry."""
+        if not took_effect(command, result, effects):
+            return
+        self.counts[type(command).__name__] += 1
+        match command:
+            case c.Publish() | c.Expire():
+                self.counts[CHANGE_IN_COUNTING] += _is_ahead_of_counting(shard.view, effects)
+            case c.ResetQueue():
+                owed = shard.deliveries.owed(shard.place(command.group, command.topic, command.queue))
+                self.counts[RESET_IN_REDRIVE] += any(message.only_for for _, message in owed)
+            case c.UpdateTopic() if "queue_shards" in command.changed:
+                self.counts[GROWTH_IN_TRANSACTION] += self._has_participant_in_doubt(command.name)
+            case c.RaiseVersion(version=version) if version == STATE_MACHINE_VERSION:
+                self.counts[UPGRADE_WITH_DATA] += bool(shard.ids and self._world.shape.old_version)
+            case c.PutQuotas():
+                self.has_restored_quota = False
+
+    def refused(self, error: str) -> None:
+        """Count the error that a client got."""
+        self.counts[DELETION_IN_TRANSACTION] += error == "TOPIC_IN_DOUBT"
+        self.counts[MIXED_VERSIONS] += error == "UPGRADE_UNFINISHED"
+        self.counts[QUOTA_IN_NEW_EPOCH] += "QUOTA" in error and self.has_restored_quota
+
+    def _has_participant_in_doubt(self, topic: str) -> bool:
+        return any(
+            half.topic == topic
+            and half.role is Role.PARTICIPANT
+            and half.next_check_ms
+            and half.coordinator.shard != at
+            for at, log in enumerate(self._world.logs)
+            for _, half in pairs(log.model.view, keys.HALVES, HalfState)
+        )

@@ -1,0 +1,184 @@
+"""A model of one shard's queues, and of what each group must and may still get from them.
+
+It learns from an entry's writes where messages became visible and which became dead letters, and the rest from the
+commands and their results. It knows nothing of in-flight ranges, key locks or splits.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from tallymq.txn.model import commands as c
+from tallymq.txn.model.outcomes import Leased, LeasedRun, RangesDone
+from tests.simulator.swarm.ledger import Ledger, Sent
+from tests.simulator.watch import Violation
+
+FILTERED = "odd"
+"""The group whose consumers always ask for the messages with this tag."""
+
+BY_OFFSETS = "offsets"
+"""The group that consumes by offsets. It takes no leases, so the model does not follow it."""
+
+
+class Visible(NamedTuple):
+    """A message at an offset. `rank` orders those of a shard. A redriven copy is `only_for` one group's number."""
+
+    number: int
+    key: str
+    tag: str
+    rank: int
+    only_for: int
+
+
+class Place(NamedTuple):
+    """A group on a queue. A group or topic that is created again has another number."""
+
+    group: str
+    group_number: int
+    topic_id: int
+    queue: int
+
+
+@dataclass
+class Queue:
+    """Every message that a queue has ever had, by offset."""
+
+    messages: list[Visible] = field(default_factory=list)
+    first_offset: int = 0
+
+
+@dataclass
+class Position:
+    """A group's progress on a queue. It is done with the offsets below `start`, and those in `finished`."""
+
+    start: int = 0
+    finished: set[int] = field(default_factory=set)
+    leases: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """The last token of each unfinished offset that was delivered, and until when it holds."""
+    dead: set[int] = field(default_factory=set)
+    reset_ms: int = 0
+
+
+class Deliveries:
+    """The queues of a shard by topic id and number, and the positions on them. Its methods raise Violation."""
+
+    def __init__(self) -> None:
+        self.queues = defaultdict[tuple[int, int], Queue](Queue)
+        self.positions = defaultdict[Place, Position](Position)
+        self.appended = 0
+
+    def append(self, topic_id: int, queue: int, offset: int, sent: Sent, only_for: int) -> None:
+        """Note a visible message."""
+        messages = self.queues[topic_id, queue].messages
+        if offset != len(messages):
+            raise Violation(f"offsets: {sent} is at {offset} of queue {queue}, which had {len(messages)} messages")
+        self.appended += 1
+        messages.append(Visible(sent.number, sent.key, sent.tag, self.appended, only_for))
+
+    def check_storage_order(self, topic_id: int, sent: Sent, ledger: Ledger) -> None:
+        """On a key-ordered topic, a message must not follow one of its key that was sent after it was stored."""
+        if sent.stored_us is None or sent.delivery_time_ms:
+            return
+        for queue in self._queues_of(topic_id).values():
+            for other in (ledger.messages[each.number] for each in queue.messages if each.key == sent.key):
+                if other.began_us > sent.stored_us and not other.delivery_time_ms:
+                    raise Violation(f"key order: {sent} became visible after {other}")
+
+    def owed(self, place: Place) -> Iterator[tuple[int, Visible]]:
+        """Yield the offsets and messages that a group has yet to finish on a queue."""
+        queue, position = self.queues[place.topic_id, place.queue], self.positions[place]
+        for offset in range(max(position.start, queue.first_offset), len(queue.messages)):
+            message = queue.messages[offset]
+            matches = place.group != FILTERED or message.tag == FILTERED
+            # A copy for one group bypasses its filter.
+            is_wanted = message.only_for == place.group_number if message.only_for else matches
+            if is_wanted and offset not in position.finished:
+                yield offset, message
+
+    def leased(self, place: Place, result: Leased, now_ms: int, ledger: Ledger) -> None:
+        """Check and note the result of a lease."""
+        position = self.positions[place]
+        owed, taken = dict(self.owed(place)), {offset: run for run in result.runs for offset in _offsets(run)}
+        for offset, run in taken.items():
+            if offset not in owed:
+                raise Violation(f"delivery: {place} got offset {offset}, which is finished or not for it")
+            # On a key-ordered topic, a failure also ends the leases of its key's later messages.
+            if now_ms < position.leases.get(offset, (0, 0))[1] and not result.ordered_by_key:
+                raise Violation(f"delivery: {place} got offset {offset}, which is still leased")
+            position.leases[offset] = run.lease, run.lease_until_ms
+        if result.ordered_by_key:
+            self._check_key_order(place, {owed[offset]: run.lease for offset, run in taken.items()}, ledger)
+
+    def _check_key_order(self, place: Place, tokens: dict[Visible, int], ledger: Ledger) -> None:
+        for number in self._queues_of(place.topic_id):
+            for offset, other in self.owed(place._replace(queue=number)):
+                if other not in tokens and any(each.key == other.key and each.rank > other.rank for each in tokens):
+                    raise Violation(f"key order: {place} got {[*tokens]} before {other} at {offset} of queue {number}")
+        named = {(place.topic_id, place.group, message.key): token for message, token in tokens.items()}
+        for name, token in named.items():
+            if token <= ledger.tokens.get(name, 0):
+                raise Violation(f"fencing: {name} got token {token} after {ledger.tokens[name]}")
+        ledger.tokens.update(named)
+
+    def settled(self, places: Sequence[Place], command: c.Command, result: RangesDone, now_ms: int) -> None:
+        """Check and note an acknowledgement, a negative one, an extension or a release. Each range has a place."""
+        for place, leased, rejection in zip(places, command.ranges, result.results, strict=True):
+            position = self.positions[place]
+            for offset in _offsets(leased) if rejection is None else ():
+                if offset not in position.leases:
+                    continue
+                if position.leases[offset][0] != leased.lease:
+                    if not isinstance(command, c.Release):
+                        raise Violation(f"fencing: {command} was accepted, but offset {offset} has another lease")
+                elif isinstance(command, c.Acknowledge):
+                    self._finish(position, offset)
+                else:
+                    position.leases[offset] = leased.lease, now_ms + getattr(command, "lease_ms", 0)
+
+    def died(self, place: Place, offsets: Sequence[int]) -> None:
+        """Note dead letters. Those that are not leased have been dead before."""
+        position = self.positions[place]
+        for offset in position.leases.keys() & offsets:
+            self._finish(position, offset)
+            position.dead.add(offset)
+
+    def reset(self, place: Place, command: c.ResetQueue) -> None:
+        """Note a reset. A repeat changes nothing."""
+        queue, old = self.queues[place.topic_id, place.queue], self.positions[place]
+        if command.reset_ms > old.reset_ms:
+            start = min(max(command.offset, queue.first_offset), len(queue.messages))
+            dead = {offset for offset in old.dead if offset < start}
+            self.positions[place] = Position(start, dead=dead, reset_ms=command.reset_ms)
+
+    def advanced(self, place: Place, command: c.AdvanceGroup) -> None:
+        """Note that a mirror skips messages, unless a consumer or a reset has come first."""
+        position = self.positions[place]
+        seen = [offset + 1 for offset in (*position.finished, *position.leases)]
+        at = max(position.start, self.queues[place[2:]].first_offset, *seen)
+        if (at, position.reset_ms) == (command.from_offset, command.reset_ms):
+            position.finished.update(range(at, command.offset))
+
+    def trimmed(self, topic_id: int, number: int, first_offset: int, places: Sequence[Place]) -> None:
+        """Check that retention has removed nothing that a group with a position still needs."""
+        for place in places:
+            if any(offset < first_offset for offset, _ in self.owed(place)):
+                raise Violation(f"retention: {place} had not finished all below {first_offset}")
+        self.queues[topic_id, number].first_offset = first_offset
+
+    def dropped(self, topic_id: int, number: int) -> None:
+        """Forget a queue. It starts again, empty, if a recovery loses its topic's deletion."""
+        self.queues.pop((topic_id, number), None)
+        for place in [place for place in self.positions if place[2:] == (topic_id, number)]:
+            del self.positions[place]
+
+    def _finish(self, position: Position, offset: int) -> None:
+        del position.leases[offset]
+        position.finished.add(offset)
+
+    def _queues_of(self, topic_id: int) -> dict[int, Queue]:
+        return {number: queue for (of, number), queue in self.queues.items() if of == topic_id}
+
+
+def _offsets(run: LeasedRun | c.LeasedRange) -> range:
+    return range(run.first_offset, run.first_offset + run.count)

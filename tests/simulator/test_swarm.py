@@ -1,0 +1,143 @@
+"""The service level of the simulator generates every command, makes features meet, and replays exactly."""
+
+import os
+import subprocess
+import sys
+from collections import Counter
+from dataclasses import replace
+from typing import get_args
+
+import pytest
+
+from tallymq.txn.model import commands
+from tallymq.txn.model.outcomes import DeadLettersRemoved, RangesDone, Rejection
+from tallymq.txn.model.types import Put
+from tests.simulator.reduction import Reduction
+from tests.simulator.run import SERVICE, run, run_with
+from tests.simulator.shape import SECOND_US, Fault
+from tests.simulator.swarm import coverage
+from tests.simulator.swarm.actions import ACTIONS, ALWAYS, FEATURES
+from tests.simulator.swarm.actions.client import KEYED, PLAIN, RANKED
+from tests.simulator.swarm.faults import FAULTS, NAMES
+from tests.simulator.swarm.node import Node
+from tests.simulator.swarm.plan import BEGIN_US, Plan, draw_plan, draw_schedule
+from tests.simulator.swarm.world import Swarm
+from tests.simulator.test_simulator import ROOT
+
+SCENARIOS = {
+    "redrive": (
+        Plan(features=("dead letters", "resets", "retention", "redelivery", "filters"), topics=(KEYED,)),
+        [coverage.RESET_IN_REDRIVE],
+    ),
+    "growth": (
+        Plan(
+            features=("growth", "transactions across shards", "request ids", "delays"),
+            faults=("kill after entry",),
+            topics=(KEYED,),
+        ),
+        [coverage.GROWTH_IN_TRANSACTION],
+    ),
+    "restore": (
+        Plan(features=("tenants", "transactions", "mqtt", "offsets"), faults=("restore",), topics=(KEYED,)),
+        [coverage.QUOTA_IN_NEW_EPOCH, coverage.TRANSACTION_IN_NEW_EPOCH],
+    ),
+    "upgrade": (
+        Plan(features=("tenants", "delays"), faults=("small steps",), old_version=11),
+        [coverage.MIXED_VERSIONS, coverage.UPGRADE_WITH_DATA, coverage.CHANGE_IN_COUNTING],
+    ),
+    "deletion": (
+        Plan(
+            features=("deletion", "joining", "group settings", "pauses"), faults=("snapshot",), topics=(PLAIN, RANKED)
+        ),
+        [coverage.DELETION_IN_TRANSACTION],
+    ),
+    "administration": (Plan(features=("users", "webhooks", "mirrors", "nodes"), topics=(PLAIN,)), []),
+}
+"""Together they have every feature and every meeting."""
+
+SLOW_UPGRADE = [Fault(3 * SECOND_US, "upgrade", NAMES), Fault(3 * SECOND_US, "slow commits", NAMES, 2 * SECOND_US, 8)]
+"""The shards then count their usage slowly, while clients change it."""
+
+SEEDS_MAX = 12
+
+
+def test_every_command_has_an_action_that_leads_to_it() -> None:
+    generated = {command for action in ACTIONS.values() for command in action.commands}
+    assert generated == set(get_args(commands.Command)), "add an action to tests/simulator/swarm/actions"
+
+
+def test_every_feature_and_meeting_has_a_scenario() -> None:
+    assert {feature for plan, _ in SCENARIOS.values() for feature in plan.features} == set(FEATURES)
+    assert {meeting for _, meetings in SCENARIOS.values() for meeting in meetings} == set(coverage.MEETINGS)
+
+
+def test_any_two_features_or_faults_occur_together_and_apart() -> None:
+    enabled = [{*plan.features, *plan.faults} for plan in map(draw_plan, range(100))]
+    seeds = [{seed for seed, names in enumerate(enabled) if name in names} for name in (*FEATURES, *FAULTS)]
+    assert all(one & other and one - other for one in seeds for other in seeds if one is not other)
+
+
+def test_a_command_that_does_nothing_is_not_counted() -> None:
+    command, written = commands.Acknowledge("g", ()), [Put(b"key", b"value")]
+    assert coverage.took_effect(command, RangesDone((None,)), written)
+    assert not coverage.took_effect(command, RangesDone((None,)), [])
+    for result in (Rejection.UNKNOWN_GROUP, RangesDone((Rejection.LEASE_LOST,)), DeadLettersRemoved(0)):
+        assert not coverage.took_effect(command, result, written)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_the_commands_take_effect_and_the_features_meet(name: str) -> None:
+    """Seeds run in order until all has happened, since any change of timing changes what one seed does."""
+    plan, meetings = SCENARIOS[name]
+    plan = replace(plan, per_second_min=1)
+    actions = [action for action in ACTIONS.values() if action.feature in (ALWAYS, *plan.features)]
+    wanted, counts = {*meetings, *(command.__name__ for action in actions for command in action.commands)}, Counter()
+    for seed in range(SEEDS_MAX):
+        report = run_with(seed, plan, draw_schedule(seed, plan) + (SLOW_UPGRADE if plan.old_version else []))
+        assert report.violation == "", f"seed {seed}"
+        counts.update(report.figures.counts)
+        if wanted <= counts.keys():
+            break
+    assert not wanted - counts.keys(), "these never happened"
+
+
+@pytest.mark.long
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.parametrize("entry", range(1, 8))
+def test_a_transaction_across_shards_is_atomic_whichever_entry_its_leader_dies_at(entry: int, when: str) -> None:
+    """Three prepares, the decision, two deliveries and their confirmation. Some kills take the producer too."""
+    schedule = [
+        Fault(BEGIN_US, f"kill {when} entry", NAMES, SECOND_US, entry),
+        Fault(BEGIN_US, "transact_across_shards", NAMES, seed=3),
+    ]
+    trace: list[str] = []
+    Swarm(1, Plan(chaos_us=3 * SECOND_US), schedule, trace).run()
+    assert any(line.startswith("   1.0") and " end " in line for line in trace), "the transaction has fewer entries"
+
+
+@pytest.mark.soak
+def test_a_seed_is_one_history_in_any_process() -> None:
+    program = "from tests.simulator.run import run; print(run(38, level='service').figures.trace_hash)"
+    environment = {**os.environ, "PYTHONHASHSEED": "4711", "PYTHONPATH": str(ROOT)}
+    told = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=True, cwd=ROOT)
+    assert int(told.stdout) == run(38, level=SERVICE).figures.trace_hash
+
+
+@pytest.mark.soak
+def test_a_snapshot_that_lacks_a_key_is_caught_and_the_schedule_reduced(monkeypatch: pytest.MonkeyPatch) -> None:
+    install = Node.install_snapshots
+
+    def install_damaged(node: Node) -> None:
+        install(node)
+        node.flushed = [(key, value) for key, value in node.flushed if KEYED.encode() not in key]
+
+    monkeypatch.setattr(Node, "install_snapshots", install_damaged)
+    plan = Plan(chaos_us=2 * SECOND_US)
+    snapshot = Fault(BEGIN_US, "snapshot", NAMES, SECOND_US // 2)
+    schedule = [Fault(BEGIN_US, "slow links", NAMES, SECOND_US, 1), snapshot]
+    reduction = Reduction(run_with(1, plan, schedule), plan, schedule)
+    assert reduction.report.kind == "replicas"
+    reduction.reduce()
+    assert reduction.faults == [snapshot]
