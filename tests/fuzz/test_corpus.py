@@ -42,6 +42,7 @@ def overwrite(data: bytearray, chooser: random.Random) -> None:
 WAYS: tuple[Callable[[bytearray, random.Random], None], ...] = (flip, cut, insert, overwrite)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", TARGETS)
 def test_each_input_is_decoded_or_rejected_with_a_documented_error(name: str) -> None:
     target = TARGETS[name]

@@ -90,6 +90,7 @@ def test_a_modified_module_is_rejected_by_name_with_advice(package: Path, name: 
         check_engine(VERSION, package)
 
 
+@pytest.mark.long
 def test_every_imported_module_is_checked(package: Path) -> None:
     loaded = "[module.__file__ for name, module in sys.modules.items() if name.partition('.')[0] == 'pysyncobj']"
     run = start(package, f"import sys, tallymq.raftlog.raft.adapter\nprint(*{loaded}, sep='\\n')")

@@ -341,6 +341,7 @@ def test_a_rejoin_removes_the_vote_and_assigns_a_new_id() -> None:
     assert changed(listener, Renew("x", 1), 9) is ChangeRejection.NOT_A_MEMBER
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(40))
 @pytest.mark.sample(3)
 def test_state_loss_at_any_moment_violates_no_invariant(seed: int) -> None:

@@ -145,6 +145,7 @@ def test_sending_is_limited_to_a_time_slice(monkeypatch: pytest.MonkeyPatch) -> 
     assert world.run(60_000, lambda: all(outcomes) and len(world.nodes[away].state) > 100)
 
 
+@pytest.mark.long
 def test_the_closest_follower_is_served_first_and_a_lagging_learner_last(monkeypatch: pytest.MonkeyPatch) -> None:
     """No entry is acknowledged before a quorum has it, and learners are in no quorum."""
     world, leader, away = behind(monkeypatch, learner="d")

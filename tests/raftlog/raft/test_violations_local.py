@@ -137,6 +137,7 @@ def test_stock_raises_after_queueing_a_call_if_it_is_not_ticked(monkeypatch) -> 
     assert 60_000 < len(queued) < 70_000
 
 
+@pytest.mark.long
 def test_proposals_are_bounded_in_bytes_and_each_gets_an_outcome() -> None:
     world = World("a", manual=True, settings=replace(SETTINGS, unapplied_bytes_max=700_000))
     node = world.elect("a")

@@ -64,6 +64,7 @@ def test_a_started_transfer_continues_while_new_messages_are_rejected() -> None:
     check_equal(pair)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("taken", [Accepts.FREEING, Accepts.NOTHING])
 def test_a_partial_replica_is_discarded_when_the_disk_stays_full(taken: Accepts) -> None:
     """It pins log segments, and nothing else would free the space."""

@@ -10,6 +10,7 @@ from tallymq.raftlog.snapshot.messages import Ack, Chunk
 from tests.raftlog.snapshot.pair import SETTINGS, check_equal, fill, is_done, started
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stuck", ["log", "store", "log, and what came is given up"])
 def test_data_is_sent_only_once_while_the_disk_or_store_is_stalled(stuck: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise each offer would write it again: 1 MiB per second, into memory or onto a nearly full disk."""

@@ -92,6 +92,7 @@ def each_flipped(content: Content, start: int, end: int, step: int) -> Iterator[
         content.data[offset] ^= 1 << offset % 8
 
 
+@pytest.mark.long
 def test_a_flipped_byte_is_found_by_the_reader() -> None:
     log = OneMib()
     assert flip_in_records(log, 499) > 1_000

@@ -71,6 +71,7 @@ def test_a_bad_argument_is_named(call, said):
         call(tally.admin)
 
 
+@pytest.mark.long
 def test_a_program_that_administers_nothing_does_not_import_it():
     code = "import sys, tallymq; tallymq.Tally, tallymq.AsyncTally; "
     code += "print('tallymq.admin' in sys.modules, tallymq.admin.Topic)"

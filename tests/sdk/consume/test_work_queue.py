@@ -18,6 +18,7 @@ KEYS = 40
 EACH = 20
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("batch", [0, 5])
 def test_a_handler_that_hangs_holds_up_its_own_key_alone(batch: int) -> None:
     """The handler blocks without a timeout, and more messages arrive than are held at a time."""

@@ -46,6 +46,7 @@ async def test_replies_that_arrive_together_with_the_end_of_their_stream_are_rea
     channels.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("forwarding", ["never", "always"])
 async def test_streams_are_replaced_without_a_pause(tmp_path, monkeypatch, forwarding):
     """Any backoff, and any lease that is left to expire, would outlast the test."""

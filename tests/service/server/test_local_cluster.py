@@ -70,6 +70,7 @@ def test_what_makes_no_cluster_on_one_machine_is_refused_by_name(
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.long
 def test_more_processes_than_replicas_share_the_shards_and_the_layout_is_kept(tmp_path: Path) -> None:
     def sizes(count: int, **options: str) -> set[tuple[int, int]]:
         return {(node.shards, node.copies) for node in nodes_of(told(tmp_path, count, **options))}

@@ -147,6 +147,7 @@ def test_every_change_of_a_node_or_operation_is_announced() -> None:
         assert changed == bool(shard.notices)
 
 
+@pytest.mark.long
 def test_node_and_operation_records_are_bounded() -> None:
     shard = bootstrapped()
     for number in range(node.RECORDS_MAX + 20):

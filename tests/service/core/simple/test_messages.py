@@ -121,6 +121,7 @@ async def test_a_key_ordered_topic_gives_one_message_of_a_key_at_a_time_with_a_f
     assert 0 < first.fencing_token < second.fencing_token
 
 
+@pytest.mark.long
 async def test_replies_stay_below_the_default_limit_of_clients(node, stub):
     topic, group = "t" * 255, "g" * 255
     await create_topic(node.admin, topic)

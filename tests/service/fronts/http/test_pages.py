@@ -92,6 +92,7 @@ async def test_an_unhealthy_node_answers_503() -> None:
     assert json.loads(answer.splitlines()[-1])["status"] == "not ok"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("uses_tls", [False, True])
 async def test_health_is_answered_while_hundreds_of_connections_are_idle(
     made: Authority, uses_tls: bool, monkeypatch: pytest.MonkeyPatch
