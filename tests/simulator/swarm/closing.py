@@ -129,6 +129,10 @@ def _different_replicas(world: "Swarm") -> Iterator[str]:
 def _existing(world: "Swarm") -> Iterator[str]:
     for thing in sorted(catalog.stored(world.logs[0].model.view) - {("user", ADMINISTRATOR.encode())}):
         yield f"deletion: {thing} cannot be deleted"
+    # A group that was first used on another shard can be deleted once the metadata shard has adopted it.
+    for model in _models(world):
+        groups = lookup.group_records(model.view, "", 1 << 20)
+        yield from (f"deletion: shard {model.number} keeps group {each.name}" for each in groups if each.info)
 
 
 def _leftovers(world: "Swarm") -> Iterator[str]:

@@ -13,6 +13,9 @@ SECRET = bytes(32)
 async def change_nodes(client: Client) -> None:
     """Take a step of the running operation, or begin one."""
     view, name = client.parts.cluster.metadata.view, client.chance.choice(SPARES)
+    if not all(lookup.node(view, member.name) for member in client.world.members()):
+        # The service answers REGISTRY_NOT_READY.
+        return
     running, known = lookup.running_operation(view), lookup.node(view, name)
     token = "", SECRET, client.world.now_ms + 2_000, "operator"
     if running is None and (known is None or known.stage is NodeStage.REMOVED):
