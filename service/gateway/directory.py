@@ -76,7 +76,11 @@ class GatewayDirectory:
         self.on_revocations: Callable[[Revocations], None] = lambda _revocations: None
         self.nodes: dict[str, str] = {}
         self.leaders: dict[int, str] = {}
-        """The last known leader of each shard, linked or not; "" if there is none."""
+        """The leader of each shard as the nodes report it, linked or not; "" if there is none."""
+        self._redirects: dict[int, str] = {}
+        """What failed calls have said since the last route. It steers calls, but does not affect health."""
+        self._failed: set[str] = set()
+        """The nodes that have failed a poll since the last answer."""
         self._rpc = rpc
         self._on_nodes = on_nodes
         self._epoch = 0
@@ -91,7 +95,7 @@ class GatewayDirectory:
 
     def leader(self, shard: int) -> str:
         """Return a shard's leader, or "" if it is unknown or has no link."""
-        leader = self.leaders.get(shard, "")
+        leader = self._redirects.get(shard, self.leaders.get(shard, ""))
         return leader if leader in self._rpc.peers() else ""
 
     def topic(self, name: str) -> TopicInfo | None:
@@ -114,9 +118,11 @@ class GatewayDirectory:
         """Cache the leaders, the topics and the time of a route. `node` is its sender, if that is known."""
         leaders = {each.shard: each.leader for each in route.shards}
         if not leaders.get(METADATA_SHARD):
-            # The sender may be cut off from a healthy majority, so its "no leader" counts only against itself.
-            leaders |= {shard: last for shard, last in self.leaders.items() if last != node and not leaders.get(shard)}
+            # The sender may be cut off from a healthy majority, so leaders that can speak for themselves are kept.
+            kept = {shard: last for shard, last in self.leaders.items() if last != node and last not in self._failed}
+            leaders |= {shard: last for shard, last in kept.items() if not leaders.get(shard)}
         self.leaders = leaders
+        self._redirects.clear()
         self._epoch = max(self._epoch, route.epoch)
         self._clock_offset_ms = route.time_ms - time.monotonic() * 1_000
         self._topics.update({topic.name: topic for topic in route.topics})
@@ -130,26 +136,27 @@ class GatewayDirectory:
     def redirected(self, shard: int, leader: str) -> None:
         """Follow a redirect until the next route arrives."""
         if shard in self.leaders:
-            self.leaders[shard] = leader
+            self._redirects[shard] = leader
 
     async def run(self) -> None:
         """Poll until cancelled. The metadata shard's leader knows best; without it, the nodes take turns."""
         node = ""
         while True:
             if peers := self._rpc.peers():
-                # Turn to the next node: after two unanswered polls, the route would no longer be fresh.
-                following = peers.index(node) + 1 if node in peers else 0
-                node = self.leader(METADATA_SHARD) or peers[following % len(peers)]
+                # A failed poll may have used up most of FRESH_S, so the next one goes elsewhere and does not wait.
+                following = peers[(peers.index(node) + 1) % len(peers)] if node in peers else peers[0]
+                node = following if self._failed else self.leader(METADATA_SHARD) or following
                 try:
                     async with asyncio.timeout(ANSWER_S):
                         await self._poll(node)
+                    self._failed.clear()
                 except (Refused, TimeoutError):
-                    self.redirected(METADATA_SHARD, "")
+                    self._failed.add(node)
             await asyncio.sleep(PAUSE_S)
 
     async def _poll(self, node: str) -> None:
         versions = {name: version_of(topic) for name, topic in self._topics.items()}
-        update: RouteUpdate = await self._rpc.call(node, METHOD, POLL, versions, self.is_fresh)
+        update: RouteUpdate = await self._rpc.call(node, METHOD, POLL, versions, self.is_fresh and not self._failed)
         self._polled_s = time.monotonic()
         self.on_revocations(update.revocations)
         self.learn(update.route, node)

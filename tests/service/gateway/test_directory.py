@@ -7,7 +7,7 @@ import pytest
 
 from tallymq.proto.broker_logic.model import Route, ShardLeader
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.gateway.directory import GatewayDirectory
+from tallymq.service.gateway.directory import GatewayDirectory, RouteUpdate
 from tests.support.waiting import until
 
 
@@ -31,19 +31,44 @@ def test_a_node_without_a_metadata_leader_does_not_hide_the_other_leaders(sender
     assert list(directory.leaders.values()) == believed
 
 
-@pytest.mark.parametrize("silent", "abc")
-async def test_a_node_that_fails_a_poll_does_not_get_the_next(silent):
-    """Two unanswered polls in a row take longer than a route stays fresh, and the gateway would fail /health."""
-    asked = []
+def test_a_failed_call_steers_the_next_calls_but_leaves_the_reported_leaders():
+    """/health goes by the reported leaders. Calls to all shards fail together if the gateway itself has stalled."""
+    directory = GatewayDirectory(SimpleNamespace(peers=lambda: list("abc")), print)
+    directory.learn(route("abc"))
+    for shard, leader in enumerate(["", "", "a"]):
+        directory.redirected(shard, leader)
+    assert [directory.leader(shard) for shard in range(3)] == ["", "", "a"]
+    assert list(directory.leaders.values()) == list("abc")
+    directory.learn(route("abc"))
+    assert [directory.leader(shard) for shard in range(3)] == list("abc")
 
-    async def call(node, *_):
-        asked.append(node)
-        raise Refused(Error.TIMED_OUT)
 
-    directory = GatewayDirectory(SimpleNamespace(peers=lambda: list("abc"), call=call), print)
-    directory.learn(route(silent))
+async def polled(known, answers, count):
+    """Poll nodes of which only some answer. Return the directory, and each poll's node and whether it may wait."""
+    polls = []
+
+    async def call(node, *arguments):
+        polls.append((node, arguments[-1]))
+        if node not in answers:
+            raise Refused(Error.TIMED_OUT)
+        return RouteUpdate(route(answers[node]), [])
+
+    directory = GatewayDirectory(SimpleNamespace(peers=lambda: list("abc"), call=call), lambda _: None)
+    directory.learn(route(known))
     polling = asyncio.ensure_future(directory.run())
-    await until(lambda: len(asked) >= 4)
+    await until(lambda: len(polls) >= count)
     polling.cancel()
-    assert asked[0] == silent != asked[1]
-    assert set(asked) == set("abc")
+    return directory, polls[:count]
+
+
+@pytest.mark.parametrize(("silent", "other"), ["ab", "bc", "ca"])
+async def test_the_poll_after_a_failed_one_goes_to_another_node_and_does_not_wait(silent, other):
+    """Otherwise the answer may come when the route is no longer fresh, and the gateway would fail /health."""
+    _, polls = await polled(silent, {other: silent}, 4)
+    assert polls[1:] == [(other, False), (silent, True), (other, False)]
+
+
+@pytest.mark.parametrize("answering", ["abc", "bc", "ab", "c"])
+async def test_no_leader_remains_once_the_majority_is_lost(answering):
+    directory, _ = await polled("abc", dict.fromkeys(answering, ("", "", "")), 4)
+    assert not any(directory.leaders.values())
