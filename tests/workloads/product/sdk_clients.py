@@ -17,16 +17,18 @@ KEYS_PER_TRANSACTION = 3
 """They are nearly always on more than one shard."""
 CALL_S = 10.0
 """Shorter than some outages, so that calls end with an unknown outcome."""
-
-
-class RolledBack(Exception):
-    """Ends a transaction that is not to commit."""
+TABLES = (
+    "CREATE TABLE effect (body text)",
+    "CREATE TABLE orphan (id integer PRIMARY KEY, parent integer REFERENCES orphan DEFERRABLE INITIALLY DEFERRED)",
+)
+FAIL_THE_COMMIT = "INSERT INTO orphan VALUES (1, 2)"
+"""The SDK stores half messages just before COMMIT, so an earlier rollback would never reach a server."""
 
 
 def database(path: Path) -> sqlite3.Connection:
     """Create a database with the SDK's tables and one for the effects of messages."""
     db = sqlite3.connect(path, timeout=120, isolation_level=None, check_same_thread=False)
-    for sql in ("PRAGMA journal_mode=WAL", *statements("sqlite"), "CREATE TABLE effect (body text)"):
+    for sql in ("PRAGMA journal_mode=WAL", "PRAGMA foreign_keys=ON", *statements("sqlite"), *TABLES):
         db.execute(sql)
     return db
 
@@ -42,7 +44,7 @@ def produce(workload: Workload, site: Site, key: AccessKey, ledger: Ledger, name
         number, verdict = next(plan)
         keys = [f"{name}-{each}" for each in random.sample(range(KEYS), KEYS_PER_TRANSACTION)]
         if number % 2:
-            _transact(tally, db, ledger, {f"{verdict} {each} {number}": each for each in keys}, verdict)
+            transact(tally, db, ledger, {f"{verdict} {each} {number}": each for each in keys}, verdict)
         else:
             _publish(tally, ledger, f"plain {keys[0]} {number}", keys[0])
 
@@ -59,8 +61,8 @@ def _publish(tally: Tally, ledger: Ledger, body: str, key: str) -> None:
         send.end(Outcome.REFUSED if error.definite else Outcome.UNKNOWN)
 
 
-def _transact(tally: Tally, db: sqlite3.Connection, ledger: Ledger, keys: dict[str, str], verdict: str) -> None:
-    """The database decides, so the outcome is always known."""
+def transact(tally: Tally, db: sqlite3.Connection, ledger: Ledger, keys: dict[str, str], verdict: str) -> None:
+    """Send each body with its key, and commit or roll back. The database decides, so the outcome is always known."""
     sends = [ledger.begin(body, key) for body, key in keys.items()]
     try:
         with tally.transaction(db) as tx:
@@ -68,8 +70,8 @@ def _transact(tally: Tally, db: sqlite3.Connection, ledger: Ledger, keys: dict[s
                 db.execute("INSERT INTO effect VALUES (?)", (body,))
                 tx.publish(ledger.topic, body, key=key)
             if verdict == "rollback":
-                raise RolledBack
-    except (RolledBack, TallyError) as error:
+                db.execute(FAIL_THE_COMMIT)
+    except (sqlite3.IntegrityError, TallyError) as error:
         log.info("%s: %s: %r", ledger.topic, sends[0].body, error)
     has_committed = db.execute("SELECT 1 FROM effect WHERE body = ?", (sends[0].body,)).fetchone()
     for send in sends:

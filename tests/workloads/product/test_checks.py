@@ -1,17 +1,20 @@
 """Each check of the chaos run with everything on accepts a correct history, and rejects a doctored one."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from types import SimpleNamespace
 
 import pytest
 
+from tallymq import Tally
 from tallymq.admin import AccessKey
 from tests.cluster.backup import moved_back
 from tests.cluster.product import check_log, check_progress, has_resumed
 from tests.cluster.recovery import Fault
+from tests.support.waiting import wait_for
 from tests.workloads.bank_books import ACCOUNTS, START_YUAN
 from tests.workloads.product.ledger import Delivery, Ledger, Outcome, Send, check, check_restored
 from tests.workloads.product.mirror import Mirror
+from tests.workloads.product.sdk_clients import database, transact
 from tests.workloads.two_banks import Run
 
 OUTCOMES = {"a": Outcome.ACKNOWLEDGED, "r": Outcome.REFUSED, "u": Outcome.UNKNOWN}
@@ -95,6 +98,18 @@ def test_a_mirror_must_copy_a_message_whose_publish_had_no_answer(tmp_path):
     mirror = Mirror(SimpleNamespace(field=SimpleNamespace(folder=tmp_path), **sites), ExitStack(), 1)
     mirror.ledgers = [history(), history()]
     assert mirror.check() == ["t: at only one site: u1"]
+
+
+def test_a_rolled_back_transaction_of_the_sdk_reaches_the_service(tmp_path):
+    """Otherwise no server could reveal it, and the check for that could not fail."""
+    path, ledger = tmp_path / "producer.db", Ledger("t")
+    with closing(database(path)) as db, Tally("memory://", group="g", checker=f"sqlite:///{path}") as tally:
+        tally.admin.create_topic("t")
+        for verdict in ("rollback", "commit"):
+            transact(tally, db, ledger, {verdict: "key"}, verdict)
+        wait_for("the decisions", lambda: not tally.admin.list_transactions(in_doubt=True).transactions)
+        assert [each.state for each in tally.admin.list_transactions().transactions] == ["rolled_back", "committed"]
+    assert [send.outcome for send in ledger.sends] == [Outcome.REFUSED, Outcome.ACKNOWLEDGED]
 
 
 def books(kind, balance=ACCOUNTS * START_YUAN, **tables):
