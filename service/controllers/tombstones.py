@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_right
 from operator import attrgetter
+from time import monotonic
 
 import structlog
 
@@ -36,16 +37,16 @@ class Tombstones:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.alarm = Alarm(cluster.now_ms, self._forget_all, log.bind(work="removing tombstones"))
-        self._noted_ms, self._noted_index = cluster.now_ms(), 0
+        self._noted_s, self._noted_index = monotonic(), 0
         self._old_index = 0
         """An index that the local metadata replica had applied at least `KEPT_MS` ago."""
 
     async def _forget_all(self) -> None:
-        cluster, now_ms = self._cluster, self._cluster.now_ms()
+        cluster, now_s = self._cluster, monotonic()
         metadata = cluster.metadata
-        self.alarm.set_due(now_ms + INTERVAL_MS)
-        if not self._noted_index or now_ms - self._noted_ms >= KEPT_MS:
-            self._old_index, self._noted_index, self._noted_ms = self._noted_index, metadata.applied_index, now_ms
+        self.alarm.set_due(cluster.now_ms() + INTERVAL_MS)
+        if not self._noted_index or now_s - self._noted_s >= KEPT_MS / 1_000:
+            self._old_index, self._noted_index, self._noted_s = self._noted_index, metadata.applied_index, now_s
         # A shard that was added later starts where the metadata shard is.
         passed = forgotten_index(metadata)
         old = await self._deleted_until(max(self._old_index, passed))

@@ -5,7 +5,13 @@ from __future__ import annotations
 from tallymq.proto.broker_logic.topics import HOLDERS_MAX, RetentionHolder, holders_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import group_backlogs, retention_holders, shards_of, topic_groups
+from tallymq.service.core.replica_queries import (
+    forgotten_index,
+    group_backlogs,
+    retention_holders,
+    shards_of,
+    topic_groups,
+)
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.watching import catch_up_followers
 from tallymq.txn.model.answers import TopicInfo
@@ -14,12 +20,21 @@ from tallymq.txn.queries import lookup
 
 async def groups_of(cluster: Cluster, topic: TopicInfo) -> list[str]:
     """Return the groups with a position on any queue of a topic. Raises Refused if a shard cannot be queried."""
+
+    async def names_on(shard: Shard) -> list[str]:
+        # A replica this far behind may still have a group whose tombstone is gone.
+        is_stale = cluster.can_answer_locally(shard) and forgotten_index(shard) < forgotten_index(cluster.metadata)
+        query = cluster.query_leader if is_stale else cluster.query
+        names: list[str] = await query(topic_groups, shard, topic)
+        # A group that is being deleted still has positions.
+        return [name for name in names if not is_deleted(cluster, name)]
+
     shards = shards_of(cluster, topic)
     await catch_up_followers(cluster, shards)
-    answers: dict[int, list[str]] = await cluster.query_all(topic_groups, shards, topic)
-    found = {name for names in answers.values() for name in names}
-    # A group that is being deleted still has positions.
-    return [name for name in sorted(found) if not is_deleted(cluster, name)]
+    answers, errors = await ask_each(names_on, shards)
+    if errors:
+        raise errors[min(errors)]
+    return sorted({name for names in answers.values() for name in names})
 
 
 def is_deleted(cluster: Cluster, group: str) -> bool:

@@ -7,8 +7,17 @@ from tallymq.proto import admin_pb2
 from tallymq.service.controllers import tombstones
 from tallymq.service.core.consume.groups import copy_to_shard, is_unknown_to_metadata
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.topic_groups import groups_of
 from tallymq.txn.consumption.group import default_group
-from tallymq.txn.model.commands import DeletedGroup, DeleteGroup, DropGroup, ForgetGroups, ResetQueue
+from tallymq.txn.model.commands import (
+    CreateTopic,
+    DeletedGroup,
+    DeleteGroup,
+    DropGroup,
+    ForgetGroups,
+    JoinGroup,
+    ResetQueue,
+)
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.queries import lookup
 from tests.service.running import Running
@@ -113,3 +122,32 @@ async def test_a_leader_with_stale_metadata_does_not_bring_back_a_forgotten_grou
     with pytest.raises(Refused, match="METADATA_BEHIND"):
         await copy_to_shard(parts.cluster, shard, GROUP)
     assert 1 not in holders(instant)
+
+
+async def test_an_added_queue_does_not_take_a_forgotten_group_from_a_stale_replica(instant):
+    cluster, shards = instant.node.parts.cluster, instant.host.shards
+    await create(instant)
+    await shards[0].propose(CreateTopic("t", (2,), 3_600_000, 0))
+    await until(lambda: lookup.queue(shards[2].view, "t", 0))
+    await shards[2].propose(JoinGroup(GROUP, "t", cluster.topic("t").topic_id, (0,), False))
+    assert await groups_of(cluster, cluster.topic("t")) == [GROUP]
+    # The shard's other replicas have removed the group and its tombstone.
+    instant.host.lead(2, "")
+    deletion = await delete(instant)
+    await shards[0].propose(ForgetGroups(deletion, (DeletedGroup(GROUP, deletion),)))
+    with pytest.raises(Refused, match="NOT_LEADER"):
+        await groups_of(cluster, cluster.topic("t"))
+
+
+@pytest.mark.parametrize(("step_ms", "kept_ms", "is_kept"), [(7_200_000, 3_600_000, True), (-7_200_000, 0, False)])
+async def test_a_step_of_the_clock_does_not_change_a_tombstones_age(instant, monkeypatch, step_ms, kept_ms, is_kept):
+    monkeypatch.setattr(tombstones, "KEPT_MS", kept_ms)
+    await create(instant)
+    await delete(instant)
+    cluster = instant.node.parts.cluster
+    controller, now_ms = tombstones.Tombstones(cluster), cluster.now_ms
+    await controller._forget_all()
+    monkeypatch.setattr(cluster, "now_ms", lambda: now_ms() + step_ms)
+    await controller._forget_all()
+    controller.alarm.stop()
+    assert bool(holders(instant)) == is_kept
