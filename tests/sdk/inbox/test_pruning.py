@@ -1,11 +1,14 @@
 """Old inbox rows are deleted, and nothing is applied twice because of that."""
 
+import itertools
 import json
 import logging
+import re
 import sqlite3
 import time
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -193,6 +196,22 @@ def test_only_old_rows_of_the_named_group_and_topic_go_in_pages(receiver, monkey
         ]
     assert {each[0] for each in receiver.rows() - {young}} == {"b", "c"}
     assert young in receiver.rows()
+
+
+@pytest.mark.parametrize(("ending", "kept"), [("", 2), (" AND topic = 'transfers'", 3)], ids=["group", "topic"])
+def test_the_guides_statements_remove_a_deleted_group_or_topic_from_every_table(path, ending, kept):
+    guide = (Path(__file__).parents[3] / "docs" / "guides" / "inbox.md").read_text()
+    blocks = dict(re.findall(r"```sql\n-- (.*?)\n(.*?)```", guide, re.DOTALL))
+    places = [("bank-a", "other"), ("bank-a", "transfers"), ("bank-b", "other"), ("bank-b", "transfers")]
+    with closing(sqlite3.connect(path)) as db:
+        columns = {name: [row[1] for row in db.execute(f"PRAGMA table_info({name})")] for name in schema.table_names()}
+        tables = [name for name in columns if "consumer_group" in columns[name]]
+        for table, (number, (group, topic)) in itertools.product(tables, enumerate(places)):
+            row = dict.fromkeys(columns[table], number) | {"consumer_group": group, "topic": topic}
+            db.execute(f"INSERT INTO {table} VALUES ({', '.join('?' * len(row))})", [*row.values()])
+        db.executescript(blocks["a group"].replace(";", f"{ending};"))
+        for sql in (blocks["the names"], *(f"SELECT consumer_group, topic FROM {table}" for table in tables)):
+            assert sorted(db.execute(sql)) == places[:kept], sql
 
 
 def test_one_process_prunes_at_a_time_and_a_dead_one_is_replaced(receiver):
