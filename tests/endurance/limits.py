@@ -1,7 +1,7 @@
 """Shrinks the limits that no setting controls, so that a run reaches each within a few minutes."""
 
 import functools
-import importlib
+import pkgutil
 from collections.abc import Mapping
 
 CACHED_MAX = 64
@@ -27,6 +27,8 @@ CLIENT = {
     "_transactions.markers.SWEEP_S": 20.0,
     "databases.key_locks.KEPT_MS": 60_000,
     "databases.key_locks.PAGE": 20,
+    # A connection remembers its last 65,536 calls, in about 11 MiB.
+    "h2.connection:H2Connection.MAX_CLOSED_STREAMS": 64,
 }
 
 
@@ -43,8 +45,8 @@ def shrink(constants: Mapping[str, object]) -> None:
 
 
 def locate(path: str) -> tuple[object, str]:
-    """Return the module and name of a constant. Raises AttributeError if it is gone."""
-    module_name, _, name = path.rpartition(".")
-    module = importlib.import_module(f"tallymq.{module_name}")
-    getattr(module, name)
-    return module, name
+    """Return the owner and name of a constant, a library's if there is a colon. Raises AttributeError if it is gone."""
+    owner_name, _, name = path.rpartition(".")
+    owner = pkgutil.resolve_name(owner_name if ":" in path else f"tallymq.{owner_name}:")
+    getattr(owner, name)
+    return owner, name

@@ -1,11 +1,15 @@
 """Decides whether the series of a run have levelled off, and whether its load kept going.
 
-The first third of the run is warm-up. A series still grows if the lower quartile of the last third exceeds the upper
-quartile of the middle third by more than its allowance. Quartiles ignore spikes and the phase of a sawtooth.
+The first third of the run is warm-up. Quartiles ignore spikes and the phase of a sawtooth. A series still grows if it
+exceeds its allowance in one of two ways:
+
+- The lower quartile of the last third is above the upper quartile of the middle third.
+- The lower quartile rises from each sixth to the next. This finds a slow leak, also one that noise or a sawtooth hides.
 """
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from itertools import pairwise
 from statistics import quantiles
 
 Series = list[tuple[float, float]]
@@ -13,19 +17,19 @@ Series = list[tuple[float, float]]
 
 ALLOWANCES = {
     "memory": (0.0, 1 << 20),
-    "objects": (0.05, 0),
+    "objects": (0.02, 0),
     "disk": (0.05, 0),
     "descriptors": (0.0, 10),
     "threads": (0.0, 5),
     "keys": (0.05, 8),
     "rows": (0.05, 8),
 }
-"""For each kind of series: a share of the middle third's upper quartile, and an amount on top of that.
+"""For each kind of series: a share of the earlier quartile, and an amount on top of that.
 
 The amounts cover one visit, which is in progress in most samples while the machine is slow, and in few otherwise.
 """
 SAMPLES_MIN = 4
-"""In each of the two thirds."""
+"""In each sixth after the warm-up."""
 WINDOWS = 10
 """Each activity must succeed in each of this many parts of the run."""
 
@@ -53,12 +57,17 @@ def faults(series: Mapping[str, Series]) -> dict[str, str]:
 
 
 def _growth(points: Series, end_s: float, share: float, amount: float) -> str:
-    middle = [value for at_s, value in points if end_s / 3 < at_s <= 2 * end_s / 3]
-    last = [value for at_s, value in points if 2 * end_s / 3 < at_s]
-    if min(len(middle), len(last)) < SAMPLES_MIN:
+    sixths = [[value for at_s, value in points if part < 6 * at_s / end_s <= part + 1] for part in range(2, 6)]
+    if min(map(len, sixths)) < SAMPLES_MIN:
         return "has too few samples"
-    before, after = quantiles(middle)[2], quantiles(last)[0]
-    return f"still grows, from {before:,.0f} to {after:,.0f}" if after > before * (1 + share) + amount else ""
+    compared = [(quantiles(sixths[0] + sixths[1])[2], quantiles(sixths[2] + sixths[3])[0])]
+    lows = [quantiles(values)[0] for values in sixths]
+    if all(earlier < later for earlier, later in pairwise(lows)):
+        compared.append((lows[0], lows[-1]))
+    for before, after in compared:
+        if after > before * (1 + share) + amount:
+            return f"still grows, from {before:,.0f} to {after:,.0f}"
+    return ""
 
 
 def _stall(points: Series, end_s: float) -> str:
