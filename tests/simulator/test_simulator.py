@@ -19,7 +19,7 @@ from tests.simulator.reduction import Reduction
 from tests.simulator.run import Report, run_with
 from tests.simulator.shape import DECAY, SECOND_US, Fault, Shape, draw_faults, draw_shape
 from tests.simulator.world import World
-from tests.workloads.history import Acknowledge, Decide, Deliver, Outcome, Publish, Topic, TopicCall
+from tests.workloads.history import Acknowledge, Decide, Deliver, Outcome, Prepare, Publish, Topic, TopicCall
 
 ROOT = Path(__file__).resolve().parents[2]
 SHORT = Shape(chaos_us=6 * SECOND_US, producers=3, consumers=2, think_us=600_000)
@@ -352,7 +352,8 @@ def test_a_full_store_rejects_writes_and_resumes_with_space() -> None:
 @pytest.mark.long
 def test_a_leader_without_space_transfers_and_new_messages_are_accepted(what: str) -> None:
     """Fill the leader's disk, and check the cluster before freeing the space."""
-    world = World(5, replace(SHORT, chaos_us=16 * SECOND_US, flush_us=(300_000, 600_000)), [])
+    shape = replace(SHORT, chaos_us=16 * SECOND_US, flush_us=(300_000, 600_000), think_us=200_000)
+    world = World(5, shape, [])
     filled: list[Node] = []
 
     def fill() -> None:
@@ -369,8 +370,10 @@ def test_a_leader_without_space_transfers_and_new_messages_are_accepted(what: st
         leaders = [world.leader(shard) for shard in range(2)]
         assert None not in leaders
         assert node not in leaders
-        published = [event for event in world.history if isinstance(event, Publish) and event.outcome is Outcome.OK]
-        assert {0, 1} <= {event.messages[0].queue for event in published if event.began_us > 10 * SECOND_US}
+        sent = [
+            event for event in world.history if isinstance(event, Publish | Prepare) and event.outcome is Outcome.OK
+        ]
+        assert {0, 1} <= {event.messages[0].queue for event in sent if event.began_us > 10 * SECOND_US}
         node.disk.capacity, node.store.is_full = 1 << 40, False
 
     world.at(5 * SECOND_US, fill)
