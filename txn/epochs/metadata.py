@@ -1,7 +1,8 @@
 """Reconciles topics and groups between the metadata shard and shards that were cut at another point.
 
 The controllers assume that no shard is ahead of the metadata, and that a topic's record outlives its queues. This
-restores both assumptions: the newest change that any shard has seen wins.
+restores both assumptions: the newest change that any shard has seen wins. A queue that is completely dropped leaves no
+record, so a deletion that only such queues have seen is reported, not finished.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ def reconcile(shards: Sequence[StoppedShard], repairs: Repairs) -> None:
         for (number, place), queue in queues.items():
             if topic is None or topic.confirmed or topic.topic_id != queue.topic_id:
                 _drop(shards[place], name, number, queue)
+    _report_missing_queues(shards, topics, repairs)
     for key, pending in shards[0].scan(keys.PENDING_RESETS, PendingReset):
         _limit_reset(shards[0], key, pending, topics[pending.reset.topic])
 
@@ -51,6 +53,22 @@ def highest_index(shards: Sequence[StoppedShard]) -> int:
     followed += [forgotten(reading(shard.view)) for shard in shards]
     deletions = [group.deletion for _, group in shards[0].scan(keys.GROUPS, GroupState)]
     return max([shards[0].last_index, *followed, *deletions])
+
+
+def _report_missing_queues(shards: Sequence[StoppedShard], topics: Mapping[str, Queues], repairs: Repairs) -> None:
+    """Report the topics that lack a queue on a shard that has followed the metadata beyond its surviving end.
+
+    That shard has dropped the queue or, rarely, had yet to create it. So the topic's other queues must stay.
+    """
+    metadata = shards[0]
+    ahead = {each.number for each in shards if reading(each.view).counts().metadata_index > metadata.last_index}
+    adopted_from = reading(metadata.view).counts().topic_id_next
+    for key, topic in metadata.scan(keys.TOPICS, TopicState):
+        name = key.removeprefix(keys.TOPICS).decode()
+        places = {(number, shard) for number, shard in enumerate(topic.queue_shards) if shard in ahead}
+        missing = places - topics.get(name, {}).keys()
+        if missing and not topic.confirmed and topic.topic_id < adopted_from:
+            repairs.emptied_topics[name] = len(missing)
 
 
 def _limit_reset(metadata: StoppedShard, key: bytes, pending: PendingReset, queues: Queues) -> None:

@@ -10,10 +10,14 @@ LISTED_MAX = 1_000
 
 @dataclass
 class Repairs:
-    """`in_doubt` counts half messages. `partly_lost` has the ids of committed transactions that lack messages."""
+    """`in_doubt` counts half messages. `partly_lost` has the ids of committed transactions that lack messages.
+
+    `emptied_topics` has the number of queues that each topic lacks, probably because its deletion was lost.
+    """
 
     in_doubt: int = 0
     adopted_topics: list[str] = field(default_factory=list)
+    emptied_topics: dict[str, int] = field(default_factory=dict)
     partly_lost: set[str] = field(default_factory=set)
 
     def note_partly_lost(self, instance: int, sequence: int) -> None:
@@ -24,6 +28,11 @@ class Repairs:
     def lines(self) -> list[str]:
         """Return the report as text."""
         lines = [f"Topic {name} was rebuilt from its queues: check its settings." for name in self.adopted_topics]
+        lines += [
+            f"Topic {name} may have been deleted in the lost history, and {count:,} of its queues will start empty. "
+            "If it was, delete it again."
+            for name, count in self.emptied_topics.items()
+        ]
         lines += [f"Transaction {each} committed, but has lost some messages." for each in sorted(self.partly_lost)]
         if len(self.partly_lost) == LISTED_MAX:
             lines.append(f"There may be more such transactions than these {LISTED_MAX:,}.")

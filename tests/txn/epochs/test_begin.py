@@ -182,6 +182,27 @@ def test_a_deletion_that_a_queue_has_begun_is_finished():
     assert do(metadata, "remove-topic pay") == Done()
 
 
+def test_a_topic_whose_deletion_only_a_dropped_queue_has_seen_is_reported_and_keeps_its_other_queues():
+    metadata, other = two_shards(["publish 1:1 pay/0*2"], ["publish 1:2 pay/1*3", "drop pay/1 limit=100 metadata=5"])
+    (line,) = begin_epoch(metadata, other).lines()
+    assert line.startswith("Topic pay may have been deleted in the lost history, and 1 of its queues will start empty")
+    assert visible(metadata, 0) == 2
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ([], ["ensure mail/0 id=0 metadata=1"]),
+        ([], ["ensure pay/1 metadata=5"]),
+        ([], ["ensure pay/1 id=2 metadata=9"]),
+        (["delete-topic pay", "confirm-delete pay deletion=2"], ["ensure pay/1", "drop pay/1 limit=100 metadata=5"]),
+    ],
+    ids=["not created yet", "complete", "created again", "deleted"],
+)
+def test_no_other_topic_is_reported_as_emptied(first, second):
+    assert not begin_epoch(shard_after(TOPIC, *first), shard_after(*second)).emptied_topics
+
+
 def test_the_metadata_learns_of_later_changes_to_groups():
     metadata = shard_after("group gone", "group paused")
     other = shard_after("group gone", "drop-group gone deletion=70", "group paused options=3 paused")
