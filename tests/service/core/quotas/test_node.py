@@ -315,3 +315,12 @@ async def test_a_cluster_without_tenants_measures_nothing(instant, acme):
     work = instant.node.parts.quotas
     await until(lambda: work._measuring._timer is None and work._reporting._timer is None)
     assert b"acme" not in instant.node.parts.metrics.page()
+
+
+async def test_quotas_are_in_force_after_a_restart(tmp_path):
+    async with running(tmp_path, instant=False) as node:
+        await admin_of(node.node.parts.broker).tenants.create_tenant(SYSTEM, "acme", {"messages_per_second": 1})
+        await node.create_topic("acme/t", 1)
+    async with running(tmp_path, instant=False) as node:
+        await publish(node, "acme/t", 500)
+        assert "tenant acme: 1 " in await exceeded(publish(node, "acme/t"))
