@@ -12,7 +12,9 @@ DJANGO_LATEST := 6.1.4
 BIN := .venv/bin
 # Tests mostly wait, so several worker processes share a core. TEST_PROCESSES=n overrides their number.
 per_core = $(shell echo $$(( $$(nproc) * $(1) )))
-# How long `make long` runs the simulator, in real minutes.
+# `make long` runs the simulator's first seeds, so that its result does not depend on the machine's speed. A slow
+# machine stops after so many real minutes.
+SIMULATED_SEEDS ?= 8
 SIMULATED_MINUTES ?= 0.5
 PACKAGES := proto raftlog service sdk txn
 OURS := $(PACKAGES) tests examples benchmarks docs/site
@@ -141,7 +143,7 @@ long-faults: .venv/installed
 	@$(PYTEST) -m 'long and not soak and alone' -rA tests/cluster
 
 long-simulator:
-	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0'
+	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0 --seeds $(SIMULATED_SEEDS)'
 
 soak: .venv/installed ## What CI only samples, about an hour (PARTS="tests faults mutants fuzz simulator chaos product")
 ifdef ARGS

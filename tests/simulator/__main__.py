@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
-from itertools import count
+from itertools import count, islice
 from multiprocessing import get_context
 from pathlib import Path
 
@@ -135,20 +135,21 @@ def seeds_from(first: int, think_us: int | None, *, only_light: bool) -> Iterato
 def run_many(
     minutes: float, seeds: Iterator[int], levels: Sequence[str], processes: int, folder: Path, judge_every: int = 0
 ) -> int:
-    """Run seeds until time runs out or FOUND_MAX fail. Model-check every `judge_every`-th seed (0 for none)."""
+    """Run seeds until they or the time run out, or FOUND_MAX fail. Model-check every `judge_every`-th (0 for none)."""
     models = models_in(folder) if judge_every and RAFT in levels else None
     end_s = time.monotonic() + 60 * minutes
     said_s = time.monotonic()
     summaries, broken = {level: Summary(level) for level in levels}, list[Report]()
     runs = ((seed, level) for seed in seeds for level in levels)
-    seed, level = next(runs)
-    print(f"from seed {seed}, {processes} processes, {minutes:g} minutes", flush=True)
+    upcoming = next(runs)
+    print(f"from seed {upcoming[0]}, {processes} processes, {minutes:g} minutes", flush=True)
     with ProcessPoolExecutor(processes, mp_context=get_context("spawn")) as pool:
         waiting: set[Future[Report]] = set()
         while waiting or time.monotonic() < end_s:
-            while len(waiting) < 2 * processes and time.monotonic() < end_s and len(broken) < FOUND_MAX:
+            while upcoming and len(waiting) < 2 * processes and time.monotonic() < end_s and len(broken) < FOUND_MAX:
+                seed, level = upcoming
                 waiting.add(pool.submit(run, seed, models if judge_every and seed % judge_every == 0 else None, level))
-                seed, level = next(runs)
+                upcoming = next(runs, None)
             if not waiting:
                 break
             done, waiting = wait(waiting, return_when=FIRST_COMPLETED)
@@ -172,6 +173,7 @@ def main() -> int:
     parser.add_argument("--level", choices=LEVELS, help="run only this one; by default each seed runs both")
     parser.add_argument("--minutes", type=float, default=1.0, help="of wall clock, for many seeds")
     parser.add_argument("--first", type=int, default=None, help="the first of many seeds; drawn if not given")
+    parser.add_argument("--seeds", type=int, help="stop after so many, even if time is left")
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--folder", type=Path, default=Path("build/simulator"), help="for traces of what failed")
     parser.add_argument("--judge", type=int, default=0, help="let the models judge each so many-th seed, 0: none")
@@ -180,6 +182,8 @@ def main() -> int:
     options = parser.parse_args()
     if not 0 < options.minutes < math.inf:
         parser.error(f"--minutes is {options.minutes:g}: it must be a finite number above 0")
+    if options.seeds is not None and options.seeds < 1:
+        parser.error(f"--seeds is {options.seeds}: it must be 1 or more")
     if options.processes < 1:
         parser.error(f"--processes is {options.processes}: it must be 1 or more")
     if options.judge < 0:
@@ -191,7 +195,7 @@ def main() -> int:
         models = models_in(options.folder) if options.judge else None
         return max(replay(options.seed, level, options.folder, models) for level in levels)
     first = options.first if options.first is not None else time.time_ns() // 1_000_000 % 1_000_000_000
-    seeds = seeds_from(first, options.think_us, only_light=options.light)
+    seeds = islice(seeds_from(first, options.think_us, only_light=options.light), options.seeds)
     return run_many(options.minutes, seeds, levels, options.processes, options.folder, options.judge)
 
 
