@@ -12,12 +12,13 @@ import pytest
 from tallymq.txn.model import commands
 from tallymq.txn.model.outcomes import DeadLettersRemoved, RangesDone, Rejection
 from tallymq.txn.model.types import Put
+from tallymq.txn.queries import cross_shard
 from tests.simulator.reduction import Reduction
 from tests.simulator.run import SERVICE, run, run_with
 from tests.simulator.shape import SECOND_US, Fault
-from tests.simulator.swarm import coverage
+from tests.simulator.swarm import coverage, epochs
 from tests.simulator.swarm.actions import ACTIONS, ALWAYS, FEATURES
-from tests.simulator.swarm.actions.client import KEYED, PLAIN, RANKED
+from tests.simulator.swarm.actions.client import KEYED, PLAIN, RANKED, Client
 from tests.simulator.swarm.faults import FAULTS, NAMES
 from tests.simulator.swarm.node import Node
 from tests.simulator.swarm.plan import BEGIN_US, Plan, draw_plan, draw_schedule
@@ -106,15 +107,52 @@ def test_the_commands_take_effect_and_the_features_meet(name: str) -> None:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("entry", range(1, 8))
-def test_a_transaction_across_shards_is_atomic_whichever_entry_its_leader_dies_at(entry: int, when: str) -> None:
+@pytest.mark.parametrize("rolls_back", [False, True])
+def test_a_transaction_across_shards_is_atomic_whichever_entry_its_leader_dies_at(
+    rolls_back: bool, entry: int, when: str
+) -> None:
     """Three prepares, the decision, two deliveries and their confirmation. Some kills take the producer too."""
     schedule = [
         Fault(BEGIN_US, f"kill {when} entry", NAMES, SECOND_US, entry),
         Fault(BEGIN_US, "transact_across_shards", NAMES, seed=3),
     ]
     trace: list[str] = []
-    Swarm(1, Plan(chaos_us=3 * SECOND_US), schedule, trace).run()
+    world = Swarm(1, Plan(chaos_us=3 * SECOND_US), schedule, trace)
+    if rolls_back:
+        world.ledger.decide(1, commit=False)
+    world.run()
     assert any(line.startswith("   1.0") and " end " in line for line in trace), "the transaction has fewer entries"
+
+
+@pytest.mark.long
+def test_a_recovery_names_a_topic_that_comes_back_without_its_messages() -> None:
+    """The survivor's metadata shard ends before the topic's deletion, and its other shards after it."""
+
+    async def delete(client: Client) -> None:
+        await client.admin("DeleteTopic", name=PLAIN)
+
+    published = [Fault(BEGIN_US, "publish", NAMES, seed=seed) for seed in range(3)]
+    world = Swarm(1, Plan(topics=(PLAIN,), chaos_us=2 * SECOND_US), published)
+    backup = epochs.Backup(world)
+    world.at(1_200_000, backup.add, world.logs[0])
+    world.at(1_300_000, world.act, delete, 0)
+    for log in world.logs[1:]:
+        world.at(1_800_000, backup.add, log)
+    world.at(1_900_000, epochs.begin, world, backup, world.nodes["a"])
+    assert world.run().counts["RemoveTopic"] == 2, "the topic did not come back"
+
+
+@pytest.mark.long
+def test_one_exception_in_a_controller_that_retries_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    real = cross_shard.undelivered_decisions
+
+    def fail_once(*_: object) -> None:
+        monkeypatch.setattr(cross_shard, "undelivered_decisions", real)
+        raise AssertionError("broken by the test")
+
+    monkeypatch.setattr(cross_shard, "undelivered_decisions", fail_once)
+    schedule = [Fault(BEGIN_US, "transact_across_shards", NAMES, seed=3)]
+    assert "broken by the test" in run_with(1, Plan(chaos_us=2 * SECOND_US), schedule).violation
 
 
 @pytest.mark.soak

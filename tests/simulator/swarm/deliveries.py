@@ -67,6 +67,8 @@ class Deliveries:
         self.queues = defaultdict[tuple[int, int], Queue](Queue)
         self.positions = defaultdict[Place, Position](Position)
         self.appended = 0
+        self.emptied: set[int] = set()
+        """The ids of the topics that have dropped a queue with messages in this epoch."""
 
     def append(self, topic_id: int, queue: int, offset: int, sent: Sent, only_for: int) -> None:
         """Note a visible message."""
@@ -168,7 +170,8 @@ class Deliveries:
 
     def dropped(self, topic_id: int, number: int) -> None:
         """Forget a queue. It starts again, empty, if a recovery loses its topic's deletion."""
-        self.queues.pop((topic_id, number), None)
+        if self.queues.pop((topic_id, number), Queue()).messages:
+            self.emptied.add(topic_id)
         for place in [place for place in self.positions if place[2:] == (topic_id, number)]:
             del self.positions[place]
 

@@ -5,8 +5,11 @@ from typing import TYPE_CHECKING
 
 from tallymq.txn.epochs import begin as product
 from tallymq.txn.epochs.nodes import Survivor
+from tallymq.txn.epochs.repairs import Repairs
 from tallymq.txn.epochs.shard import StoppedShard
+from tallymq.txn.model import keys
 from tallymq.txn.model.commands import PutNode
+from tallymq.txn.model.state import TopicState
 from tallymq.txn.model.types import NO_QUOTAS, STATE_MACHINE_VERSION
 from tallymq.txn.queries import quotas
 from tallymq.txn.queries.epoch import epoch_state
@@ -14,6 +17,8 @@ from tests.simulator.swarm import catalog, coverage
 from tests.simulator.swarm.actions.client import TENANT
 from tests.simulator.swarm.log import Log, configuration_of
 from tests.simulator.swarm.shard_model import ShardModel
+from tests.simulator.watch import Violation
+from tests.support.reference_counts import pairs
 
 if TYPE_CHECKING:
     from tests.simulator.swarm.node import Node
@@ -51,6 +56,7 @@ def begin(world: "Swarm", backup: Backup, survivor: "Node | None") -> None:
     for model in models:
         model.stamped_ms = world.now_ms
     repairs = product.begin(shards, lost)
+    _check_report(models, repairs)
     for log, model in zip(world.logs, models, strict=True):
         log.model = model
         model.recount()
@@ -67,3 +73,14 @@ def begin(world: "Swarm", backup: Backup, survivor: "Node | None") -> None:
         node.install_snapshots()
     world.coverage.counts[coverage.TRANSACTION_IN_NEW_EPOCH] += repairs.in_doubt > 0
     world.coverage.has_restored_quota = quotas.of(models[0].view, f"{TENANT}/") != NO_QUOTAS
+
+
+def _check_report(models: list[ShardModel], repairs: Repairs) -> None:
+    """Raise Violation if a topic comes back without some of its messages, and the operator is not told."""
+    for key, topic in pairs(models[0].view, keys.TOPICS, TopicState):
+        name = key.removeprefix(keys.TOPICS).decode()
+        is_emptied = any(topic.topic_id in model.deliveries.emptied for model in models)
+        if is_emptied and not topic.confirmed and name not in repairs.emptied_topics:
+            raise Violation(f"recovery: {name} is back with empty queues, but is not in {repairs.lines()}")
+    for model in models:
+        model.deliveries.emptied.clear()

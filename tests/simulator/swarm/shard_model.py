@@ -104,6 +104,9 @@ class ShardModel:
             raise Violation(f"bodies: shard {self.number} keeps others than its state refers to")
         if quotas.is_counted(self.view) and (wrong := wrong_usage(self.view)):
             raise Violation(f"usage: shard {self.number} has counters that differ from a recount: {wrong}")
+        counters = self.view.range(keys.COUNTING, keys.end_of(keys.COUNTING), 1)
+        if counters and counters[0][0] != keys.COUNTING:
+            raise Violation(f"usage: shard {self.number} has {counters} before it counts, unlike an earlier version")
 
     # Writes
 

@@ -199,6 +199,17 @@ def test_what_is_sent_back_above_the_cursor_is_shown_but_is_not_finished():
     assert (queue.position().floor_offset, queue.trim()) == (1, 0)
 
 
+@pytest.mark.parametrize(("offset", "count"), [(0, 2), (2, 1)], ids=["shortened", "behind another"])
+def test_a_compaction_skips_a_run_of_dead_letters_that_has_changed_meanwhile(offset, count):
+    queue = Queue()
+    ranges = (c.LeasedRange("t", 0, queue.lease().runs[0].lease, 0, 3),)
+    queue.do(c.NegativeAcknowledge("g", ranges, 0, "failed", True))
+    queue.do(c.DiscardDeadLetters(*AT, (1,)))
+    before = lookup.dead_letters(queue.view, "g", "t", 0, -1, 10)
+    queue.do(c.CompactDeadLetters(*AT, offsets=(offset,), batches=(Batch("t", 0, 1, count, 0, 10, 0),)))
+    assert (queue.dead(), lookup.dead_letters(queue.view, "g", "t", 0, -1, 10)) == ([0, 2], before)
+
+
 def test_a_dead_letter_above_the_cursor_is_compacted_and_outlives_its_queue_entry():
     queue = Queue()
     queue.send_back(4, dead_letter=True)

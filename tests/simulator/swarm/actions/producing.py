@@ -147,7 +147,9 @@ async def decide_inherited(client: Client) -> None:
                 model.read(source.reference) if half.inherited and half.next_check_ms else ()
             ):
                 named = encode_id(source.instance, source.sequence, source.first_position + record)
-                fields = {"transaction_id": named, "commit": _fence(client, sent), "operator": "me", "reason": "epoch"}
+                # A part with another id is left from an attempt that failed, and that its producer has repeated.
+                commit = _fence(client, sent) and sent.id in ("", named.hex())
+                fields = {"transaction_id": named, "commit": commit, "operator": "me", "reason": "epoch"}
                 await client.attempt(client.admin("DecideTransaction", **fields))
 
 
