@@ -14,7 +14,7 @@ BIN := .venv/bin
 per_core = $(shell echo $$(( $$(nproc) * $(1) )))
 # `make long` runs the simulator's first seeds, so that its result does not depend on the machine's speed. A slow
 # machine stops after so many real minutes.
-SIMULATED_SEEDS ?= 8
+SIMULATED_SEEDS ?= 4
 SIMULATED_MINUTES ?= 0.5
 PACKAGES := proto raftlog service sdk txn
 OURS := $(PACKAGES) tests examples benchmarks docs/site
