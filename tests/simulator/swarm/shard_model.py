@@ -48,6 +48,8 @@ class ShardModel:
         self._topic_ids: dict[str, int] = {}
         self._group_numbers: dict[str, int] = {}
         """Those before the entry that is being checked."""
+        self._joined: set[Place] = set()
+        """In an entry that trims: where groups had a position before the command that is being checked."""
 
     def copy(self) -> Self:
         """Return a backup."""
@@ -70,6 +72,7 @@ class ShardModel:
         for command, result in zip(entry.commands, results, strict=True):
             self._world.note_applied(self.number, entry.index, command, result)
             self._world.coverage.applied(self, command, result, effects)
+        self._joined = {*self.places()} if any(isinstance(each, c.TrimQueue) for each in entry.commands) else set()
         idle, copies = self._idle_consumers(effects), self.write(effects)
         if missed := [
             each for each in idle if self._has_leasable(*each) and not lookup.queue(self.view, *each[1:]).dropping
@@ -189,6 +192,7 @@ class ShardModel:
         match command:
             case c.Lease():
                 self._check_bodies(place, result.runs)
+                self._joined.add(place)
                 deliveries.leased(place, result, self.stamped_ms, ledger)
             case c.Acknowledge() | c.NegativeAcknowledge() | c.Extend() | c.Release():
                 places = [self.place(command.group, each.topic, each.queue) for each in command.ranges]
@@ -198,7 +202,7 @@ class ShardModel:
             case c.AdvanceGroup():
                 deliveries.advanced(place, command)
             case c.TrimQueue():
-                places = [each for each in self.places() if each[2:] == place[2:]]
+                places = [each for each in self.places() if each[2:] == place[2:] and each in self._joined]
                 deliveries.trimmed(place.topic_id, place.queue, result.first_offset, places)
             case c.DropQueue() if result.complete:
                 deliveries.dropped(command.topic_id, command.queue)
