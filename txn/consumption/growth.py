@@ -82,6 +82,13 @@ def wake_descendants(draft: Draft, cursor_id: bytes, cursor: CursorState, queue:
             draft.grew(cursor.topic, number, cursor.group)
 
 
+def wake_after_trim(draft: Draft, topic: str, number: int, queue: QueueState, from_offset: int) -> None:
+    """Wake all groups on the added queues if a trim passed a split: those with no position here have waited for it."""
+    if queue.split is not None and any(from_offset < end <= queue.first_offset for end in queue.split.offsets):
+        for added in range(number + queue.queue_count, queue.split.queue_count, queue.queue_count):
+            draft.grew(topic, added)
+
+
 def _ancestors(
     draft: Draft, topic: str, cursor_id: bytes, queue: QueueState
 ) -> Iterator[tuple[bytes, QueueState, int]]:

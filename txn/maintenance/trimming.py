@@ -12,6 +12,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from tallymq.txn.consumption import growth
 from tallymq.txn.consumption.in_flight import entries_at, watermark_of
 from tallymq.txn.messages import usage
 from tallymq.txn.messages.queue import bytes_of, find_by_id
@@ -43,10 +44,11 @@ def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Rejection:
         draft.release_body(entry.source.reference.index)
         usage.records_changed(draft, command.topic, entry.source.reference, -entry.count)
     if gone:
-        last = gone[-1][1]
+        last, from_offset = gone[-1][1], queue.first_offset
         record_bytes = queue.record_bytes - sum(bytes_of(entry) for _, entry in gone)
         queue = replace(queue, first_offset=last.first_offset + last.count, record_bytes=record_bytes)
         draft.put(keys.queue_key(command.topic, command.queue), queue)
+        growth.wake_after_trim(draft, command.topic, command.queue, queue, from_offset)
     return QueueTrimmed(queue.first_offset, len(gone), held_offset)
 
 
