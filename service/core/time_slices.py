@@ -36,16 +36,25 @@ class TimeSlices:
 
 
 class SharedTimeSlice:
-    """One time slice per loop iteration, shared by many jobs of any size. Each calls `pause` before a step."""
+    """One time slice per loop iteration, shared by many jobs of any size. Each calls `pause` before a step.
+
+    Jobs that have to wait go on in FIFO order. Otherwise a long scan would take every slice until it ends.
+    """
 
     def __init__(self) -> None:
         self._until_s = 0.0
+        self._waiting: deque[object] = deque()
 
     async def pause(self) -> None:
         """Return at once, or in a later iteration if this one's slice is used up."""
         loop = asyncio.get_running_loop()
-        while self._until_s and loop.time() >= self._until_s:  # noqa: ASYNC110 - a turn is no event
-            await asyncio.sleep(0)
+        if self._until_s and loop.time() >= self._until_s:
+            self._waiting.append(ticket := object())
+            try:
+                while self._waiting[0] is not ticket or 0 < self._until_s <= loop.time():  # noqa: ASYNC110 - no event
+                    await asyncio.sleep(0)
+            finally:
+                self._waiting.remove(ticket)
         if not self._until_s:
             self._until_s = loop.time() + SLICE_S
             loop.call_soon(self._next_iteration)

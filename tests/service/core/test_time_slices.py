@@ -55,6 +55,24 @@ def looked(monkeypatch: pytest.MonkeyPatch) -> Looked:
     return count
 
 
+@pytest.mark.parametrize("scans", [1, 3])
+async def test_a_short_job_waits_for_one_slice_of_each_long_one(monkeypatch: pytest.MonkeyPatch, scans: int) -> None:
+    monkeypatch.setattr(time_slices, "SLICE_S", 0)
+    shared, steps = time_slices.SharedTimeSlice(), list[str]()
+
+    async def job(name: str, count: int) -> None:
+        for _ in range(count):
+            await shared.pause()
+            steps.append(name)
+
+    abandoned = asyncio.ensure_future(job("abandoned", 20))
+    jobs = asyncio.gather(*(job("scan", 20) for _ in range(scans)), job("read", 1))
+    await asyncio.sleep(0)
+    abandoned.cancel()
+    await asyncio.wait_for(jobs, SECONDS)
+    assert steps.index("read") == 1 + scans
+
+
 async def test_group_positions_are_read_a_few_queues_at_a_time(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
