@@ -11,7 +11,7 @@ from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.storage.keys import location_key
 from tallymq.raftlog.storage.locations import decode_location
 from tallymq.raftlog.wal.records import HEADER_BYTES
-from tallymq.txn.model.types import Reference
+from tallymq.txn.model.types import MetadataChanged, Reference
 from tallymq.txn.queries import lookup
 from tests.raftlog.node.test_three_nodes import NAMES, Cluster, a_cluster
 from tests.raftlog.node.traffic import TOPIC, digest, stored
@@ -57,6 +57,7 @@ async def test_an_empty_node_is_built_under_load_and_serves_every_body(tmp_path:
         await cluster.start("n3")
         rebuilt = cluster.hosts["n3"]
         await until(lambda: rebuilt.snapshots.installed == 4, "four snapshots", 60)
+        assert (0, MetadataChanged(everything=True)) in cluster.listeners["n3"].notices
         loading = False
         await asyncio.gather(*running)
         await cluster.agree()

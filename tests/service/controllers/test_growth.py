@@ -154,6 +154,8 @@ async def test_after_a_snapshot_everything_counts_as_changed(instant: Running) -
     metadata._apply(CreateTopic("created", (1,), 0, 0), ())
     metadata._apply(DeleteGroup("deleted"), ())
     parts.cluster._topics["gone"] = parts.cluster.topic("last")
+    # The host reports changes in the next iteration, and a snapshot has no such reports.
+    await asyncio.sleep(0)
     instant.host.listener = listener
     parts.effects(0, [MetadataChanged(everything=True)])
     assert parts.cluster.find_topic("gone") is None
