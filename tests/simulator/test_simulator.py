@@ -12,14 +12,16 @@ import pytest
 from tallymq.raftlog.storage.keys import stage_key
 from tallymq.raftlog.wal.payloads import DISCARDED
 from tests.linearizability.models import build_models
+from tests.simulator.calls import Script
 from tests.simulator.leftovers import replicas_left
 from tests.simulator.linearizability import judge
 from tests.simulator.node import Node
+from tests.simulator.producers import Producer
 from tests.simulator.reduction import Reduction
 from tests.simulator.run import Report, run_with
 from tests.simulator.shape import DECAY, SECOND_US, Fault, Shape, draw_faults, draw_shape
 from tests.simulator.world import World
-from tests.workloads.history import Acknowledge, Decide, Deliver, Outcome, Prepare, Publish, Topic, TopicCall
+from tests.workloads.history import Acknowledge, Decide, Deliver, Outcome, Publish, Topic, TopicCall
 
 ROOT = Path(__file__).resolve().parents[2]
 SHORT = Shape(chaos_us=6 * SECOND_US, producers=3, consumers=2, think_us=600_000)
@@ -30,6 +32,7 @@ POINTS = [
 ]
 SEEDS = (0, 42, 48, 51, 7)
 """Seeds that are cheap to run and have many kinds of faults."""
+PROBES = 24
 
 
 def short_run(seed: int, chaos_s: int = 12) -> Report:
@@ -352,9 +355,14 @@ def test_a_full_store_rejects_writes_and_resumes_with_space() -> None:
 @pytest.mark.long
 def test_a_leader_without_space_transfers_and_new_messages_are_accepted(what: str) -> None:
     """Fill the leader's disk, and check the cluster before freeing the space."""
-    shape = replace(SHORT, chaos_us=16 * SECOND_US, flush_us=(300_000, 600_000), think_us=200_000)
-    world = World(5, shape, [])
+    world = World(5, replace(SHORT, chaos_us=16 * SECOND_US, flush_us=(300_000, 600_000)), [])
+    # The other producers may all be waiting for a decision, and a lost call costs two seconds.
+    probe, world.client_loss = Producer(world, "probe", 100), 0.0
     filled: list[Node] = []
+
+    def publish() -> Script:
+        for _ in range(PROBES):
+            yield from probe._publish()
 
     def fill() -> None:
         node = world.leader(0)
@@ -370,13 +378,13 @@ def test_a_leader_without_space_transfers_and_new_messages_are_accepted(what: st
         leaders = [world.leader(shard) for shard in range(2)]
         assert None not in leaders
         assert node not in leaders
-        sent = [
-            event for event in world.history if isinstance(event, Publish | Prepare) and event.outcome is Outcome.OK
-        ]
-        assert {0, 1} <= {event.messages[0].queue for event in sent if event.began_us > 10 * SECOND_US}
+        sent = [event for event in world.history if isinstance(event, Publish) and event.client == probe.name]
+        assert [event.outcome for event in sent] == [Outcome.OK] * PROBES
+        assert {0, 1} <= {event.messages[0].queue for event in sent}
         node.disk.capacity, node.store.is_full = 1 << 40, False
 
     world.at(5 * SECOND_US, fill)
+    world.at(10 * SECOND_US, probe.start, publish())
     world.at(14 * SECOND_US, look_and_free)
     world.run()
     assert filled
