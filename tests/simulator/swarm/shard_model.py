@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 RECOUNT_EVERY = 16
 """Entries between two recounts, each of which reads the whole state."""
 
+Copies = Counter[tuple[int, int]]
+"""Messages that were appended again, by the run that asked for them and their number."""
+
 
 class ShardModel:
     """A shard's log, its state and its model. Its methods raise Violation."""
@@ -113,8 +116,8 @@ class ShardModel:
 
     # Writes
 
-    def write(self, effects: Sequence[Effect]) -> Counter[int]:
-        """Store effects, and note new messages and dead letters. Return the numbers of the redriven copies."""
+    def write(self, effects: Sequence[Effect]) -> Copies:
+        """Store effects, and note new messages and dead letters. Return the redriven copies."""
         for effect in effects:
             key = getattr(effect, "key", b"")
             if key[:1] == keys.QUEUES and (queue := reading(self.view).get(key, QueueState)):
@@ -122,7 +125,7 @@ class ShardModel:
             elif key[:1] == keys.GROUPS and (group := reading(self.view).get(key, GroupState)) and group.number:
                 self._group_numbers[key[1:].decode()] = group.number
         self.view.fold(effects)
-        copies = Counter[int]()
+        copies = Copies()
         for put in (effect for effect in effects if isinstance(effect, Put)):
             if put.key[:1] == keys.ENTRIES:
                 copies.update(self._append(put.key, decode(put.value, QueueEntry)))
@@ -130,7 +133,7 @@ class ShardModel:
                 self.deliveries.died(self.place_of(put.key), dead_offsets(decode(put.value, DeadState)))
         return copies
 
-    def _append(self, key: bytes, entry: QueueEntry) -> Iterator[int]:
+    def _append(self, key: bytes, entry: QueueEntry) -> Iterator[tuple[int, int]]:
         topic_id, number, ledger = keys.number_at(key, 1), keys.queue_number_of(key[1:]), self._world.ledger
         known = len(self.deliveries.queues[topic_id, number].messages)
         for offset, (sent, message_id) in enumerate(self.messages_of(entry), entry.first_offset):
@@ -147,7 +150,7 @@ class ShardModel:
             elif self.ids.get((topic_id, sent.number)) != message_id:
                 raise Violation(f"redrive: {sent} came back with the ID {message_id}")
             elif not entry.redrive.attempts:
-                yield sent.number
+                yield entry.redrive.run, sent.number
             self.deliveries.append(topic_id, number, offset, sent, entry.redrive.group_number if entry.redrive else 0)
 
     def messages_of(self, entry: QueueEntry) -> Iterator[tuple[Sent, tuple[int, int, int]]]:
@@ -186,7 +189,7 @@ class ShardModel:
 
     # Commands
 
-    def _follow(self, command: c.Command, result: Result, copies: Counter[int]) -> None:
+    def _follow(self, command: c.Command, result: Result, copies: Copies) -> None:
         deliveries, ledger = self.deliveries, self._world.ledger
         place = self.place(*(getattr(command, name, "") for name in ("group", "topic")), getattr(command, "queue", 0))
         match command:
@@ -222,9 +225,9 @@ class ShardModel:
             if [batch[record].number for record in bits.numbers(run.selected)] != [each.number for each in wanted]:
                 raise Violation(f"delivery: {run} does not have the bodies of {wanted}")
 
-    def _append_again(self, place: Place, command: c.Command, count: int, copies: Counter[int]) -> None:
+    def _append_again(self, place: Place, command: c.Command, count: int, copies: Copies) -> None:
         messages, position = self.deliveries.queues[place[2:]].messages, self.deliveries.positions[place]
-        named = Counter(messages[offset].number for offset in command.offsets if offset < len(messages))
+        named = Counter((command.run, messages[offset].number) for offset in command.offsets if offset < len(messages))
         due = len(position.dead.intersection(command.offsets)) if isinstance(command, c.RedriveDeadLetters) else 0
         if not due <= count <= (named & copies).total():
             raise Violation(f"redrive: {command} counts {count} of {due} dead letters, and appended {[*copies]}")
