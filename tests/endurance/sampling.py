@@ -40,8 +40,10 @@ def sample(nodes: list[Node], client_pid: int, folder: Path) -> dict[str, float]
 
 def _process(name: str, pid: int) -> dict[str, float]:
     process, what = psutil.Process(pid), "SDK" if name == "SDK" else "nodes"
+    memory = process.memory_info()
     return {
-        f"memory: {what}/{name}": process.memory_info().rss,
+        # The kernel may drop a program's file pages at any time, which would hide a leak.
+        f"memory: {what}/{name}": memory.rss - memory.shared,
         f"descriptors: {what}/{name}": process.num_fds(),
         f"threads: {what}/{name}": process.num_threads(),
         f"cpu: seconds/{name}": round(sum(process.cpu_times()[:2]), 1),
