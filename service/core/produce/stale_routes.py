@@ -11,7 +11,7 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.answers import TopicInfo
 
 BEHIND_S = 1.0
-"""How long a queue count above the known one is attributed to this node's metadata being behind."""
+"""How long a queue count above the known one is attributed to a delay, on a node that follows the metadata leader."""
 REMIND_S = 30.0
 """A producer that keeps using an earlier count is told again after this long."""
 REMEMBERED_MAX = 16_384
@@ -28,7 +28,7 @@ class StaleRoutes:
     def check(self, frame: Frame, topic: TopicInfo, queue: int, queue_count: int) -> None:
         """Raise Refused if the producer should retry, given a batch's queue and a count that is not the topic's."""
         if queue_count > len(topic.queue_shards):
-            if not self._cluster.metadata.is_leader and self._age_s((0, topic.topic_id, queue_count)) < BEHIND_S:
+            if self._may_be_behind((0, topic.topic_id, queue_count)):
                 raise Refused(Error.METADATA_BEHIND, topic.name)
         elif (
             queue_count in topic.earlier_counts
@@ -37,6 +37,13 @@ class StaleRoutes:
         ):
             # The frame is valid, but a producer that never gets an error keeps its route forever.
             raise Refused(Error.QUEUES_ADDED, f"{topic.name} has {len(topic.queue_shards)} queues")
+
+    def _may_be_behind(self, key: tuple[int, int, int]) -> bool:
+        """Return whether this node may have yet to learn of the queues. That is so for as long as its replica lags."""
+        metadata = self._cluster.metadata
+        if not metadata.is_following:
+            self._since.pop(key, None)
+        return not metadata.is_leader and self._age_s(key) < BEHIND_S
 
     def _can_remind(self, frame: Frame, topic: TopicInfo, queue: int) -> bool:
         """Return whether this is a native client's new frame, and later frames may overtake it without harm."""

@@ -10,7 +10,7 @@ import pytest
 
 from tallymq.proto import messaging_pb2
 from tallymq.service.core import cluster
-from tallymq.service.core.produce import metadata_wait
+from tallymq.service.core.produce import metadata_wait, stale_routes
 from tallymq.txn.model.commands import CreateTopic
 from tests.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
@@ -96,3 +96,16 @@ async def test_waiting_bytes_are_bounded_and_the_excess_is_answered_at_once(
     again = asyncio.ensure_future(instant.messaging.Publish(other, timeout=SECONDS))
     await until(lambda: waited == ["just-made", "invented"])
     again.cancel()
+
+
+async def test_an_added_queue_is_not_called_unknown_while_the_metadata_replica_lags(
+    instant: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stale_routes, "BEHIND_S", 0)
+    await instant.create_topic("growing", 2)
+    request = M.PublishRequest(batches=[batch("growing", bodies("a"), 3, 4)])
+    instant.host.lead(0, "")
+    for _ in range(3):
+        assert await refusal(instant.messaging.Publish(request, timeout=SECONDS)) == "METADATA_BEHIND"
+    instant.host.lead(0, "node-2")
+    assert await refusal(instant.messaging.Publish(request, timeout=SECONDS)) == "UNKNOWN_QUEUE"
