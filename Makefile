@@ -145,7 +145,7 @@ long-faults: .venv/installed
 long-simulator:
 	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0 --seeds $(SIMULATED_SEEDS)'
 
-soak: .venv/installed ## What CI only samples, about an hour (PARTS="tests faults mutants fuzz simulator chaos product")
+soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests faults mutants fuzz simulator chaos product")
 ifdef ARGS
 	@$(PYTEST) -m soak -rA $(ARGS)
 else

@@ -13,6 +13,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+IMAGES = (".png", ".svg")
 INDEX = ROOT / "docs" / "README.md"
 REFERENCE = ROOT / "docs" / "reference.md"
 CODE_OR_LINK = re.compile(
@@ -37,7 +38,7 @@ def staged(path: Path) -> Path:
     if path == INDEX:
         return Path("index.md")
     relative = path.relative_to(ROOT)
-    return relative if path.suffix in {".md", ".png"} else relative.with_name(f"{relative.name}.md")
+    return relative if path.suffix in {".md", *IMAGES} else relative.with_name(f"{relative.name}.md")
 
 
 def target_of(page: Path, link: str) -> Path:
@@ -113,7 +114,7 @@ def stage(source: Path) -> None:
     listed = {INDEX, *(page for pages in sections.values() for page in pages)}
     reached = [INDEX]
     for path in reached:
-        if path.suffix == ".png":
+        if path.suffix in IMAGES:
             write(source / staged(path), path.read_bytes())
             continue
         if path.suffix == ".md":
