@@ -225,6 +225,15 @@ class World(Timeline):
             raise Violation(f"liveness: shards {missing} take nothing {SERVES_US_MAX // SECOND_US} s after healing")
         self.note("served", self.now_us - begin_us)
 
+    def _finish_redrives(self) -> None:
+        """Wait while they make progress. No audit record is forwarded here, so each page can wait 4 s for its own."""
+        before = -1
+        while not self.pass_time(DRAINS_US_MAX, lambda: all(client.finished for client in self.redrivers)):
+            acknowledged = sum(map(len, self.redrivers[0].ledger.finished.values()))
+            if acknowledged == before:
+                raise Violation("redrive: a message is never acknowledged")
+            before = acknowledged
+
     def _close(self) -> None:
         begin_us = self.now_us
         self.winding_down = True
@@ -233,8 +242,7 @@ class World(Timeline):
             raise Violation("liveness: a client waits for ever")
         if not self.pass_time(DRAINS_US_MAX, lambda: all(client.finished for client in self._growers)):
             raise Violation(f"growth: {[client.name for client in self._growers if not client.finished]} never finish")
-        if not self.pass_time(DRAINS_US_MAX, lambda: all(client.finished for client in self.redrivers)):
-            raise Violation("redrive: a message is never acknowledged")
+        self._finish_redrives()
         if self.shape.is_tended and not self.pass_time(DRAINS_US_MAX, lambda: self.steward.finished):
             raise Violation(f"liveness: the members do not become {sorted(self.steward.wanted)}")
         closer = Operator(self, "closer", 9_000)
