@@ -230,7 +230,9 @@ class Tally(Registry):
 
         No check decides it while this process holds the undecided `Half`, however long that takes. Once the process
         ends or drops the `Half`, the topic's `@check` decides. Without one, a client of the group that has a `checker`
-        rolls it back. A client with neither leaves the check to the other clients after it has ended.
+        rolls it back. A client with neither leaves the check to the other clients after it has ended. If checks
+        keep finding a `Half` held, the client runs the garbage collector, at most every 30 s, in case only a reference
+        cycle holds it.
 
         Args:
             topic: The topic.

@@ -170,8 +170,7 @@ class ProduceLink:
             await asyncio.gather(writer, reader, return_exceptions=True)
 
     async def _write(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> None:
-        # No frame is kept in a local here. A traceback keeps locals in a reference cycle that an idle program may never
-        # collect. The frame would then keep its callers' claims alive, and no check could decide their half messages.
+        # No frame is kept in a local here: it would keep its callers' claims alive for as long as this task waits.
         while True:
             while self._outgoing and (self._stream_bytes_max == math.inf or self._has_room()):
                 if request := self._take_request():

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import functools
 import secrets
-import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -31,7 +30,7 @@ from tallymq._produce.batcher import (
     encode_decisions,
     encode_messages,
 )
-from tallymq._produce.claims import Claim, Claimed
+from tallymq._produce.claims import Claim, Claimed, Claims
 from tallymq._produce.dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, timeout_error
 from tallymq._produce.linger import DecisionLinger
 from tallymq._produce.sequences import Shuffle
@@ -68,7 +67,7 @@ class Engine:
         self.instance = _new_instance()
         self.open_ids: set[str] = set()
         """Transactions of this process whose database transaction has not ended."""
-        self._claims: weakref.WeakValueDictionary[str, Claim] = weakref.WeakValueDictionary()
+        self.claims = Claims()
         self.on_new_instance: Callable[[], None] = _noop
         """Called when the instance id changes, so that the check sessions register the new one."""
         self.frames_sent = 0
@@ -105,17 +104,13 @@ class Engine:
         The transaction counts as open from before it is sent. It stays open while `claim` is alive or, without a claim,
         until the caller removes its id from `open_ids`.
         """
-        open_ids = self.open_ids if claim is None else Claimed(self._claims, claim)
+        open_ids = self.open_ids if claim is None else Claimed(self.claims, claim)
         handle: HalfHandle = await self._store("prepare", outgoing, deadline, open_ids)
         return handle
 
     def is_open(self, identity: str) -> bool:
         """Return whether this process has yet to decide the transaction."""
-        return identity in self.open_ids or identity in self._claims
-
-    def drop_claim(self, identity: str) -> None:
-        """Let checks decide a half message although its claim is still alive."""
-        self._claims.pop(identity, None)
+        return identity in self.open_ids or identity in self.claims
 
     async def decide(self, handle: HalfHandle, commit: bool, timeout_s: float) -> None:
         """Commit or roll back. Raises AlreadyDecided if it was decided the other way, and other TallyErrors."""

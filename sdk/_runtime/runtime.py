@@ -278,7 +278,7 @@ class Runtime:
         try:
             self.engine.channels.passed("prepared")
         except SimulatedCrash:
-            self.engine.drop_claim(handle.id)
+            self.engine.claims.drop(handle.id)
             raise
         return handle
 

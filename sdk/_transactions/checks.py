@@ -87,6 +87,8 @@ class Checks:
     async def _decisions(self, check: messaging_pb2.Check) -> dict[int, Decision]:
         bits = bit_positions(check.in_doubt_bits)
         ids = {bit: message_id(check.instance, check.sequence, check.half.first_position + bit) for bit in bits}
+        if check.attempt > 1:
+            self._engine.claims.drop_unreachable(ids.values())
         closed = {bit: each for bit, each in ids.items() if not self._engine.is_open(each)}
         records = dict(zip(bits, check.records.records, strict=False))
         # A check of several messages carries the first one's topic, and a check function cannot know whether the relay
