@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import grpc
+from google.protobuf.text_format import MessageToString
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.cluster.field import Field
@@ -24,6 +25,7 @@ PAUSE_S = 1.0
 """The polling interval. Each poll costs the nodes about as much as a few messages."""
 BROWSE_MAX = 1_000
 CHECK_GAP_US_MAX = 60_000_000
+OLDEST_IN_DOUBT = admin_pb2.ListTransactionsRequest(in_doubt=True, limit=3)
 
 
 class Settled:
@@ -43,7 +45,10 @@ class Settled:
         self.field.wait_whole()
         began = now_us()
         self.load.stop()
-        wait_for("every transaction decided", self._is_decided, DECIDED_S, PAUSE_S)
+        try:
+            wait_for("every transaction decided", lambda: not self._unsettled(), DECIDED_S, PAUSE_S)
+        except TimeoutError as error:
+            raise TimeoutError("\n".join([str(error), *self._unsettled()])) from None
         for producer in self.load.producers:
             self.events.append(Calm("harness", began, now_us(), producer.name, CHECK_GAP_US_MAX))
         ends = self._read_queues()
@@ -55,17 +60,21 @@ class Settled:
             with node.channel() as channel:
                 yield admin_pb2_grpc.AdminStub(channel)
 
-    def _is_decided(self) -> bool:
-        """Return whether no node has a transaction in doubt. Ask all nodes, since a replica may lag."""
+    def _unsettled(self) -> list[str]:
+        """Describe each replica that is unhealthy or has a transaction in doubt. Ask all nodes, since one may lag."""
         self.load.expect_running()
-        try:
-            for admin in self._admins():
-                reply = admin.GetClusterStatus(admin_pb2.GetClusterStatusRequest(), timeout=CALL_S)
-                if any(shard.in_doubt or shard.health != "ok" for shard in reply.shards):
-                    return False
-        except grpc.RpcError:
-            return False
-        return True
+        found = []
+        for node, admin in zip(self.field.nodes, self._admins(), strict=True):
+            try:
+                shards = admin.GetClusterStatus(admin_pb2.GetClusterStatusRequest(), timeout=CALL_S).shards
+                unsettled = [shard for shard in shards if shard.in_doubt or shard.health != "ok"]
+                found += [f"{node.name}: {MessageToString(shard, as_one_line=True)}" for shard in unsettled]
+                if unsettled:
+                    oldest = admin.ListTransactions(OLDEST_IN_DOUBT, timeout=CALL_S).transactions
+                    found += [f"{node.name}: {MessageToString(each, as_one_line=True)}" for each in oldest]
+            except grpc.RpcError as error:
+                found.append(f"{node.name}: {error.code()} {error.details()}")
+        return found
 
     def _read_queues(self) -> list[int]:
         """Reads every queue at its leader; returns where each ends."""
