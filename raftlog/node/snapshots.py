@@ -25,7 +25,7 @@ from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapsho
 from tallymq.raftlog.storage.disk import total_bytes
 from tallymq.raftlog.transport.codec import DecodeError
 from tallymq.raftlog.transport.framing import KIND_SNAPSHOT, Bytes, Frame
-from tallymq.txn.model.types import Effect, MetadataChanged, Reference
+from tallymq.txn.model.types import ALL_METADATA, Effect, Reference
 
 LOG = logging.getLogger(__name__)
 
@@ -284,4 +284,4 @@ class HostSnapshots:
 
     def _installed(self, shard: int) -> None:
         LOG.info("shard %d of this node was rebuilt from a snapshot", shard, extra={"shard": shard})
-        self._host.notices(shard, (MetadataChanged(everything=True),))
+        self._host.notices(shard, (ALL_METADATA,))

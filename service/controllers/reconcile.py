@@ -19,7 +19,7 @@ from tallymq.proto.broker_logic.topics import ensure_command, is_in_sync
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.controllers.removal import Removal
 from tallymq.service.controllers.tombstones import Tombstones
-from tallymq.service.controllers.worklist import EVERYTHING, Worklist, changed_groups, changed_topics
+from tallymq.service.controllers.worklist import Worklist, changed_groups, changed_topics
 from tallymq.service.core import leaderless
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
@@ -32,7 +32,7 @@ from tallymq.service.core.topic_groups import groups_of, is_deleted
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.model.answers import GroupInfo, GroupRecord, TopicInfo
 from tallymq.txn.model.commands import Command, EnsureQueue, PutGroup, machine_version
-from tallymq.txn.model.types import NO_OPTIONS, MetadataChanged
+from tallymq.txn.model.types import ALL_METADATA, NO_OPTIONS, MetadataChanged
 from tallymq.txn.queries import lookup
 
 BEHIND_MS = 50
@@ -99,7 +99,7 @@ class Reconciler:
     async def _compare_all(self) -> None:
         self._changed_in_sweep.take()
         try:
-            await self._compare(EVERYTHING, self._alarm)
+            await self._compare(ALL_METADATA, self._alarm)
         finally:
             # The sweep may have overwritten these changes with the settings that it had read before them.
             self._compare_soon(self._changed_in_sweep.take())

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 
 import structlog
 
-from tallymq.service.controllers.worklist import EVERYTHING, Worklist, changed_groups, changed_topics
+from tallymq.service.controllers.worklist import Worklist, changed_groups, changed_topics
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -30,7 +30,7 @@ from tallymq.service.core.replica_queries import (
 from tallymq.txn.model.answers import GroupRecord, TopicInfo
 from tallymq.txn.model.commands import Command, ConfirmDelete, DropGroup, DropQueue, RemoveTopic, UndeleteTopic
 from tallymq.txn.model.outcomes import GroupDropped, QueueDropped, Rejection
-from tallymq.txn.model.types import MetadataChanged
+from tallymq.txn.model.types import ALL_METADATA, MetadataChanged
 
 REMOVED_AT_ONCE = 1_000
 SWEEP_MS = 30_000
@@ -58,7 +58,7 @@ class Removal:
         self._changed = Worklist()
         self._swept_ms = -SWEEP_MS
 
-    def wake(self, changed: MetadataChanged = EVERYTHING) -> None:
+    def wake(self, changed: MetadataChanged = ALL_METADATA) -> None:
         """Run soon, because the metadata changed or this node has started to lead another shard."""
         self._pause_ms = POLL_MS
         self._changed.add(changed)
@@ -67,7 +67,7 @@ class Removal:
     async def _remove(self) -> None:
         if not 0 <= self._cluster.now_ms() - self._swept_ms < SWEEP_MS:
             self._swept_ms = self._cluster.now_ms()
-            self._changed.add(EVERYTHING)
+            self._changed.add(ALL_METADATA)
         changed = self._changed.take()
         try:
             await self._remove_topics(changed)

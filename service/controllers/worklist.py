@@ -10,9 +10,8 @@ from tallymq.txn.model.answers import GroupRecord, TopicInfo
 from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries import lookup
 
-EVERYTHING = MetadataChanged(everything=True)
 NAMES_MAX = 10_000
-"""A list of more names than this becomes `EVERYTHING`."""
+"""A list of more names than this becomes `ALL_METADATA`."""
 
 
 class Worklist:

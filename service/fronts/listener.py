@@ -36,24 +36,42 @@ class Listener:
         *,
         demands_certificate: bool = False,
     ) -> None:
-        self.acceptor = Acceptor(protocol, self._log_handshake, None, handshake_s, handshakes_max=HANDSHAKES_MAX)
+        self._acceptor = Acceptor(protocol, self._log_handshake, None, handshake_s, handshakes_max=HANDSHAKES_MAX)
         self._settings = settings
         self._key = key
         self._demands_certificate = demands_certificate
+
+    @property
+    def port(self) -> int:
+        """The port that it is bound to."""
+        return self._acceptor.port
+
+    @property
+    def has_tls(self) -> bool:
+        """Whether its connections use TLS."""
+        return self._acceptor.tls is not None
 
     async def bind(self) -> None:
         """Take the port. Raises StartFailedError or SettingsError."""
         address = self._settings.feature_listeners[self._key]
         self._use_tls(self._tls_context())
         try:
-            await self.acceptor.start(address.host, address.port)
+            await self._acceptor.start(address.host, address.port)
         except (OSError, UnicodeError) as error:
             raise listen_failure(self._key, address, error) from None
 
     def follow_certificates(self, files: FileGroup) -> None:
         """Use reloaded certificates for new connections."""
-        if self.acceptor.tls is not None:
+        if self.has_tls:
             files.add(self._tls_context, self._use_tls)
+
+    def close(self) -> None:
+        """Accept no more connections."""
+        self._acceptor.close()
+
+    async def wait_closed(self) -> None:
+        """After `close`, wait until the handshakes in progress have ended."""
+        await self._acceptor.wait_closed()
 
     def _tls_context(self) -> ssl.SSLContext | None:
         context = tls_context(self._settings, for_api=True)
@@ -62,7 +80,7 @@ class Listener:
         return context
 
     def _use_tls(self, context: ssl.SSLContext | None) -> None:
-        self.acceptor.tls = context
+        self._acceptor.tls = context
 
     def _log_handshake(self, address: str, error: Exception) -> None:
         log.debug("TLS handshake with a client failed", listener=self._key, address=address, reason=why(error))

@@ -12,7 +12,7 @@ from tallymq.raftlog.snapshot.admission import ReplicaAdmission
 from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
 from tallymq.raftlog.snapshot.messages import Envelope
 from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapshots, SnapshotSettings
-from tallymq.txn.model.types import MetadataChanged, Reference
+from tallymq.txn.model.types import ALL_METADATA, Reference
 
 if TYPE_CHECKING:
     from tests.simulator.node import Node
@@ -131,7 +131,7 @@ class NodeSnapshots:
     def _installed(self, shard: int) -> None:
         self._world.installed += 1
         self._world.note("installed", self._node.name, shard, self._node.replicas[shard].applied_index)
-        self._node.duties.notices(shard, (MetadataChanged(everything=True),))
+        self._node.duties.notices(shard, (ALL_METADATA,))
 
     # Time
 

@@ -330,6 +330,9 @@ class MetadataChanged(Struct, frozen=True):
     everything: bool = False
 
 
+ALL_METADATA = MetadataChanged(everything=True)
+
+
 class ChecksDue(Struct, frozen=True):
     """Effect: a check for this producer group was scheduled, or rescheduled, for `due_ms`."""
 

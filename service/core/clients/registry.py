@@ -89,7 +89,7 @@ class Clients:
     """The connections of the node or gateway `server`. Each shows its latest principal."""
 
     def __init__(self, server: str) -> None:
-        self.grpc_limits: dict[sockets.Listener, int] = {}
+        self.grpc_limits: dict[sockets.ListenAddress, int] = {}
         """The limit of connections of each gRPC port."""
         self.links: set[str] = set()
         """The addresses of gateways, which connect to a gRPC port but are no clients."""
@@ -218,7 +218,7 @@ class Clients:
                 client.close()
         await self._scan({address for address, kind in keys if kind == GRPC})
 
-    async def _scan(self, closing: Collection[str] = ()) -> dict[str, sockets.Listener]:
+    async def _scan(self, closing: Collection[str] = ()) -> dict[str, sockets.ListenAddress]:
         known = [address for address, kind in self._open if kind == GRPC]
         found = await asyncio.to_thread(sockets.scan, list(self.grpc_limits), closing)
         for address in known:

@@ -16,7 +16,7 @@ from tallymq.service.config.addresses import ANYWHERE
 _OPEN_FILES = "/dev/fd"
 
 
-class Listener(NamedTuple):
+class ListenAddress(NamedTuple):
     """Where gRPC accepts connections. Another listener may have the same port on another host."""
 
     hosts: frozenset[str]
@@ -27,13 +27,13 @@ class Listener(NamedTuple):
         return port == self.port and not self.hosts.isdisjoint((_host_text(host), *ANYWHERE))
 
 
-def listener_at(host: str, port: int) -> Listener:
+def listener_at(host: str, port: int) -> ListenAddress:
     """Resolve a listening address. It may block. A name that only gRPC can resolve matches no socket."""
     try:
         found = socket.getaddrinfo(host or None, port, flags=socket.AI_PASSIVE)
     except OSError:
         found = []
-    return Listener(frozenset(_host_text(str(address[0])) for *_, address in found), port)
+    return ListenAddress(frozenset(_host_text(str(address[0])) for *_, address in found), port)
 
 
 @lru_cache(16_384)
@@ -58,7 +58,7 @@ def open_file_count() -> int:
     return len(os.listdir(_OPEN_FILES))
 
 
-def scan(listeners: Collection[Listener], closing: Container[str] = ()) -> dict[str, Listener]:
+def scan(listeners: Collection[ListenAddress], closing: Container[str] = ()) -> dict[str, ListenAddress]:
     """Return the listener of each connection to these, by the client's address, and shut down `closing`.
 
     It takes a few system calls for each open file, so run it in a thread. gRPC takes a shutdown for a lost client.

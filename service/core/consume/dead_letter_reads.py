@@ -44,7 +44,7 @@ class DeadLetterReads:
         self._leased: dict[str, dict[_Key, float]] = {}
         """By group, the loop time at which each lease ends."""
         self._groups = cluster.pools.get("dead_letter_groups", GROUPS_MAX, "groups with leased dead letters")
-        """A group counts against its own tenant, whoever reads it."""
+        """A group counts against its own tenant, not against its reader."""
 
     async def lease_dead_letters(
         self, principal: Principal, group: str, shard: int, records_max: int, lease_ms: int

@@ -10,7 +10,7 @@ from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
-from tallymq.txn.model.types import MetadataChanged
+from tallymq.txn.model.types import ALL_METADATA, MetadataChanged
 
 
 class _Watch(NamedTuple):
@@ -73,4 +73,4 @@ class Watches:
 
     def end_all(self) -> None:
         """End all watches, because leaders have changed."""
-        self.metadata_changed(MetadataChanged(everything=True))
+        self.metadata_changed(ALL_METADATA)

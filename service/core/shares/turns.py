@@ -12,6 +12,7 @@ from collections import deque
 from time import monotonic
 
 from tallymq.service.core.shares.pool import holder_of
+from tallymq.txn.metadata.tenant import is_tenant
 
 CALLS_PER_TURN = 1
 CALLS_PER_S_MIN = 250
@@ -36,7 +37,7 @@ class Turns:
     async def wait(self, name: str) -> None:
         """Return when the principal may start a call: at once, or in a later iteration."""
         tenant = holder_of(name)
-        if not tenant.endswith("/"):
+        if not is_tenant(tenant):
             return
         if tenant != self._latest:
             self._contended_until_s = monotonic() + CONTENDED_S if self._latest else 0.0

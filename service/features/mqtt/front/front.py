@@ -46,7 +46,6 @@ class MqttFront:
         self._settings = settings
         self._connections_max = connections_max
         self._listener = Listener(settings, LISTEN.key, self._protocol, CONNECT_S, demands_certificate=True)
-        self._acceptor = self._listener.acceptor
         self._hub: Hub | None = None
         self._is_draining = False
         self._open: set[Connection] = set()
@@ -70,18 +69,18 @@ class MqttFront:
         else:
             core.pools.by_name[POOL] = TenantShares(self._connections_max, "MQTT connections", Error.TOO_MANY_STREAMS)
         core.metrics.gauge("tallymq_mqtt_connections", "Open MQTT connections", lambda: [({}, len(self._open))])
-        log.info("serving MQTT", port=self._acceptor.port, tls=self._acceptor.tls is not None)
+        log.info("serving MQTT", port=self._listener.port, tls=self._listener.has_tls)
 
     async def drain(self) -> None:
         """End all connections, so that their clients move to another server."""
         self._is_draining = True
-        self._acceptor.close()
+        self._listener.close()
         for connection in self._open:
             connection.end(Refused(Error.SHUTTING_DOWN))
 
     async def stop(self, grace_s: float, /) -> None:
         """Close what remains within `grace_s`."""
-        await self._acceptor.wait_closed()
+        await self._listener.wait_closed()
         with suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
                 await self._tasks.wait()

@@ -33,7 +33,6 @@ class RemotingFront:
         self._settings = settings
         self._connections_max = connections_max
         self._listener = Listener(settings, LISTEN.key, self._protocol, HANDSHAKE_S)
-        self._acceptor = self._listener.acceptor
         self._requests: Requests | None = None
         self._open: set[Connection] = set()
         self._newest: dict[Connection, str] = {}
@@ -59,11 +58,11 @@ class RemotingFront:
         core.metrics.gauge(
             "tallymq_remoting_connections", "Open connections of remoting clients", lambda: [({}, len(self._open))]
         )
-        log.info("serving RocketMQ's remoting protocol", port=self._acceptor.port, tls=self._acceptor.tls is not None)
+        log.info("serving RocketMQ's remoting protocol", port=self._listener.port, tls=self._listener.has_tls)
 
     async def drain(self) -> None:
         """Answer the requests in progress and close all connections, so that their clients move to another server."""
-        self._acceptor.close()
+        self._listener.close()
         self._all_closed = asyncio.get_running_loop().create_future()
         if self._open and self._requests is not None:
             self._requests.core.draining.wait_for(self._all_closed)
@@ -72,7 +71,7 @@ class RemotingFront:
 
     async def stop(self, grace_s: float, /) -> None:
         """Close what remains within `grace_s`."""
-        await self._acceptor.wait_closed()
+        await self._listener.wait_closed()
         if self._open and self._all_closed is not None:
             await asyncio.wait({self._all_closed}, timeout=grace_s)
         for connection in list(self._open):

@@ -43,7 +43,7 @@ class Server:
 
 
 def mqtt_port(serving):
-    return next(each for each in serving._fronts if type(each).__name__ == "MqttFront")._acceptor.port
+    return next(each for each in serving._fronts if type(each).__name__ == "MqttFront")._listener.port
 
 
 @pytest.fixture
