@@ -29,7 +29,8 @@ def count_instructions(works: Sequence[Work]) -> dict[str, float]:
         ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=COUNT_S_MAX, check=False)
         if ran.returncode:
             raise RuntimeError(f"the count under Valgrind failed: {ran.stderr}")
-        totals = [_total(Path(folder, process_id)) for process_id in ran.stdout.split()]
+        # The nodes log to the same stream.
+        totals = [_total(Path(folder, name)) for name in re.findall(r"^mark (\d+)$", ran.stdout, re.MULTILINE)]
     yardstick, *spent = (after - before for before, after in zip(totals[::2], totals[1::2], strict=True))
     return {
         work.name: instructions / work.frames / (yardstick / YARDSTICK_TURNS)
@@ -55,7 +56,7 @@ def _mark() -> None:
     if child == 0:
         os._exit(0)
     os.waitpid(child, 0)
-    print(child, flush=True)
+    print("mark", child, flush=True)
 
 
 def _yardstick() -> None:
