@@ -24,6 +24,8 @@ from tests.mutants.site import Site
 
 AIMED_SECONDS = 300.0
 """The timeout for one mutant's targeted tests, about ten times what the slowest take."""
+JOBS = 4 * (os.cpu_count() or 1)
+"""One mutant in ten makes its test wait for a deadline, twice. With one job per core, most of a run is idle."""
 TESTS_PER_BATCH = 20
 """How many tests share a process, and so their servers, in the run on the unmodified source."""
 FAILED_TEST = re.compile(r"^(?:FAILED|ERROR) (tests/\S+::.+?)(?: - (.*))?$", re.MULTILINE)
@@ -68,7 +70,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="make mutants", description=__doc__)
     parser.add_argument("--only", default="", help="names, groups or promises, with commas between them")
     parser.add_argument("--sample", type=int, default=0, help="so many, another set for every commit")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="so many at a time (one per core)")
+    parser.add_argument("--jobs", type=int, default=JOBS, help="so many at a time (four per core)")
     parser.add_argument("--minutes", type=float, default=0.0, help="of simulator seeds for each survivor (none)")
     return parser.parse_args(arguments)
 
