@@ -60,9 +60,9 @@ def test_no_retry_starts_without_time_for_a_reply(tallymq: Tallymq, server: Cann
 
 def test_a_lasting_lack_of_a_leader_gives_advice(tallymq: Tallymq, server: Canned) -> None:
     server.will("CreateTopic", Refuse("NOT_LEADER", detail="shard 7"))
-    failed = tallymq("topic", "create", "transfers", "--timeout", "600ms", "-o", "json")
+    failed = tallymq("topic", "create", "transfers", "--timeout", "2s", "-o", "json")
     assert (failed.code, failed.error["name"], failed.error["definite"]) == (5, "NOT_LEADER", True)
-    assert failed.error["message"].startswith("There is no leader: for 0.6 s no server knew of one. The last")
+    assert failed.error["message"].startswith("There is no leader: for 2 s no server knew of one. The last")
     assert failed.error["message"].endswith("shard 7)"), "which one that is"
     assert "cluster health" in failed.error["hint"]
 
