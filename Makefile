@@ -18,6 +18,8 @@ SIMULATED_SEEDS ?= 4
 SIMULATED_MINUTES ?= 0.5
 PACKAGES := proto raftlog service sdk txn
 OURS := $(PACKAGES) tests examples benchmarks docs/site
+# These tests only read the project's files, so they run with the linters.
+CONVENTIONS := tests/test_tidy.py
 # Without it `python -m` would put this folder first on the path, and each package would be importable under two names.
 export PYTHONSAFEPATH := 1
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
@@ -27,7 +29,7 @@ export PYTHONDONTWRITEBYTECODE :=
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
-	soak-chaos soak-product static-checks
+	soak-chaos soak-product static-checks conventions
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -113,11 +115,12 @@ COLLECT := $(PYTEST) --collect-only -p no:cacheprovider
 	@{ $(COLLECT) tests/sdk tests/cli & $(COLLECT) --ignore tests/sdk --ignore tests/cli || true; wait; } >/dev/null 2>&1
 	@touch $@
 
-# Every worker would import these files only to deselect all their tests.
-SLOW_FILES = $(shell grep -rlE --include='test_*.py' '^pytestmark = .*mark\.(long|soak)\b' tests)
+# Every worker would import the other files only to deselect all their tests. Many --ignore options are slow, too.
+QUICK_FILES = $(filter-out $(CONVENTIONS), \
+	$(sort $(shell grep -rLE --include='test_*.py' '^pytestmark = .*mark\.(long|soak)\b' tests)))
 
 test: .venv/installed .venv/compiled ## The quick tests (ARGS="-k name" selects)
-	@$(IN_MEMORY) $(PYTEST) -m 'not long and not soak' $(SLOW_FILES:%=--ignore=%) \
+	@$(IN_MEMORY) $(PYTEST) -m 'not long and not soak' $(if $(findstring tests/,$(ARGS)),,$(QUICK_FILES)) \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,3)) $(ARGS)
 
 # Runs `make PREFIX-PART` for every part, also after one has failed, and names the parts that failed.
@@ -209,9 +212,12 @@ imports: .venv/installed
 types: .venv/installed
 	@$(BIN)/mypy
 
-static-checks: lint imports types verify-stubs
+conventions: .venv/installed
+	@$(PYTEST) --quiet $(CONVENTIONS)
 
-check: static-checks test ## Format, lint, import contracts, types, stubs fresh, tests
+static-checks: lint conventions imports types verify-stubs
+
+check: static-checks test ## Format, lint, conventions, import contracts, types, stubs fresh, tests
 
 # Generated code needs a runtime at least as new as its generator, so the stubs come from the protoc that matches the
 # client's lower bounds of protobuf and grpcio. It lives outside .venv because it pins protobuf below 5.

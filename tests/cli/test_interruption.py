@@ -58,6 +58,7 @@ def test_ctrl_c_while_it_imports_is_an_interruption_like_any_other(
         assert (running.returncode, out, err) == (130, "", "Interrupted.\n")
 
 
+@pytest.mark.long
 def test_where_interrupts_are_ignored_they_are_ignored_from_the_start(tmp_path: Path) -> None:
     deaf = ("sh", "-c", 'trap "" INT; exec "$@"', "sh")
     with waiting(tmp_path, "click", *deaf, *MODULE, "--version") as running:
@@ -67,6 +68,7 @@ def test_where_interrupts_are_ignored_they_are_ignored_from_the_start(tmp_path: 
         assert out.startswith("tallymq ")
 
 
+@pytest.mark.long
 def test_ctrl_c_during_interpreter_shutdown_does_not_change_the_result(tmp_path: Path) -> None:
     with waiting(tmp_path, "click", *MODULE, "--version", wait="atexit.register(wait)") as running:
         running.send_signal(signal.SIGINT)

@@ -116,6 +116,7 @@ def test_frames_too_large_for_one_entry_use_the_fewest_entries(
     assert (found.rounds, found.entries) == (1, {entries})
 
 
+@pytest.mark.long
 def test_more_callers_cost_a_follower_only_the_apply_of_their_frames() -> None:
     one, many = a_group_commit(1, MANY, KIB), a_group_commit(MANY, 1, KIB)
     print(f"one caller: {one}\n{MANY} callers: {many}")

@@ -18,6 +18,7 @@ from tests.mutants.site import Site
 from tests.simulator.__main__ import line_of
 from tests.simulator.run import Report
 from tests.simulator.world import Figures
+from tests.support.tables import for_each
 
 MUTANTS = load()
 PROMISES = {
@@ -53,7 +54,7 @@ for rival in rivals:
 """A program that gets a quarter of a CPU, so 0.3 s of computing takes 1.2 s."""
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@for_each(MUTANTS)
 def test_a_mutant_applies_to_the_current_source(mutant: Mutant) -> None:
     assert mutant.source(ROOT) != (ROOT / mutant.file).read_text()
 

@@ -56,6 +56,7 @@ def first_run_where(
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.sample(2)
+@pytest.mark.long
 def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
     report = short_run(seed)
     assert report.violation == ""

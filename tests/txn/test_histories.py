@@ -40,7 +40,7 @@ def without_collector() -> Iterator[None]:
 
 @pytest.mark.usefixtures("without_collector")
 @pytest.mark.parametrize("seeds", QUICK_BLOCKS, ids=lambda seeds: f"{seeds.start}-{seeds.stop - 1}")
-@pytest.mark.sample(2, rest="long")
+@pytest.mark.sample(1, rest="long")
 def test_random_histories_end_as_the_model_says(seeds: range) -> None:
     check_histories(seeds)
 

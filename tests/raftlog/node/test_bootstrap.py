@@ -117,6 +117,7 @@ async def test_no_shard_is_bootstrapped_twice_if_two_members_list_an_extra_node(
         await asyncio.gather(*[host.stop() for host in cluster.hosts.values()])
 
 
+@pytest.mark.long
 async def test_new_nodes_that_outnumber_an_existing_cluster_do_not_bootstrap(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

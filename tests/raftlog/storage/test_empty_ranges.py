@@ -101,6 +101,7 @@ def test_scans_are_correct_after_any_writes_and_deletes(seed: int, monkeypatch: 
             assert view.range(start, end, limit) == plain.range(start, end, limit)
 
 
+@pytest.mark.long
 def test_a_deleted_prefix_is_scanned_once() -> None:
     store = Marking()
     known = empty_ranges.EmptyRanges()

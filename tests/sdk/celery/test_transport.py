@@ -49,6 +49,7 @@ def consume(connection, queue="celery", **options):
     return take
 
 
+@pytest.mark.long
 def test_the_url_alone_selects_the_transport_and_importing_kombu_loads_no_client():
     code = (
         "import sys, kombu.messaging; print('tallymq.client' in sys.modules);"

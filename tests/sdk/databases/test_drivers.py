@@ -246,5 +246,6 @@ print(json.dumps(connection.in_transaction))
 
 
 @pytest.mark.needs_python312
+@pytest.mark.long
 def test_sqlite_with_autocommit_off_is_still_in_a_transaction_after_it_rolled_back_by_itself(path):
     assert run_program(PYTHON312, SQLITE_ROLLS_BACK, path) is True

@@ -46,6 +46,7 @@ def dies(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], threading.
     monkeypatch.undo()
 
 
+@pytest.mark.long
 def test_what_is_shipped_at_once_is_one_transaction_of_each_shard(cluster: Cluster, topic: str, bank: Bank) -> None:
     path = bank("lilei")
     put(path, "bank", *((topic, [f"key-{n % 7}", n], f"key-{n % 7}") for n in range(300)))

@@ -31,6 +31,7 @@ def test_there_are_modules_to_look_at() -> None:
 
 
 @for_each(MODULES)
+@pytest.mark.long
 def test_no_module_has_another_logger_or_prints(path: Path) -> None:
     # `tallymq relay` shows the INFO lines of its own package, which therefore has a child logger.
     logger = "tallymq.relay" if path.parent.name == "relay" else "tallymq"

@@ -44,6 +44,7 @@ def posix_uses(tree: ast.Module) -> Iterator[str]:
     yield from look(tree, False)
 
 
+@pytest.mark.long
 def test_the_client_uses_no_posix_only_feature() -> None:
     assert len(FILES) > 50
     found = {path.name: list(posix_uses(ast.parse(path.read_text(encoding="utf-8")))) for path in FILES}

@@ -120,6 +120,7 @@ def own_checks(kind, function):
     return found
 
 
+@pytest.mark.long
 def test_a_row_says_what_its_handler_checks_itself():
     assert {row.name: row.also for _, row in ROWS} == {row.name: own_checks(kind, row.handler) for kind, row in ROWS}
 

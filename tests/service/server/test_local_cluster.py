@@ -27,12 +27,14 @@ def test_the_nodes_are_one_cluster_on_ports_of_their_own_and_of_one_zone(tmp_pat
     assert {node.log_level for node in nodes} == {"debug"}
 
 
+@pytest.mark.long
 def test_each_nodes_file_reproduces_its_settings(tmp_path: Path) -> None:
     for node in prepare(told(tmp_path, operators="han, ops", drain_ms_max="7")):
         assert load(node.data / "node.toml", {}, {}) == node
         assert node.peer_key.stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.long
 def test_a_restart_keeps_the_certificates_even_without_the_ca_key(tmp_path: Path) -> None:
     first = prepare(told(tmp_path))
     before = [node.peer_certificate.read_bytes() for node in first]
@@ -109,6 +111,7 @@ def test_the_buffer_for_a_stalled_disk_is_shared_by_all_shards_of_the_machine(tm
     assert mebibytes(16, queue_bytes_max=str(64 << 20)) == {64}, "said on purpose, though it is the default"
 
 
+@pytest.mark.long
 def test_a_data_directory_keeps_its_process_layout(tmp_path: Path) -> None:
     prepare(told(tmp_path, 2))
     for settings, what in (

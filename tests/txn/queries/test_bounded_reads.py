@@ -137,6 +137,7 @@ def lines_run(work: Callable[[], object]) -> int:
 
 
 @pytest.mark.parametrize("made", [hot_key, turns_from_behind, delayed_one_by_one])
+@pytest.mark.long
 def test_a_command_costs_the_same_early_or_late_in_an_entry(
     made: Callable[[int], tuple[Shard, Command]],
 ) -> None:
