@@ -41,9 +41,7 @@ class StaleRoutes:
     def _may_be_behind(self, key: tuple[int, int, int]) -> bool:
         """Return whether this node may have yet to learn of the queues. That is so for as long as its replica lags."""
         metadata = self._cluster.metadata
-        if not metadata.is_following:
-            self._since.pop(key, None)
-        return not metadata.is_leader and self._age_s(key) < BEHIND_S
+        return not metadata.is_leader and (not metadata.is_following or self._age_s(key) < BEHIND_S)
 
     def _can_remind(self, frame: Frame, topic: TopicInfo, queue: int) -> bool:
         """Return whether this is a native client's new frame, and later frames may overtake it without harm."""

@@ -107,5 +107,17 @@ async def test_an_added_queue_is_not_called_unknown_while_the_metadata_replica_l
     instant.host.lead(0, "")
     for _ in range(3):
         assert await refusal(instant.messaging.Publish(request, timeout=SECONDS)) == "METADATA_BEHIND"
-    instant.host.lead(0, "node-2")
-    assert await refusal(instant.messaging.Publish(request, timeout=SECONDS)) == "UNKNOWN_QUEUE"
+
+
+async def test_a_replica_that_often_lags_briefly_still_calls_a_missing_queue_unknown(
+    instant: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stale_routes, "BEHIND_S", 0.3)
+    await instant.create_topic("shrunk", 2)
+    request, answer = M.PublishRequest(batches=[batch("shrunk", bodies("a"), 3, 4)]), "METADATA_BEHIND"
+    async with asyncio.timeout(SECONDS):
+        while answer == "METADATA_BEHIND":
+            for leader in ("", "node-2"):
+                instant.host.lead(0, leader)
+                answer = await refusal(instant.messaging.Publish(request, timeout=SECONDS))
+    assert answer == "UNKNOWN_QUEUE"
