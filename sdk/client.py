@@ -231,8 +231,8 @@ class Tally(Registry):
         No check decides it while this process holds the undecided `Half`, however long that takes. Once the process
         ends or drops the `Half`, the topic's `@check` decides. Without one, a client of the group that has a `checker`
         rolls it back. A client with neither leaves the check to the other clients after it has ended. If checks
-        keep finding a `Half` held, the client runs the garbage collector, at most every 30 s, in case only a reference
-        cycle holds it.
+        keep finding a `Half` held, the client calls `gc.collect()`, at most every 30 s, in case only a reference cycle
+        holds it. That pauses all threads and event loops briefly, also after `gc.disable()`.
 
         Args:
             topic: The topic.

@@ -8,7 +8,7 @@ from typing import Any
 
 from tallymq._base.records import message_id
 from tallymq._produce.batcher import Frame, HalfHandle, Item
-from tallymq._transport.attempts import after_unknown_outcome
+from tallymq._transport.attempts import after_unknown_outcome, copy_of
 from tallymq.exceptions import (
     AlreadyCommitted,
     AlreadyRolledBack,
@@ -27,14 +27,6 @@ def fail(items: list[Item], error: TallyError) -> None:
     for item in items:
         if not item.future.done():
             item.future.set_exception(copy_of(error))
-
-
-def copy_of(error: TallyError) -> TallyError:
-    """Return a copy of an error, so that callers do not share a traceback."""
-    copy = type(error)(error.message, hint=error.hint)
-    copy.__dict__.update(error.__dict__)
-    copy.__cause__ = error.__cause__
-    return copy
 
 
 def settle(frame: Frame, reply: messaging_pb2.ProduceReply) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import math
-import time
 import weakref
 from collections.abc import Iterable
 
@@ -36,14 +35,13 @@ class Claims:
         """Let checks decide a transaction, even if its claim is still alive."""
         self._live.pop(identity, None)
 
-    def drop_unreachable(self, identities: Iterable[str]) -> None:
+    def drop_unreachable(self, identities: Iterable[str], now_s: float) -> None:
         """Collect garbage if one of these transactions is claimed.
 
         A traceback often keeps a dropped claim in a reference cycle, and an idle program may never collect that.
         """
-        now = time.monotonic()
-        if now - self._collected_time >= COLLECT_EVERY_S and any(each in self for each in identities):
-            self._collected_time = now
+        if now_s - self._collected_time >= COLLECT_EVERY_S and any(each in self for each in identities):
+            self._collected_time = now_s
             gc.collect()
 
 

@@ -10,7 +10,7 @@ from tallymq._base.tasks import stop_tasks
 from tallymq._produce import answers
 from tallymq._produce.batcher import RETRY_MARGIN_S, Frame, Hold
 from tallymq._produce.connection import ProduceLink
-from tallymq._transport.attempts import after_unknown_outcome
+from tallymq._transport.attempts import after_unknown_outcome, copy_of
 from tallymq._transport.channel import DENIED, FORWARDING, Channels
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import OutcomeUnknown, TallyError, Unavailable, UnknownTopic, error_of_refusal, refusal_error
@@ -138,7 +138,7 @@ class Dispatcher:
         """Fail a frame that exceeds a proxy's size limit, or split it so that only messages that are too large fail."""
         self._finish(frame)
         if frame.maybe_stored:
-            answers.fail(frame.items, after_unknown_outcome(answers.copy_of(error)))
+            answers.fail(frame.items, after_unknown_outcome(copy_of(error)))
         elif len(frame.items) > 1 and frame.kind != "decide" and frame.cross_shard is None:
             self._reroute(frame, error.name, error)
         else:

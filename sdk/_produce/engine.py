@@ -34,7 +34,7 @@ from tallymq._produce.claims import Claim, Claimed, Claims
 from tallymq._produce.dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, timeout_error
 from tallymq._produce.linger import DecisionLinger
 from tallymq._produce.sequences import Shuffle
-from tallymq._transport.attempts import STORES_AGAIN, Attempts, forbid_repeat
+from tallymq._transport.attempts import STORES_AGAIN, Attempts, copy_of, forbid_repeat
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
@@ -190,7 +190,7 @@ class Engine:
         """Keep half of the send buffer from topics that the service makes wait, so that others can still be sent."""
         for accumulator in self._accumulators.values():
             if topic in accumulator.holds:
-                raise answers.copy_of(accumulator.holds[topic].error)
+                raise copy_of(accumulator.holds[topic].error)
 
     def _is_full(self) -> bool:
         return self._held_items >= HELD_ITEMS_MAX or self._held_bytes >= HELD_BYTES_MAX

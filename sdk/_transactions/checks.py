@@ -88,7 +88,9 @@ class Checks:
         bits = bit_positions(check.in_doubt_bits)
         ids = {bit: message_id(check.instance, check.sequence, check.half.first_position + bit) for bit in bits}
         if check.attempt > 1:
-            self._engine.claims.drop_unreachable(ids.values())
+            broker = self._engine.settings.broker
+            now_s = self._engine.loop.time() if broker is None else broker.now_ms() / 1_000
+            self._engine.claims.drop_unreachable(ids.values(), now_s)
         closed = {bit: each for bit, each in ids.items() if not self._engine.is_open(each)}
         records = dict(zip(bits, check.records.records, strict=False))
         # A check of several messages carries the first one's topic, and a check function cannot know whether the relay

@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 from tallymq._base.records import bits_of
 from tallymq._base.tasks import end_tasks
-from tallymq._produce.answers import copy_of
 from tallymq._produce.engine import Engine
 from tallymq._transactions.checks import Checks
+from tallymq._transport.attempts import copy_of
 from tallymq._transport.channel import BROKEN, MESSAGING, OpenStream
 from tallymq._transport.nodes import PerNode
 from tallymq.exceptions import TallyError

@@ -42,3 +42,11 @@ def forbid_repeat(error: TallyError, hint: str) -> None:
     """Correct the error of a call whose own attempts are deduplicated, but not a new call by the program."""
     if not error.definite:
         error.retryable, error.hint = False, hint if error.retryable else f"{error.hint} {hint}".lstrip()
+
+
+def copy_of(error: TallyError) -> TallyError:
+    """Return a copy of an error, so that callers do not share a traceback."""
+    copy = type(error)(error.message, hint=error.hint)
+    copy.__dict__.update(error.__dict__)
+    copy.__cause__ = error.__cause__
+    return copy

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from tallymq._base.backoff import backoff_s
 from tallymq._base.settings import Forwarding
 from tallymq._base.tasks import stop_tasks
+from tallymq._transport.attempts import copy_of
 from tallymq._transport.channel import FORWARDING, MESSAGING, PERMISSION_DENIED, UNAUTHENTICATED, Channels
 from tallymq._transport.clock import ServiceClock
 from tallymq._transport.dial import without_wildcard
@@ -214,6 +215,9 @@ class Routes:
         await asyncio.wait([task])
         if task.cancelled():
             raise ClosedError("The client was closed before this was sent.")
+        if isinstance(error := task.exception(), TallyError):
+            # The task outlives this call, and must not keep the caller's frames alive through a traceback.
+            raise copy_of(error)
         task.result()
 
     def refresh_soon(self, topics: Iterable[str] = ()) -> asyncio.Task[None]:

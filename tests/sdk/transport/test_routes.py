@@ -1,9 +1,11 @@
 """The client discovers shard leaders from any node that knows them."""
 
 import asyncio
+import gc
 import random
+import weakref
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import grpc
@@ -12,6 +14,7 @@ import pytest
 from tallymq import AsyncTally, TallyError, Unavailable
 from tallymq._produce import connection
 from tallymq._produce.batcher import BatchAccumulator, Frame, Item
+from tallymq._produce.claims import Claim
 from tallymq._produce.dispatch import STUCK_S, Dispatcher
 from tallymq._transport import routes as _routes
 from tallymq._transport.channel import ADMIN, MESSAGING, Channels, NodeChannel
@@ -84,6 +87,20 @@ async def test_a_node_that_knows_no_leader_does_not_hide_those_that_do(seed: int
         assert not routes.leaderless
         channels.close()
     assert knowing.asked
+
+
+async def test_a_failed_refresh_keeps_no_object_of_its_caller_alive() -> None:
+    async def fail(_held: Claim) -> None:
+        with pytest.raises(Unavailable):
+            await routes.refresh()
+
+    with closing(Channels(None)) as channels:
+        routes, claim = Routes((f"127.0.0.1:{free_port()}",), channels), Claim()
+        await fail(claim)
+        alive = weakref.ref(claim)
+        del claim
+        gc.collect()
+        assert alive() is None
 
 
 async def test_another_clusters_node_at_a_known_address_is_not_trusted(
