@@ -30,6 +30,8 @@ POINTS = [
     for what in ("write", "synchronize", "store write", "flush", "send")
     for when in ("before", "after")
 ]
+pytestmark = pytest.mark.long
+
 SEEDS = (0, 42, 48, 51, 7)
 """Seeds that are cheap to run and have many kinds of faults."""
 PROBES = 24
@@ -56,7 +58,6 @@ def first_run_where(
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.sample(2)
-@pytest.mark.long
 def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
     report = short_run(seed)
     assert report.violation == ""
@@ -65,7 +66,6 @@ def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
 
 
 @pytest.mark.parametrize("with_power", [False, True], ids=["process", "power"])
-@pytest.mark.long
 def test_a_node_may_end_before_and_after_whatever_it_stores_or_sends(with_power: bool) -> None:
     """Crash once at each crash point, rotating through the nodes."""
     trace: list[str] = []
@@ -171,7 +171,6 @@ def test_five_of_seven_nodes_vote_on_the_metadata_through_disk_loss_and_corrupti
     assert " place f " not in demoted
 
 
-@pytest.mark.long
 def test_a_replica_being_rebuilt_stays_until_its_replacement_is_ready() -> None:
     """A shard moves from b, c and d to c, d and e, and e is down when b's log is corrupted."""
     shape = replace(SHORT, nodes=5, copies=3, is_tended=True, chaos_us=10 * SECOND_US, producers=1)
@@ -201,19 +200,16 @@ def test_a_delayed_message_comes_in_time_also_where_a_shard_is_an_hour_ahead_of_
     assert ahead_ms - behind_ms > 3_000_000
 
 
-@pytest.mark.long
 def test_a_leader_of_an_expired_term_need_not_hold_later_entries() -> None:
     """Seed 228009443, where this was misreported as a violation of leader completeness."""
     assert short_run(228009443).violation == ""
 
 
-@pytest.mark.long
 def test_an_entry_may_be_applied_before_its_predecessor_was_observed() -> None:
     """Seed 11000436: the first node to apply the earlier entry lost power just after storing its effects."""
     assert short_run(11000436, chaos_s=20).violation == ""
 
 
-@pytest.mark.long
 def test_a_shard_with_a_corrupted_log_is_rebuilt_and_keeps_every_promise() -> None:
     """Corrupt one node twice, the second time during its rebuild, and another node once. A third loses power."""
     shape = replace(SHORT, chaos_us=12 * SECOND_US, flush_us=(4 * SECOND_US, 5 * SECOND_US), segment_bytes=16 << 10)
@@ -230,7 +226,6 @@ def test_a_shard_with_a_corrupted_log_is_rebuilt_and_keeps_every_promise() -> No
     assert len(places) == 6, "each of them counts again"
 
 
-@pytest.mark.long
 def test_topics_are_deleted_while_others_make_and_use_them_and_nothing_of_them_is_left() -> None:
     """Leadership of the metadata shard is transferred repeatedly, and each node crashes once."""
     faults = [Fault((3 + 2 * at) * SECOND_US, "transfer", ("a",), 0, 2, at) for at in range(10)]
@@ -250,7 +245,6 @@ def test_topics_are_deleted_while_others_make_and_use_them_and_nothing_of_them_i
     assert world.figures().faults > 0
 
 
-@pytest.mark.long
 def test_dead_letters_are_deleted_while_leaders_change_and_nothing_of_them_is_left() -> None:
     faults = [Fault((2 + at) * SECOND_US, "transfer", ("a",), 0, 2, at) for at in range(8)]
     faults += [
@@ -265,7 +259,6 @@ def test_dead_letters_are_deleted_while_leaders_change_and_nothing_of_them_is_le
     assert world.figures().faults > 0
 
 
-@pytest.mark.long
 def test_one_seed_is_one_history_in_any_process() -> None:
     faults = draw_faults(5, SHORT)
     here = run_with(5, SHORT, faults).figures
@@ -282,7 +275,6 @@ def test_one_seed_is_one_history_in_any_process() -> None:
 
 
 @pytest.mark.needs_go
-@pytest.mark.long
 def test_the_linearizability_check_accepts_a_run_and_rejects_a_tampered_history(tmp_path: Path) -> None:
     models = build_models(tmp_path)
     world = World(2, SHORT, [])
@@ -298,13 +290,11 @@ def test_the_linearizability_check_accepts_a_run_and_rejects_a_tampered_history(
     assert judge(models, [*world.history, there, absent]).startswith("linearizability: metadata")
 
 
-@pytest.mark.long
 def test_another_seed_is_another_history() -> None:
     hashes = {run_with(seed, SHORT, []).figures.trace_hash for seed in (1, 2)}
     assert len(hashes) == 2
 
 
-@pytest.mark.long
 def test_a_disk_that_lies_about_its_syncs_is_caught_and_the_schedule_reduced_to_what_it_takes() -> None:
     shape = replace(SHORT, lies=True)
     cut = Fault(4 * SECOND_US, "power cut of all", ("a", "b", "c"), SECOND_US)
@@ -321,7 +311,6 @@ def test_a_disk_that_lies_about_its_syncs_is_caught_and_the_schedule_reduced_to_
     assert run_with(3, reduction.shape, reduction.faults) == reduction.report
 
 
-@pytest.mark.long
 def test_the_faults_never_leave_only_a_replica_with_undetected_damage() -> None:
     """Two voters cannot survive a loss, so a shard must not shrink to two while one is damaged (seed 400017)."""
     shape = replace(SHORT, spares=1, is_tended=True, chaos_us=14 * SECOND_US)
@@ -335,7 +324,6 @@ def test_the_faults_never_leave_only_a_replica_with_undetected_damage() -> None:
     assert {place.node for place in world.roster.newest(0).voters} == {"b", "d"}
 
 
-@pytest.mark.long
 def test_a_full_store_rejects_writes_and_resumes_with_space() -> None:
     """Fill each node's disk in turn, then the first one's again while its process is killed."""
     faults = [
@@ -353,7 +341,6 @@ def test_a_full_store_rejects_writes_and_resumes_with_space() -> None:
 
 
 @pytest.mark.parametrize("what", ["log", "store"])
-@pytest.mark.long
 def test_a_leader_without_space_transfers_and_new_messages_are_accepted(what: str) -> None:
     """Fill the leader's disk, and check the cluster before freeing the space."""
     world = World(5, replace(SHORT, chaos_us=16 * SECOND_US, flush_us=(300_000, 600_000)), [])

@@ -30,8 +30,8 @@ def test_there_are_modules_to_look_at() -> None:
     assert {"client.py", "engine.py", "checker.py"} <= {path.name for path in MODULES}
 
 
-@for_each(MODULES)
 @pytest.mark.long
+@for_each(MODULES)
 def test_no_module_has_another_logger_or_prints(path: Path) -> None:
     # `tallymq relay` shows the INFO lines of its own package, which therefore has a child logger.
     logger = "tallymq.relay" if path.parent.name == "relay" else "tallymq"
