@@ -171,6 +171,14 @@ def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     return caplog
 
 
+@pytest.fixture
+def without_collector() -> Iterator[None]:
+    """Start no automatic garbage collection, as in an idle program that allocates too little for one."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
 def no_skips() -> bool:
     """Return True if a missing program fails its tests instead of skipping them."""
     return os.environ.get("TALLYMQ_NO_SKIPS", "") == "1"

@@ -3,7 +3,6 @@
 import gc
 import multiprocessing
 import os
-from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 
 import pytest
@@ -30,18 +29,11 @@ def check_histories(seeds: range) -> None:
             raise
 
 
-@pytest.fixture
-def without_collector() -> Iterator[None]:
-    """Disable the cycle collector. Reference counting frees a history, and collecting cost an eighth of the time."""
-    gc.disable()
-    yield
-    gc.enable()
-
-
 @pytest.mark.usefixtures("without_collector")
 @pytest.mark.parametrize("seeds", QUICK_BLOCKS, ids=lambda seeds: f"{seeds.start}-{seeds.stop - 1}")
 @pytest.mark.sample(1, rest="long")
 def test_random_histories_end_as_the_model_says(seeds: range) -> None:
+    """Reference counting frees a history, and the cycle collector would cost an eighth of the time."""
     check_histories(seeds)
 
 

@@ -1,7 +1,6 @@
 """Features specific to the in-memory broker: a movable clock, limits, names and waiting until idle."""
 
 import asyncio
-import gc
 import os
 import threading
 import time
@@ -74,22 +73,19 @@ def test_the_broker_is_not_idle_while_a_consumer_with_work_starts(
         assert not is_idle
 
 
+@pytest.mark.usefixtures("without_collector")
 def test_half_messages_that_reference_cycles_hold_are_decided_by_the_brokers_clock(place: Broker) -> None:
     with Tally(place.url, group="shop") as tally:
         tally.check("transfers")(lambda _half: Decision.COMMIT)
         tally.start()
-        gc.disable()
-        try:
-            for text in ("first", "second"):
-                cycle: list[object] = [tally.prepare("transfers", text)]
-                cycle.append(cycle)
-                del cycle
-                for _ in range(3):
-                    place.advance(30)
-                    place.wait_until_idle(WAIT_S)
-                assert place.in_doubt() == []
-        finally:
-            gc.enable()
+        for text in ("first", "second"):
+            cycle: list[object] = [tally.prepare("transfers", text)]
+            cycle.append(cycle)
+            del cycle
+            for _ in range(3):
+                place.advance(30)
+                place.wait_until_idle(WAIT_S)
+            assert place.in_doubt() == []
 
 
 def test_a_new_producer_gets_only_unanswered_checks(place: Broker, lilei: Path) -> None:

@@ -1,6 +1,5 @@
 """Explicitly decided half messages: a check may decide one only after the application has dropped its handle."""
 
-import gc
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -50,18 +49,14 @@ def test_a_held_half_message_is_not_decided_by_checks_and_a_dropped_one_is_rolle
     assert [message.text() for message in received(cluster, topic, 1)] == ["held"]
 
 
+@pytest.mark.usefixtures("without_collector")
 def test_a_half_message_that_only_a_reference_cycle_holds_is_decided(cluster: Cluster, topic: str) -> None:
     with Tally(cluster.url, group="cycle") as tally:
         tally.check(topic)(lambda _half: Decision.COMMIT)
-        # As in an idle program, which allocates too little to start a collection.
-        gc.disable()
-        try:
-            cycle: list[object] = [tally.prepare(topic, "dropped")]
-            cycle.append(cycle)
-            del cycle
-            assert wait_decided(cluster, topic).decided_by == "check"
-        finally:
-            gc.enable()
+        cycle: list[object] = [tally.prepare(topic, "dropped")]
+        cycle.append(cycle)
+        del cycle
+        assert wait_decided(cluster, topic).decided_by == "check"
 
 
 def test_a_check_function_that_is_registered_after_the_first_call_decides(
