@@ -15,6 +15,7 @@ from tallymq._base.records import outgoing, published, with_request_id
 from tallymq._base.settings import Forwarding, Mode, settings_of
 from tallymq._base.tasks import Done
 from tallymq._consume.options import pull_spec, subscribe_spec
+from tallymq._db.adapter import has_savepoints
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
@@ -24,7 +25,6 @@ from tallymq._runtime.host import watch_fork
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.signals import on_sigterm
-from tallymq.databases.adapter import has_savepoints
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.receiving import AsyncReceiver
 from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls

@@ -14,6 +14,7 @@ from tallymq._base.credential import CredentialFunction
 from tallymq._base.records import outgoing, published, with_request_id
 from tallymq._base.settings import Forwarding, Mode, settings_of
 from tallymq._consume.options import pull_spec, subscribe_spec
+from tallymq._db.adapter import has_savepoints
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
@@ -22,7 +23,6 @@ from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.host import Host
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.signals import on_sigterm
-from tallymq.databases.adapter import has_savepoints
 from tallymq.receiving import Receiver
 from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
 

@@ -20,8 +20,8 @@ from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage, RunAlo
 from tallymq._consume.isolation import Isolation, Slot
 from tallymq._consume.leases import Nack, cut_reason
 from tallymq._consume.received import Work
+from tallymq._db.tables import probe
 from tallymq._produce.engine import Engine
-from tallymq.databases.tables import probe
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message, Reject, RetryLater
 

@@ -13,8 +13,8 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 
 from tallymq._consume.handlers import ConsumerSpec, Worker
-from tallymq._consume.inbox import EndedByHandler
 from tallymq._consume.received import Work
+from tallymq._inbox.inbox import EndedByHandler
 
 log = logging.getLogger("tallymq")
 

@@ -19,14 +19,14 @@ from tallymq._base import tracing
 from tallymq._base.callables import finish, is_async, reject_generator
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
-from tallymq._consume.inbox import HandlerTimeout, Inbox, Sender
 from tallymq._consume.interceptor import Interceptor
-from tallymq._consume.key_locks import SplitBatch
 from tallymq._consume.signature import Signature
-from tallymq.databases import flows, steps
-from tallymq.databases.key_locks import probe_key_locks
-from tallymq.databases.sources import Source
-from tallymq.databases.steps import Plain
+from tallymq._db import flows, steps
+from tallymq._db.sources import Source
+from tallymq._db.steps import Plain
+from tallymq._inbox.inbox import HandlerTimeout, Inbox, Sender
+from tallymq._inbox.key_locks import SplitBatch
+from tallymq._inbox.sql.key_locks import probe_key_locks
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Decline, Message, Retry
 

@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 
 from tallymq._base.backoff import backoff_s
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
-from tallymq._consume.horizon import Pruned
-from tallymq._consume.inbox import ConnectionLost, SendFailed
-from tallymq._consume.key_locks import SplitBatch
+from tallymq._inbox.horizon import Pruned
+from tallymq._inbox.inbox import ConnectionLost, SendFailed
+from tallymq._inbox.key_locks import SplitBatch
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, fields
 from typing import Protocol
 
 from tallymq._base.records import Outgoing
-from tallymq.databases.flows import Flow
+from tallymq._db.flows import Flow
 from tallymq.types import Message
 
 

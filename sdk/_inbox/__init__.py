@@ -1,5 +1,5 @@
-"""Work on a whole inbox, for `inbox_keep=` and `tally.admin`.
+"""The inbox: rows that commit with a handler's effect, so that a second delivery changes nothing.
 
-`pruning` deletes old rows, and `upkeep` does that in the background of a client. `access` is the way to the service and
-the database, also for reconciliation. Handlers' transactions are in `tallymq._consume.inbox`.
+`inbox` runs the handlers' transactions, with `key_locks` and `horizon`. `pruning` deletes old rows, and `upkeep` does
+that in the background. `access` is their way to the service and the database, also for reconciliation.
 """

@@ -11,10 +11,10 @@ from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.threads import DaemonThreads
+from tallymq._db.checker import Checker, Make
+from tallymq._db.sources import Source, source_of
+from tallymq._db.tables import is_missing_table, is_refusal
 from tallymq._transport.channel import Reply
-from tallymq.databases.checker import Checker, Make
-from tallymq.databases.sources import Source, source_of
-from tallymq.databases.tables import is_missing_table, is_refusal
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
 
 Result = TypeVar("Result")

@@ -1,6 +1,6 @@
 """Deletes the old inbox rows of one group and topic, and with them finished sagas and old barriers.
 
-The horizon is committed first, and consumers check it (`tallymq._consume.horizon`). So nothing is applied twice even if
+The horizon is committed first, and consumers check it (`tallymq._inbox.horizon`). So nothing is applied twice even if
 two pruners overlap, or the group is reset meanwhile. The lease only saves work.
 """
 
@@ -14,7 +14,7 @@ from functools import partial
 from typing import NamedTuple
 
 from tallymq._inbox.access import END, Call, Database
-from tallymq.databases import pruning
+from tallymq._inbox.sql import pruning
 from tallymq.databases.schema import IDS_MAX
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb

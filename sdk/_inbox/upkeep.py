@@ -9,11 +9,11 @@ from collections.abc import Generator
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.tasks import end_tasks
+from tallymq._db.sources import Source
+from tallymq._db.steps import Rows, Statement
+from tallymq._inbox.sql import pruning
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import ADMIN, Reply
-from tallymq.databases import pruning
-from tallymq.databases.sources import Source
-from tallymq.databases.steps import Rows, Statement
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
 
 log = logging.getLogger("tallymq")

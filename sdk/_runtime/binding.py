@@ -19,13 +19,8 @@ from sqlalchemy.util import await_only
 from tallymq._base import tracing
 from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
-from tallymq._runtime import flows
-from tallymq._runtime.flows import Flow, Work
-from tallymq._runtime.open_transactions import OpenTransactions
-from tallymq._runtime.runtime import Runtime
-from tallymq.databases.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
-from tallymq.databases.savepoints import Savepoints, Stop
-from tallymq.databases.sqlalchemy import (
+from tallymq._db.drivers.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
+from tallymq._db.drivers.sqlalchemy import (
     adapter_for,
     has_changes,
     need_transactions,
@@ -33,7 +28,12 @@ from tallymq.databases.sqlalchemy import (
     note_markers,
     rolled_back,
 )
-from tallymq.databases.sqlalchemy_savepoints import follow, on_rollback_of_open_savepoint
+from tallymq._db.drivers.sqlalchemy_savepoints import follow, on_rollback_of_open_savepoint
+from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._runtime import flows
+from tallymq._runtime.flows import Flow, Work
+from tallymq._runtime.open_transactions import OpenTransactions
+from tallymq._runtime.runtime import Runtime
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
 

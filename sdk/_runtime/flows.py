@@ -20,12 +20,8 @@ from typing import Any, TypeVar
 
 from tallymq._base import tracing
 from tallymq._base.records import Outgoing, numbered, with_header
-from tallymq._produce.batcher import HalfHandle
-from tallymq._produce.claims import Claim
-from tallymq._runtime.runtime import Runtime
-from tallymq._transactions.outbox import Deferred
-from tallymq.databases import outbox, status, steps, undone
-from tallymq.databases.adapter import (
+from tallymq._db import outbox, status, steps, undone
+from tallymq._db.adapter import (
     Adapter,
     begin_async,
     detects_rollback,
@@ -34,8 +30,12 @@ from tallymq.databases.adapter import (
     has_savepoints,
     reads_mark_with_markers,
 )
-from tallymq.databases.identity import identify
-from tallymq.databases.savepoints import Savepoints, Stop
+from tallymq._db.identity import identify
+from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.claims import Claim
+from tallymq._runtime.runtime import Runtime
+from tallymq._transactions.outbox import Deferred
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError
 from tallymq.proto.headers import PG_XACT_HEADER
 from tallymq.types import DeliveryPath, Receipt

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tallymq._base.settings import Settings
+from tallymq._db.adapter import Adapter
 from tallymq._runtime import flows
 from tallymq._runtime.flows import EngineCall, Flow, Work
 from tallymq._runtime.runtime import Runtime
-from tallymq.databases.adapter import Adapter
 from tallymq.exceptions import ClosedError
 
 

@@ -14,15 +14,15 @@ from tallymq._consume.handlers import ConsumerSpec, Handler
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import Signature, signature_of, warn_if_not_decoded
+from tallymq._db.adapter import adapter_of, packages_of
+from tallymq._db.sources import Source, source_of
+from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq._optional import load
 from tallymq._runtime.flows import Work
 from tallymq._runtime.handles import BaseTransaction
 from tallymq._runtime.open_transactions import HandlerSender, OpenTransactions
 from tallymq._runtime.runtime import Runtime
 from tallymq._transactions.checks import CheckFunction
-from tallymq.databases.adapter import adapter_of, packages_of
-from tallymq.databases.sources import Source, source_of
-from tallymq.databases.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import DeliveryPath, Duration, SubscribeOptions
 

@@ -14,10 +14,17 @@ from tallymq._base.settings import SETTLE_S_MIN, Settings
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
 from tallymq._consume.handlers import ConsumerSpec, Worker
-from tallymq._consume.inbox import Sender
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.isolation import Isolation
 from tallymq._consume.puller import Puller, PullSpec
+from tallymq._db.checker import HANGING_MAX, Checker
+from tallymq._db.identity import Identity, identify
+from tallymq._db.outbox import probe_outbox
+from tallymq._db.sources import Source
+from tallymq._db.status import StatusChecker
+from tallymq._db.steps import probe_inbox
+from tallymq._db.tables import probe
+from tallymq._inbox.inbox import Sender
 from tallymq._inbox.upkeep import Upkeep
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -28,13 +35,6 @@ from tallymq._transactions.markers import MarkerCleaner
 from tallymq._transactions.outbox import Outbox
 from tallymq._transactions.relay import Relay
 from tallymq._transactions.sessions import Sessions
-from tallymq.databases.checker import HANGING_MAX, Checker
-from tallymq.databases.identity import Identity, identify
-from tallymq.databases.outbox import probe_outbox
-from tallymq.databases.sources import Source
-from tallymq.databases.status import StatusChecker
-from tallymq.databases.steps import probe_inbox
-from tallymq.databases.tables import probe
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError, Unavailable
 
 Result = TypeVar("Result")

@@ -21,11 +21,11 @@ from tallymq._base.callables import finish, is_async
 from tallymq._base.compression import plain_body
 from tallymq._base.records import bit_positions, bits_of, message_id, readable
 from tallymq._base.tasks import raise_if_cancelled
+from tallymq._db.checker import Checker
+from tallymq._db.status import StatusChecker
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
 from tallymq._transactions.markers import MarkerCleaner
-from tallymq.databases.checker import Checker
-from tallymq.databases.status import StatusChecker
 from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import PG_XACT_HEADER, RELAYED_HEADER, header_of
 from tallymq.types import Decision, HalfMessage, utc_time

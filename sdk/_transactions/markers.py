@@ -15,11 +15,11 @@ from typing import Any
 
 from tallymq._base.records import message_id_bytes
 from tallymq._base.tasks import stop_tasks
+from tallymq._db import steps
+from tallymq._db.checker import Checker
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import ADMIN
-from tallymq.databases import steps
-from tallymq.databases.checker import Checker
 from tallymq.databases.schema import IDS_MAX
 from tallymq.exceptions import AlreadyRolledBack, TallyError, UnknownTransaction
 from tallymq.proto import admin_pb2

@@ -16,8 +16,8 @@ import logging
 from collections.abc import Callable, Sequence
 
 from tallymq._base.records import Outgoing
-from tallymq.databases import outbox
-from tallymq.databases.checker import Checker
+from tallymq._db import outbox
+from tallymq._db.checker import Checker
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError
 
 log = logging.getLogger("tallymq")

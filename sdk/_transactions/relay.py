@@ -2,7 +2,7 @@
 
 A relay follows the usual producer protocol. It stores half messages, then in one database transaction writes their
 markers and records each row's transaction id, and then sends the decisions. After a crash at any step, the check and
-the next relay agree on each row's outcome. A lease (`databases/outbox.py`) lets one relay per group ship at a time.
+the next relay agree on each row's outcome. A lease (`_db/outbox.py`) lets one relay per group ship at a time.
 
 The rows of one shard form one transaction, with one marker and one decision, and become visible together in order. A
 transaction never spans shards: they learn of a decision at different times, so a later shipment could overtake it.
@@ -24,16 +24,16 @@ from typing import Protocol
 
 from tallymq._base.records import is_relayed, message_id_bytes, queue_of_key, relayed
 from tallymq._base.tasks import stop_tasks
+from tallymq._db import outbox as rows
+from tallymq._db.checker import Checker
+from tallymq._db.outbox import RelayLease, Row
+from tallymq._db.tables import is_refusal
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.markers import MarkerCleaner, handle_of
 from tallymq._transactions.outbox import Outbox
 from tallymq._transport.channel import ADMIN, UNAUTHENTICATED
-from tallymq.databases import outbox as rows
-from tallymq.databases.checker import Checker
-from tallymq.databases.outbox import RelayLease, Row
-from tallymq.databases.tables import is_refusal
 from tallymq.exceptions import (
     AlreadyCommitted,
     AlreadyRolledBack,

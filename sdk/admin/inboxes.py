@@ -221,7 +221,7 @@ class InboxOperations(Caller):
             deleted = sum(each.deleted for each in tally.admin.prune_inbox("sqlite:///b.db", keep="30d"))
         """
         from tallymq._inbox.access import opened
-        from tallymq.databases import pruning
+        from tallymq._inbox.sql import pruning
 
         keep_ms, call, done = keep_ms_of("keep", keep), self._calling(timeout_s), list[InboxPruning]()
         named = [] if group is None else [check_name(group, "Consumer group")]

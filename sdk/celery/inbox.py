@@ -13,11 +13,12 @@ from celery import Task, states
 from celery.backends.base import DisabledBackend
 from celery.exceptions import Ignore, Reject, Retry
 
-from tallymq._consume.horizon import Horizon, Pruned, time_of
+from tallymq._db import steps
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._inbox.horizon import Horizon, Pruned, time_of
+from tallymq._inbox.sql import pruning
 from tallymq.celery.options import Database, options_of
 from tallymq.celery.payloads import PLACE, Place
-from tallymq.databases import pruning, steps
-from tallymq.databases.adapter import adapter_of, drive
 from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")

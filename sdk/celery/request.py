@@ -7,7 +7,7 @@ from typing import Any
 from celery.exceptions import Reject
 from celery.worker.request import Request
 
-from tallymq._consume.horizon import REASON
+from tallymq._inbox.horizon import REASON
 
 
 class InboxRequest(Request):  # type: ignore[misc]

@@ -27,8 +27,8 @@ from sqlalchemy.orm import (
     sessionmaker,
 )
 
+from tallymq._db.drivers.asyncio_kinds import async_scoped_session, async_sessionmaker
 from tallymq.client import Tally
-from tallymq.databases.asyncio_kinds import async_scoped_session, async_sessionmaker
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions
 

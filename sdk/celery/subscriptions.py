@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from tallymq._consume.horizon import REASON
+from tallymq._inbox.horizon import REASON
 from tallymq.celery import payloads
 from tallymq.celery.payloads import PLACE, Delivery, Outcome, Place
 from tallymq.celery.window import ENTER_S_MAX, Window

@@ -17,7 +17,7 @@ from tallymq.cli.relay import URL_VARIABLE, url_argument
 from tallymq.cli.values import duration, valid_text
 
 if TYPE_CHECKING:
-    from tallymq.databases.sources import Source
+    from tallymq._db.sources import Source
 
 inbox = Group(name="inbox", help="Look after the inbox table in a consumer's database.")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
+from tallymq._db.revision import REVISION, alembic_revision
 from tallymq.cli.command import Command, Run, pass_run
-from tallymq.databases.revision import REVISION, alembic_revision
 from tallymq.databases.schema import DIALECTS, statements
 from tallymq.exceptions import ConfigurationError
 

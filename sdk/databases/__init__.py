@@ -1,4 +1,1 @@
-"""Database support: the SQL of markers, inbox, key locks and outbox, and one adapter per driver.
-
-An adapter is imported only when a connection of its driver is first seen, so no driver needs to be installed.
-"""
+"""The SQL of the client's tables, in `schema`, and two released import paths."""

@@ -9,10 +9,10 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 from django.db.utils import IntegrityError
 
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.savepoints import Savepoints, Stop
+from tallymq._db.adapter import Adapter
+from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.steps import Rows, Statement, with_style
 from tallymq.databases.schema import known_dialect
-from tallymq.databases.steps import Rows, Statement, with_style
 from tallymq.django.savepoints import follow
 from tallymq.django.transactions import Atomic, is_inside
 from tallymq.django.undone import is_undone

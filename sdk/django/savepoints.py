@@ -7,7 +7,7 @@ from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from tallymq.databases.savepoints import Savepoints, Stop
+from tallymq._db.savepoints import Savepoints, Stop
 
 
 class Withdrawable:

@@ -6,8 +6,8 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import load_backend
 
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.sources import Source
+from tallymq._db.adapter import Adapter
+from tallymq._db.sources import Source
 
 
 def source_of_alias(alias: str) -> Source:

@@ -23,14 +23,14 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from tallymq._base import tracing
 from tallymq._base.records import Outgoing, numbered, outgoing, with_header
+from tallymq._db import outbox, status, steps
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.undone import undone
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
 from tallymq._runtime.flows import EngineCall, Flow, Work
 from tallymq._transactions.outbox import Deferred
-from tallymq.databases import outbox, status, steps
-from tallymq.databases.adapter import adapter_of, drive
-from tallymq.databases.undone import undone
 from tallymq.django.client import alias, tally
 from tallymq.django.savepoints import Withdrawable, follow_for_callbacks
 from tallymq.django.undone import Stored, is_undone

@@ -7,9 +7,9 @@ import sqlite3
 from collections.abc import Generator
 from dataclasses import dataclass
 
-from tallymq.databases.errors import codes
-from tallymq.databases.steps import Rows, Statement, number, text
-from tallymq.databases.tables import NO_SUCH_TABLE
+from tallymq._db.errors import codes
+from tallymq._db.steps import Rows, Statement, number, text
+from tallymq._db.tables import NO_SUCH_TABLE
 from tallymq.exceptions import ConfigurationError
 
 _POSTGRESQL_COLUMNS = (

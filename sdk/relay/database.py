@@ -9,9 +9,9 @@ from typing import TypeVar
 from urllib.parse import unquote
 
 from tallymq._base.threads import DaemonThreads
-from tallymq.databases.checker import Checker, Make
-from tallymq.databases.sources import source_of
-from tallymq.databases.tables import is_missing_table, is_refusal
+from tallymq._db.checker import Checker, Make
+from tallymq._db.sources import source_of
+from tallymq._db.tables import is_missing_table, is_refusal
 from tallymq.exceptions import ConfigurationError, Unavailable
 from tallymq.relay.layout import MIGRATE_HINT
 

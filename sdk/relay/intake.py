@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 from tallymq._base.records import Outgoing
+from tallymq._db.checker import Checker
 from tallymq._produce.engine import Engine
-from tallymq.databases.checker import Checker
 from tallymq.exceptions import UnknownTopic
 from tallymq.relay import moving
 from tallymq.relay.encoding import Rejection, encode_rows

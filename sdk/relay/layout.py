@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass
 
-from tallymq.databases.steps import Rows, Statement
+from tallymq._db.steps import Rows, Statement
 from tallymq.exceptions import ConfigurationError
 from tallymq.relay.catalog import Column, columns_of, quoted
 from tallymq.relay.table import DEFAULT_COLUMNS, IDENTIFIER, MESSAGES, Table

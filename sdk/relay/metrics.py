@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Sequence
 
-from tallymq.databases.checker import Checker
+from tallymq._db.checker import Checker
 from tallymq.relay.intake import Intake
 from tallymq.relay.status import Backlog, backlogs
 from tallymq.relay.table import Table

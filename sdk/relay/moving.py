@@ -19,8 +19,9 @@ from itertools import groupby
 from typing import Any
 
 from tallymq._base.records import RECORD_BYTES_MAX, Outgoing
-from tallymq.databases import outbox, schema
-from tallymq.databases.steps import Plain, Rows, Statement, begin, now_ms, number, text
+from tallymq._db import outbox
+from tallymq._db.steps import Plain, Rows, Statement, begin, now_ms, number, text
+from tallymq.databases import schema
 from tallymq.relay.encoding import Rejection
 from tallymq.relay.layout import Layout
 

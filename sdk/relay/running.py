@@ -11,10 +11,10 @@ from collections.abc import Generator
 
 from tallymq._base.metrics_server import MetricsServer
 from tallymq._base.tasks import stop_tasks
+from tallymq._db.steps import Rows, Statement
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.signals import on_sigterm
 from tallymq.client import Tally
-from tallymq.databases.steps import Rows, Statement
 from tallymq.relay import moving
 from tallymq.relay.database import Database
 from tallymq.relay.intake import Intake

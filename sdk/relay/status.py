@@ -8,8 +8,8 @@ from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 
 from tallymq._base.formats import time_text
+from tallymq._db.steps import Rows, Statement, begin, now_ms, number, text
 from tallymq.databases import schema
-from tallymq.databases.steps import Rows, Statement, begin, now_ms, number, text
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.refusals import BY_NAME, Error
 from tallymq.relay.catalog import columns_of

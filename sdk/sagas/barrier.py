@@ -15,8 +15,8 @@ import hashlib
 import json
 from collections.abc import Generator
 
+from tallymq._db.steps import Plain, Rows, Statement, text
 from tallymq.databases.schema import INSERT_OR_IGNORE
-from tallymq.databases.steps import Plain, Rows, Statement, text
 from tallymq.sagas.protocol import Command, Outcome, Phase, Reply, to_json
 from tallymq.types import Reject
 

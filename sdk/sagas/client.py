@@ -7,10 +7,10 @@ from typing import Protocol, TypeVar
 
 from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
-from tallymq.databases.adapter import adapter_of, drive, drive_async
-from tallymq.databases.flows import Flow
-from tallymq.databases.steps import Rows, Statement
-from tallymq.databases.tables import is_missing_table
+from tallymq._db.adapter import adapter_of, drive, drive_async
+from tallymq._db.flows import Flow
+from tallymq._db.steps import Rows, Statement
+from tallymq._db.tables import is_missing_table
 from tallymq.exceptions import ConfigurationError
 
 Result = TypeVar("Result")

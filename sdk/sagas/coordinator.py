@@ -16,9 +16,9 @@ from tallymq._base import tracing
 from tallymq._base.compression import plain_body
 from tallymq._base.records import Outgoing, outgoing, readable
 from tallymq._consume.interceptor import Failed
-from tallymq.databases import steps as sql
-from tallymq.databases.flows import Flow
-from tallymq.databases.status import GROUP_ENDING
+from tallymq._db import steps as sql
+from tallymq._db.flows import Flow
+from tallymq._db.status import GROUP_ENDING
 from tallymq.exceptions import ConfigurationError, SagaExists
 from tallymq.proto import messaging_pb2
 from tallymq.sagas import store

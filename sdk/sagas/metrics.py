@@ -8,7 +8,7 @@ import socket
 from collections.abc import Mapping
 
 from tallymq._base.metrics_server import MetricsServer
-from tallymq.databases.checker import Checker
+from tallymq._db.checker import Checker
 from tallymq.sagas import store
 
 log = logging.getLogger("tallymq")

@@ -11,7 +11,7 @@ from tallymq._base.encoding import encode_body
 from tallymq._base.records import Outgoing
 from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.interceptor import Failed
-from tallymq.databases.flows import Flow
+from tallymq._db.flows import Flow
 from tallymq.exceptions import ConfigurationError
 from tallymq.sagas import barrier
 from tallymq.sagas.client import Client, run_sql

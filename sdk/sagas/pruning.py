@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 
-from tallymq.databases.pruning import is_readable
+from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
+from tallymq._inbox.sql.pruning import is_readable
 from tallymq.databases.schema import IDS_MAX, INSERT_OR_IGNORE
-from tallymq.databases.steps import Plain, Rows, Statement, begin, number, text
 from tallymq.sagas.barrier import watermark_id
 from tallymq.sagas.progress import DONE, FAILED
 from tallymq.sagas.protocol import REPLIES_ENDING, first_step_id

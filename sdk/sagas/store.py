@@ -6,8 +6,8 @@ from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq.databases.schema import INSERT_OR_IGNORE
-from tallymq.databases.steps import Plain, Rows, Statement, number, text
 from tallymq.proto import messaging_pb2
 from tallymq.sagas.progress import STUCK, UNFINISHED, Progress
 from tallymq.sagas.protocol import key_prefix

@@ -25,8 +25,8 @@ NODE = {
 CLIENT = {
     "_transactions.markers.FENCE_KEPT_MS": 60_000,
     "_transactions.markers.SWEEP_S": 20.0,
-    "databases.key_locks.KEPT_MS": 60_000,
-    "databases.key_locks.PAGE": 20,
+    "_inbox.sql.key_locks.KEPT_MS": 60_000,
+    "_inbox.sql.key_locks.PAGE": 20,
     # A connection remembers its last 65,536 calls, in about 11 MiB.
     "h2.connection:H2Connection.MAX_CLOSED_STREAMS": 64,
 }

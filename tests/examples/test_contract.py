@@ -4,9 +4,11 @@ import re
 
 import pytest
 
+from tallymq._db import steps
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._inbox.sql import key_locks
 from tallymq._transactions.markers import FENCE_KEPT_MS
-from tallymq.databases import key_locks, schema, steps
-from tallymq.databases.adapter import adapter_of, drive
+from tallymq.databases import schema
 from tests.support import contract
 from tests.support.servers import Postgres
 from tests.support.toolchains import EXAMPLES

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.databases.adapter import _MODULES
+from tallymq._db.adapter import _MODULES
 
 ROOT = Path(__file__).resolve().parents[2]
 GUIDES = ROOT / "docs" / "guides"

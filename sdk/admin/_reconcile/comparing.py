@@ -14,12 +14,13 @@ from dataclasses import dataclass
 from itertools import groupby
 
 from tallymq._base.tasks import stop_tasks
+from tallymq._db.sources import Source
+from tallymq._db.steps import Rows, Statement, text
 from tallymq._inbox.access import END, Call, Database
+from tallymq._inbox.sql import pruning
 from tallymq.admin._reconcile import ledger
 from tallymq.admin._reconcile.sent import sent_keys
-from tallymq.databases import pruning, schema
-from tallymq.databases.sources import Source
-from tallymq.databases.steps import Rows, Statement, text
+from tallymq.databases import schema
 from tallymq.exceptions import Unavailable
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import inbox_id

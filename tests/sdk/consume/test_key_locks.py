@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from tallymq import ConfigurationError, Message, Reject, Retry, Tally
-from tallymq.databases import key_locks
-from tallymq.databases.adapter import adapter_of, drive
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._inbox.sql import key_locks
 from tallymq.databases.schema import statements
 from tallymq.memory import Broker
 from tests.sdk.conftest import Bank, ask, balance

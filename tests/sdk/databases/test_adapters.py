@@ -10,11 +10,11 @@ import pytest
 
 from tallymq import Message, Retry, StaleAttempt
 from tallymq._consume.handlers import ConsumerSpec, Worker
-from tallymq._consume.key_locks import SplitBatch
-from tallymq.databases import key_locks
-from tallymq.databases.checker import Checker
-from tallymq.databases.sources import source_of
-from tallymq.databases.steps import now_ms
+from tallymq._db.checker import Checker
+from tallymq._db.sources import source_of
+from tallymq._db.steps import now_ms
+from tallymq._inbox.key_locks import SplitBatch
+from tallymq._inbox.sql import key_locks
 from tallymq.memory import Broker, DeadLetter, SimulatedCrash
 from tests.sdk import adapters
 from tests.sdk.adapters import Bank, Kit, delivered

@@ -9,11 +9,12 @@ import psycopg
 import pytest
 
 from tallymq import Reject, StaleAttempt
-from tallymq._consume import inbox as _inbox
-from tallymq._consume.inbox import Inbox
-from tallymq.databases import key_locks, steps
-from tallymq.databases.adapter import adapter_of, drive
-from tallymq.databases.sources import source_of
+from tallymq._db import steps
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.sources import source_of
+from tallymq._inbox import inbox as _inbox
+from tallymq._inbox.inbox import Inbox
+from tallymq._inbox.sql import key_locks
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, delivered, raise_if
 from tests.support.waiting import DEADLINE_S, wait_for

@@ -3,10 +3,10 @@
 import pytest
 
 from tallymq._base.records import outgoing
+from tallymq._db import outbox, steps
+from tallymq._db.adapter import drive
+from tallymq._db.checker import Checker
 from tallymq._transactions.markers import MarkerCleaner
-from tallymq.databases import outbox, steps
-from tallymq.databases.adapter import drive
-from tallymq.databases.checker import Checker
 from tests.sdk.transactions.test_fence import ID, Database, begin, checker, database  # noqa: F401 - fixtures
 
 HOUR_MS = 3_600_000

@@ -11,10 +11,10 @@ from django.test.utils import override_settings
 
 from tallymq import Decision, HalfMessage
 from tallymq._base.records import outgoing
+from tallymq._db import outbox, steps
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.checker import Checker
 from tallymq._transactions.outbox import Outbox
-from tallymq.databases import outbox, steps
-from tallymq.databases.adapter import adapter_of, drive
-from tallymq.databases.checker import Checker
 from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
 from tests.sdk.outbox.test_checks import leave_unanswered
 from tests.support.waiting import wait_for

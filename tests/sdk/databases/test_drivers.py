@@ -19,9 +19,9 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from tallymq import ConfigurationError, Tally
 from tallymq._base.threads import DaemonThreads
-from tallymq.databases import sources
-from tallymq.databases.checker import Checker
-from tallymq.databases.sources import source_of
+from tallymq._db import sources
+from tallymq._db.checker import Checker
+from tallymq._db.sources import source_of
 from tests.conftest import PYTHON312
 from tests.sdk import adapters
 from tests.sdk.adapters import SUBTRACT, on_cursor
@@ -107,7 +107,7 @@ import json, sys
 sys.modules["pymysql"] = sys.modules["aiomysql"] = None
 import MySQLdb
 from tallymq import ConfigurationError, Tally
-from tallymq.databases.sources import source_of
+from tallymq._db.sources import source_of
 from tallymq.memory import Broker
 
 def raises(kind, call):

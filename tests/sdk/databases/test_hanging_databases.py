@@ -12,8 +12,9 @@ import pymysql
 import pytest
 
 from tallymq import Tally
-from tallymq.databases import checker, schema, sources, steps
-from tallymq.databases.adapter import adapter_of, drive
+from tallymq._db import checker, sources, steps
+from tallymq._db.adapter import adapter_of, drive
+from tallymq.databases import schema
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import Seen, client, put, spend
 from tests.sdk.transactions.test_markers import MARKERS

@@ -13,8 +13,8 @@ import psycopg
 import pytest
 
 from tallymq import AsyncTally, Message, Tally
-from tallymq.databases import sources
-from tallymq.databases.undone import POSTGRESQL_IS_MARKED
+from tallymq._db import sources
+from tallymq._db.undone import POSTGRESQL_IS_MARKED
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk import adapters
 from tests.sdk.databases.test_adapters import WAIT_S, place  # noqa: F401 - fixtures

@@ -17,11 +17,11 @@ from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Message, Tally
 from tallymq._consume.handlers import ConsumerSpec, Worker
-from tallymq._consume.inbox import RolledBack
-from tallymq.databases import steps
-from tallymq.databases.adapter import drive
-from tallymq.databases.sources import source_of
-from tallymq.databases.sqlite import SqliteAdapter
+from tallymq._db import steps
+from tallymq._db.adapter import drive
+from tallymq._db.drivers.sqlite import SqliteAdapter
+from tallymq._db.sources import source_of
+from tallymq._inbox.inbox import RolledBack
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.adapters import Bank, Kit, delivered

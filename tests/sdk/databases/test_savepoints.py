@@ -9,7 +9,7 @@ import sqlalchemy
 from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import ConfigurationError, Tally
-from tallymq.databases.savepoints import Savepoints
+from tallymq._db.savepoints import Savepoints
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, DUPLICATE, done, entered
 from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401 - a fixture

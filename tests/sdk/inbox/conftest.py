@@ -8,8 +8,8 @@ import pytest
 
 from tallymq import Reject, Retry, Tally
 from tallymq._base import settings
-from tallymq._consume import horizon
-from tallymq.databases import pruning
+from tallymq._inbox import horizon
+from tallymq._inbox.sql import pruning
 from tallymq.memory import Broker
 from tests.sdk.conftest import ask
 from tests.support.waiting import wait_for

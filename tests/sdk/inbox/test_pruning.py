@@ -13,10 +13,11 @@ from pathlib import Path
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Tally
-from tallymq._consume.horizon import REASON
+from tallymq._db.adapter import adapter_of, drive
 from tallymq._inbox import upkeep
-from tallymq.databases import pruning, schema
-from tallymq.databases.adapter import adapter_of, drive
+from tallymq._inbox.horizon import REASON
+from tallymq._inbox.sql import pruning
+from tallymq.databases import schema
 from tallymq.proto.headers import RELAYED_HEADER, content_hash
 from tallymq.proto.messaging_pb2 import Record
 from tests.cli.conftest import bare  # noqa: F401 - a fixture

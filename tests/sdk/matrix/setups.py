@@ -13,7 +13,7 @@ from importlib import import_module
 from typing import Any
 from urllib.parse import urlsplit
 
-from tallymq.databases import sources
+from tallymq._db import sources
 
 SERIALIZABLE = "serializable"
 MYSQL_SERIALIZABLE = "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE"

@@ -9,7 +9,7 @@ import pytest
 
 from tallymq import Decision, DeliveryPath, HalfMessage, Message, Tally
 from tallymq._base.records import HEADERS_MAX, outgoing, relayed
-from tallymq.databases import outbox
+from tallymq._db import outbox
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, client, put, spend

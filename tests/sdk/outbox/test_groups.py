@@ -4,9 +4,9 @@ import pytest
 
 from tallymq import DeliveryPath
 from tallymq._base.records import outgoing
-from tallymq.databases import outbox
-from tallymq.databases.adapter import adapter_of, drive
-from tallymq.databases.checker import Checker
+from tallymq._db import outbox
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.checker import Checker
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, put, spend
 from tests.sdk.transactions.test_fence import Database, checker, database  # noqa: F401 - fixtures

@@ -8,9 +8,9 @@ import pytest
 
 from tallymq import Tally
 from tallymq._base.records import outgoing
+from tallymq._db import outbox
+from tallymq._db.adapter import adapter_of, drive
 from tallymq._transactions import relay
-from tallymq.databases import outbox
-from tallymq.databases.adapter import adapter_of, drive
 from tests.sdk import adapters
 from tests.sdk.conftest import ask
 from tests.sdk.outbox.test_mode import WAIT_S, client, quick_retries  # noqa: F401 - a fixture

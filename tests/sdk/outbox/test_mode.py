@@ -8,9 +8,9 @@ from django.db import transaction
 from django.test.utils import override_settings
 
 from tallymq import ConfigurationError, DeliveryPath, Tally
+from tallymq._db import outbox
+from tallymq._db.adapter import adapter_of, drive
 from tallymq._transactions import relay
-from tallymq.databases import outbox
-from tallymq.databases.adapter import adapter_of, drive
 from tests.sdk import adapters
 from tests.sdk.conftest import ask
 from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401 - a fixture

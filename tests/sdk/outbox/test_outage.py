@@ -13,12 +13,12 @@ import pytest
 
 from tallymq import AsyncTally, DeliveryPath, Tally, Unavailable
 from tallymq._base.records import outgoing
+from tallymq._db import outbox, steps
+from tallymq._db.drivers.aiosqlite import AiosqliteAdapter
 from tallymq._runtime.runtime import Runtime
 from tallymq._transactions import relay as _relay
 from tallymq._transactions.outbox import Deferred
 from tallymq._transactions.relay import Relay
-from tallymq.databases import outbox, steps
-from tallymq.databases.aiosqlite import AiosqliteAdapter
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.sdk.conftest import Bank, ask

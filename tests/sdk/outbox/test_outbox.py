@@ -10,12 +10,13 @@ from typing import Any
 import pytest
 
 from tallymq import ConfigurationError, DeliveryPath, Message, Tally, UnknownTopic
-from tallymq.databases import outbox, schema, steps
-from tallymq.databases.adapter import drive
-from tallymq.databases.checker import KEPT_S_MAX, Checker
-from tallymq.databases.outbox import RelayLease
-from tallymq.databases.sources import source_of
-from tallymq.databases.sqlite import SqliteAdapter
+from tallymq._db import outbox, steps
+from tallymq._db.adapter import drive
+from tallymq._db.checker import KEPT_S_MAX, Checker
+from tallymq._db.drivers.sqlite import SqliteAdapter
+from tallymq._db.outbox import RelayLease
+from tallymq._db.sources import source_of
+from tallymq.databases import schema
 from tallymq.proto import admin_pb2, messaging_pb2
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.transactions.test_fence import Database, begin, checker, database  # noqa: F401 - fixtures

@@ -23,10 +23,10 @@ from sqlalchemy import QueuePool, create_engine, event
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from tallymq import AsyncTally, DeliveryPath
-from tallymq.databases import sources, steps
-from tallymq.databases.adapter import Adapter, adapter_of
-from tallymq.databases.checker import Checker
-from tallymq.databases.sources import Source, source_of
+from tallymq._db import sources, steps
+from tallymq._db.adapter import Adapter, adapter_of
+from tallymq._db.checker import Checker
+from tallymq._db.sources import Source, source_of
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.conftest import Bank

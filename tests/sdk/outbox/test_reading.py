@@ -8,12 +8,12 @@ import pymysql
 import pytest
 
 from tallymq._base.records import outgoing
-from tallymq.databases import outbox
-from tallymq.databases.adapter import drive
-from tallymq.databases.outbox import RelayLease
-from tallymq.databases.pymysql import PyMySqlAdapter
+from tallymq._db import outbox
+from tallymq._db.adapter import drive
+from tallymq._db.drivers.pymysql import PyMySqlAdapter
+from tallymq._db.drivers.sqlite import SqliteAdapter
+from tallymq._db.outbox import RelayLease
 from tallymq.databases.schema import statements
-from tallymq.databases.sqlite import SqliteAdapter
 from tests.sdk.conftest import Bank
 from tests.support.servers import MariaDb
 

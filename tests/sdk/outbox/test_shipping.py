@@ -12,11 +12,11 @@ import pytest
 
 from tallymq import DeliveryPath, Message, Tally, Unavailable
 from tallymq._base.records import Outgoing
+from tallymq._db import outbox
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.relay import Relay
-from tallymq.databases import outbox
 from tallymq.exceptions import refusal_error
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, numbers_of, put, spend

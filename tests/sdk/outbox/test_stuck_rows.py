@@ -11,14 +11,14 @@ import pytest
 
 from tallymq import Unavailable
 from tallymq._base.records import Outgoing, outgoing
+from tallymq._db import outbox
+from tallymq._db.adapter import drive
+from tallymq._db.checker import Checker
 from tallymq._produce.batcher import CrossShardRole, HalfHandle, Item
 from tallymq._produce.engine import Engine
 from tallymq._transactions import relay
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.relay import Relay
-from tallymq.databases import outbox
-from tallymq.databases.adapter import drive
-from tallymq.databases.checker import Checker
 from tallymq.databases.schema import IDS_MAX, statements
 from tallymq.exceptions import refusal_error
 from tests.sdk.conftest import Bank, ask

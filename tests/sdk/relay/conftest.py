@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tallymq.databases.adapter import adapter_of, drive
+from tallymq._db.adapter import adapter_of, drive
 from tallymq.proto import messaging_pb2
 from tallymq.relay import moving
 from tallymq.relay.encoding import encode_rows

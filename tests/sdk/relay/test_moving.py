@@ -11,7 +11,7 @@ import pytest
 
 from tallymq import ConfigurationError
 from tallymq._base.records import RECORD_BYTES_MAX
-from tallymq.databases.adapter import adapter_of
+from tallymq._db.adapter import adapter_of
 from tallymq.proto.headers import RELAYED_HEADER, outbox_id
 from tallymq.relay import moving, status
 from tallymq.relay.encoding import Rejection, encode_rows, time_of
@@ -123,7 +123,7 @@ def test_a_relay_that_freezes_before_its_commit_loses_its_locks(db: Db, monkeypa
         adapter = adapter_of(frozen)
         adapter.own(frozen)
         with monkeypatch.context() as patch:
-            patch.setattr("tallymq.databases.outbox.SILENT_S_MAX", 2)
+            patch.setattr("tallymq._db.outbox.SILENT_S_MAX", 2)
             steps = moving.move(batch, encode_rows(batch.layout.name, batch.rows), GROUP)
             statement = next(steps)
             while statement.sql != "COMMIT":

@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Message, Retry, Tally, Tls, Unavailable
-from tallymq.databases import sources
+from tallymq._db import sources
 from tallymq.memory import Broker
 from tallymq.memory.channel import MemoryStream
 from tests.support.certificates import Authority

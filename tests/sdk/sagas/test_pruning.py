@@ -7,7 +7,7 @@ import sqlite3
 import pytest
 
 from tallymq import Decline, Tally
-from tallymq.databases.steps import now_ms
+from tallymq._db.steps import now_ms
 from tests.sdk.adapters import SUBTRACT
 from tests.sdk.conftest import ask
 from tests.sdk.databases.test_adapters import ONE_EACH, bank_of

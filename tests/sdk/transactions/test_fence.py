@@ -13,13 +13,14 @@ from typing import Any, cast
 
 import pytest
 
+from tallymq._db import steps
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.checker import Checker
+from tallymq._db.sources import source_of
 from tallymq._produce.engine import Engine
 from tallymq._transactions.markers import MarkerCleaner
-from tallymq.databases import schema, steps
-from tallymq.databases.adapter import adapter_of, drive
-from tallymq.databases.checker import Checker
+from tallymq.databases import schema
 from tallymq.databases.schema import statements, table_names
-from tallymq.databases.sources import source_of
 from tests.sdk import adapters
 from tests.sdk.databases.test_adapters import bank_of
 from tests.support.servers import MariaDb

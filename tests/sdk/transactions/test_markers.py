@@ -11,11 +11,12 @@ from pathlib import Path
 import pytest
 
 from tallymq import Tally
+from tallymq._db import steps
+from tallymq._db.adapter import drive
+from tallymq._db.drivers.sqlite import SqliteAdapter
 from tallymq._produce import engine as _engine
 from tallymq._transactions import markers
-from tallymq.databases import schema, steps
-from tallymq.databases.adapter import drive
-from tallymq.databases.sqlite import SqliteAdapter
+from tallymq.databases import schema
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.transactions.test_transactions import transactions, wait_decided

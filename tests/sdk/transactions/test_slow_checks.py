@@ -11,10 +11,10 @@ import pytest
 
 from tallymq import Decision, HalfMessage, Tally
 from tallymq._base.threads import DaemonThreads
+from tallymq._db import checker
+from tallymq._db.sources import Source
 from tallymq._runtime import runtime
 from tallymq._transactions.sessions import ANSWERS_AT_ONCE
-from tallymq.databases import checker
-from tallymq.databases.sources import Source
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank
 from tests.sdk.transactions.test_transactions import transactions

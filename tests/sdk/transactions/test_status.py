@@ -10,11 +10,11 @@ import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Message, Tally
 from tallymq._base.threads import DaemonThreads
-from tallymq.databases import status
-from tallymq.databases.adapter import drive
-from tallymq.databases.psycopg import PsycopgAdapter
-from tallymq.databases.sources import source_of
-from tallymq.databases.status import StatusChecker
+from tallymq._db import status
+from tallymq._db.adapter import drive
+from tallymq._db.drivers.psycopg import PsycopgAdapter
+from tallymq._db.sources import source_of
+from tallymq._db.status import StatusChecker
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk import adapters
 from tests.sdk.adapters import Bank, Kit

@@ -11,11 +11,12 @@ from concurrent.futures import Executor
 from typing import Any, TypeVar
 
 from tallymq._base.threads import DaemonThreads
-from tallymq.databases import schema, steps
-from tallymq.databases.adapter import adapter_of, drive, drive_async
-from tallymq.databases.sources import Source
-from tallymq.databases.steps import Rows, Statement
-from tallymq.databases.tables import is_refusal
+from tallymq._db import steps
+from tallymq._db.adapter import adapter_of, drive, drive_async
+from tallymq._db.sources import Source
+from tallymq._db.steps import Rows, Statement
+from tallymq._db.tables import is_refusal
+from tallymq.databases import schema
 from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")

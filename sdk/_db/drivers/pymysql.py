@@ -8,8 +8,8 @@ from pymysql.connections import Connection
 from pymysql.constants import SERVER_STATUS
 from pymysql.cursors import Cursor
 
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.mysql import BlockingMySqlAdapter
+from tallymq._db.adapter import Adapter
+from tallymq._db.drivers.mysql import BlockingMySqlAdapter
 
 
 class PyMySqlAdapter(BlockingMySqlAdapter):

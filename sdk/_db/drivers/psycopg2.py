@@ -9,10 +9,10 @@ import psycopg2
 from psycopg2 import extensions
 from psycopg2.extensions import connection as Connection  # noqa: N812 - it is a class
 
-from tallymq.databases import errors
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.steps import Rows, Statement, with_style
-from tallymq.databases.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
+from tallymq._db import errors
+from tallymq._db.adapter import Adapter
+from tallymq._db.steps import Rows, Statement, with_style
+from tallymq._db.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
 from tallymq.exceptions import ConfigurationError
 
 _NOT_OPEN = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN)

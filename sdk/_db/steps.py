@@ -13,8 +13,8 @@ import time
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 
+from tallymq._db.tables import MYSQL_READ_ONLY, is_refusal
 from tallymq.databases import schema
-from tallymq.databases.tables import MYSQL_READ_ONLY, is_refusal
 
 log = logging.getLogger("tallymq")
 

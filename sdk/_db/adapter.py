@@ -8,8 +8,8 @@ import importlib
 from collections.abc import Generator
 from typing import Any, Protocol, TypeGuard, TypeVar, cast, runtime_checkable
 
-from tallymq.databases.savepoints import Savepoints, Stop
-from tallymq.databases.steps import Rows, Statement
+from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.steps import Rows, Statement
 from tallymq.exceptions import ConfigurationError
 
 Result = TypeVar("Result")
@@ -18,15 +18,15 @@ BEGIN_S_MAX = 5.0
 """How long a cancelled caller waits for the reply to BEGIN before the driver call is cancelled too."""
 
 _MODULES = {
-    "sqlite3": "databases.sqlite",
-    "aiosqlite": "databases.aiosqlite",
-    "psycopg": "databases.psycopg",
-    "psycopg2": "databases.psycopg2",
-    "pymysql": "databases.pymysql",
-    "MySQLdb": "databases.mysqlclient",
-    "aiomysql": "databases.aiomysql",
-    "asyncpg": "databases.asyncpg",
-    "sqlalchemy": "databases.sqlalchemy",
+    "sqlite3": "_db.drivers.sqlite",
+    "aiosqlite": "_db.drivers.aiosqlite",
+    "psycopg": "_db.drivers.psycopg",
+    "psycopg2": "_db.drivers.psycopg2",
+    "pymysql": "_db.drivers.pymysql",
+    "MySQLdb": "_db.drivers.mysqlclient",
+    "aiomysql": "_db.drivers.aiomysql",
+    "asyncpg": "_db.drivers.asyncpg",
+    "sqlalchemy": "_db.drivers.sqlalchemy",
     "django": "django.adapter",
 }
 

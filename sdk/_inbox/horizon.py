@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Protocol
 
-from tallymq._consume.key_locks import SplitBatch
-from tallymq.databases import pruning
-from tallymq.databases.steps import Plain, now_ms
+from tallymq._db.steps import Plain, now_ms
+from tallymq._inbox.key_locks import SplitBatch
+from tallymq._inbox.sql import pruning
 from tallymq.proto.headers import INBOX_PRUNED
 from tallymq.types import Reject
 

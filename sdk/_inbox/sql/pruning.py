@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import NamedTuple
 
+from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
+from tallymq._db.tables import is_missing_table
 from tallymq.databases import schema
-from tallymq.databases.steps import Plain, Rows, Statement, begin, number, text
-from tallymq.databases.tables import is_missing_table
 
 HORIZON_CACHED_MS = 1_000
 """How long a consumer relies on the horizons that it has read."""

@@ -15,7 +15,7 @@ from sqlalchemy import event
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransaction
 
-from tallymq.databases.savepoints import Savepoints, Stop
+from tallymq._db.savepoints import Savepoints, Stop
 
 _followed: weakref.WeakKeyDictionary[Connection | Session, list[Savepoints]] = weakref.WeakKeyDictionary()
 _released: weakref.WeakSet[SessionTransaction] = weakref.WeakSet()

@@ -14,14 +14,14 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
 from sqlalchemy.util import await_only
 
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.asyncio_kinds import AsyncConnection, AsyncSession
-from tallymq.databases.savepoints import Savepoints, Stop
+from tallymq._db.adapter import Adapter
+from tallymq._db.drivers.asyncio_kinds import AsyncConnection, AsyncSession
+from tallymq._db.drivers.sqlalchemy_savepoints import begin_before_savepoints, follow
+from tallymq._db.drivers.sqlite import autocommit_of
+from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.steps import Rows, Statement, with_style
+from tallymq._db.undone import has_undone
 from tallymq.databases.schema import known_dialect
-from tallymq.databases.sqlalchemy_savepoints import begin_before_savepoints, follow
-from tallymq.databases.sqlite import autocommit_of
-from tallymq.databases.steps import Rows, Statement, with_style
-from tallymq.databases.undone import has_undone
 from tallymq.exceptions import ConfigurationError
 
 _SERIALIZATION = {"40001", "40P01"}
@@ -90,7 +90,7 @@ def need_transactions(connection: Connection) -> None:
 def _sqlite_autocommit(connection: Connection, driver: Any) -> bool | None:  # noqa: ANN401 - a driver's connection
     if connection.dialect.driver != "aiosqlite":
         return autocommit_of(driver)
-    from tallymq.databases.aiosqlite import on_thread
+    from tallymq._db.drivers.aiosqlite import on_thread
 
     return await_only(on_thread(driver, autocommit_of))
 

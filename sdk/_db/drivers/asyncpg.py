@@ -7,10 +7,10 @@ from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
-from tallymq.databases import errors
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.savepoints import Savepoints, Stop
-from tallymq.databases.steps import Rows, Statement, with_style
+from tallymq._db import errors
+from tallymq._db.adapter import Adapter
+from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.steps import Rows, Statement, with_style
 
 _followed: dict[object, Savepoints] = {}
 _execute = asyncpg.Connection.execute

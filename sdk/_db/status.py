@@ -12,8 +12,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Generator, Mapping
 
-from tallymq.databases.checker import Checker
-from tallymq.databases.steps import Rows, Statement, text
+from tallymq._db.checker import Checker
+from tallymq._db.steps import Rows, Statement, text
 from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
-from tallymq.databases.steps import Rows, Statement, text
+from tallymq._db.steps import Rows, Statement, text
 
 Identity = tuple[str, ...]
 

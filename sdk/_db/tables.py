@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable
 
-from tallymq.databases.errors import codes, original
+from tallymq._db.errors import codes, original
 from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")

@@ -15,7 +15,7 @@ from collections.abc import Callable, Generator
 from contextlib import closing
 from typing import Any
 
-from tallymq.databases.steps import Plain, Rows, Statement
+from tallymq._db.steps import Plain, Rows, Statement
 from tallymq.exceptions import ConfigurationError
 
 POSTGRESQL_MARK = "SET LOCAL tallymq.block = 'open'"

@@ -7,9 +7,9 @@ from typing import Any, TypeVar
 
 import aiosqlite
 
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.sqlite import SqliteAdapter
-from tallymq.databases.steps import Rows, Statement
+from tallymq._db.adapter import Adapter
+from tallymq._db.drivers.sqlite import SqliteAdapter
+from tallymq._db.steps import Rows, Statement
 
 Result = TypeVar("Result")
 

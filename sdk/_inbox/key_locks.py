@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tallymq.databases import key_locks
-from tallymq.databases.steps import Plain, now_ms
+from tallymq._db.steps import Plain, now_ms
+from tallymq._inbox.sql import key_locks
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message
 

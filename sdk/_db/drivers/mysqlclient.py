@@ -7,10 +7,10 @@ from typing import Any
 import MySQLdb
 from MySQLdb.cursors import Cursor
 
-from tallymq.databases import errors
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.mysql import BlockingMySqlAdapter
-from tallymq.databases.steps import Statement, number
+from tallymq._db import errors
+from tallymq._db.adapter import Adapter
+from tallymq._db.drivers.mysql import BlockingMySqlAdapter
+from tallymq._db.steps import Statement, number
 
 _TRANSACTION_IN_PROGRESS = 1568
 

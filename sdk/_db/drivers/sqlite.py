@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sqlite3
 
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.steps import Rows, Statement
+from tallymq._db.adapter import Adapter
+from tallymq._db.steps import Rows, Statement
 
 _NOT_DONE = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_FULL}
 

@@ -10,11 +10,11 @@ from typing import Any
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from tallymq.databases import errors
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.savepoints import Savepoints, Stop
-from tallymq.databases.steps import Rows, Statement, with_style
-from tallymq.databases.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
+from tallymq._db import errors
+from tallymq._db.adapter import Adapter
+from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.steps import Rows, Statement, with_style
+from tallymq._db.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
 
 Blocking = psycopg.Connection[Any]
 Async = psycopg.AsyncConnection[Any]

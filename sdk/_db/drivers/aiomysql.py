@@ -8,9 +8,9 @@ from typing import Any
 import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
 from pymysql.converters import escape_item
 
-from tallymq.databases.adapter import Adapter
-from tallymq.databases.pymysql import PyMySqlAdapter
-from tallymq.databases.steps import Rows, Statement, with_style
+from tallymq._db.adapter import Adapter
+from tallymq._db.drivers.pymysql import PyMySqlAdapter
+from tallymq._db.steps import Rows, Statement, with_style
 
 
 class _QuietCursor(aiomysql.Cursor):  # type: ignore[misc]  # aiomysql ships no types

@@ -19,8 +19,8 @@ from typing import Any, TypeVar
 import xxhash
 
 from tallymq._base.records import Outgoing
+from tallymq._db.steps import Plain, Rows, Statement, begin, committed, now_ms, text, write_markers
 from tallymq.databases import schema
-from tallymq.databases.steps import Plain, Rows, Statement, begin, committed, now_ms, text, write_markers
 
 Value = TypeVar("Value", int, str)
 

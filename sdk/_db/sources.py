@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from tallymq.databases import preparing
-from tallymq.databases.adapter import Adapter, adapter_of, packages_of
-from tallymq.databases.steps import Statement, number
+from tallymq._db import preparing
+from tallymq._db.adapter import Adapter, adapter_of, packages_of
+from tallymq._db.steps import Statement, number
 from tallymq.exceptions import ConfigurationError
 
 CONNECT_TIMEOUT_S = 5

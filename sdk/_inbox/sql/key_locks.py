@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 
+from tallymq._db.steps import Rows, Statement, now_ms, number, text
 from tallymq.databases.schema import IDS_MAX
-from tallymq.databases.steps import Rows, Statement, now_ms, number, text
 
 KEPT_MS = 7 * 86_400_000
 """How long the row of an idle key is kept. After that, its queue's watermark detects stale deliveries."""

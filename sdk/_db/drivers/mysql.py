@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tallymq.databases import errors
-from tallymq.databases.steps import Rows, Statement, with_style
+from tallymq._db import errors
+from tallymq._db.steps import Rows, Statement, with_style
 
 
 class BlockingMySqlAdapter:

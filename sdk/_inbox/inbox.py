@@ -12,14 +12,15 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Protocol
 
 from tallymq._base.backoff import backoff_s
-from tallymq._consume.horizon import Horizon, time_of
-from tallymq._consume.key_locks import KeyLocks, SplitBatch
-from tallymq.databases import errors, flows, pruning, steps
-from tallymq.databases.adapter import Adapter, begin_unmarked, next_call, was_lost
-from tallymq.databases.flows import ASYNC, BLOCKING, Calls, Flow
-from tallymq.databases.sources import Source
-from tallymq.databases.steps import Plain
-from tallymq.databases.tables import is_refusal
+from tallymq._db import errors, flows, steps
+from tallymq._db.adapter import Adapter, begin_unmarked, next_call, was_lost
+from tallymq._db.flows import ASYNC, BLOCKING, Calls, Flow
+from tallymq._db.sources import Source
+from tallymq._db.steps import Plain
+from tallymq._db.tables import is_refusal
+from tallymq._inbox.horizon import Horizon, time_of
+from tallymq._inbox.key_locks import KeyLocks, SplitBatch
+from tallymq._inbox.sql import pruning
 from tallymq.exceptions import TallyError
 from tallymq.types import Message, Reject, RetryLater
 

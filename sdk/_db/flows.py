@@ -13,9 +13,9 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
-from tallymq.databases.adapter import Adapter, drive, drive_async
-from tallymq.databases.sources import Source
-from tallymq.databases.steps import Rows, Statement
+from tallymq._db.adapter import Adapter, drive, drive_async
+from tallymq._db.sources import Source
+from tallymq._db.steps import Rows, Statement
 
 Result = TypeVar("Result")
 Flow = Generator[object, Any, Result]

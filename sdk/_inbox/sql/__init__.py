@@ -1,0 +1,1 @@
+"""The statements of the inbox, one module for each kind of row."""
