@@ -11,19 +11,20 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
+from tallymq._base.flows import Flow, run, run_async
 from tallymq._base.records import outgoing, published, with_request_id
 from tallymq._base.settings import Forwarding, Mode, settings_of
 from tallymq._base.tasks import Done
 from tallymq._consume.options import pull_spec, subscribe_spec
-from tallymq._db.adapter import has_savepoints
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
-from tallymq._runtime.flows import Flow, Work
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.host import watch_fork
+from tallymq._runtime.immediate import warn_in_transaction
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
+from tallymq._runtime.sending import Savepoint, Work
 from tallymq._runtime.signals import on_sigterm
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.receiving import AsyncReceiver
@@ -120,6 +121,7 @@ class AsyncTally(Registry):
         /,
         *,
         request_id: str | None = None,
+        immediate: bool = False,
         timeout_s: float | None = None,
         **options: Unpack[MessageOptions],
     ) -> Coroutine[Any, Any, Receipt]: ...
@@ -140,6 +142,7 @@ class AsyncTally(Registry):
         self,
         *arguments: Any,
         request_id: str | None = None,
+        immediate: bool = False,
         timeout_s: float | None = None,
         **options: Unpack[MessageOptions],
     ) -> Coroutine[Any, Any, Receipt] | Awaitable[None]:
@@ -152,6 +155,8 @@ class AsyncTally(Registry):
                 value to encode as JSON.
             request_id: Stores the message once, however often it is published with this id within the topic's
                 deduplication window, also by other processes. At most 255 bytes, and not with `db`.
+            immediate: Says that a message from inside a block or a handler's transaction is meant to go out at once,
+                even if that rolls back. Without it, each such call site logs a warning once. Not with `db`.
             timeout_s: Overrides the client's timeout.
             **options: See `MessageOptions`.
 
@@ -165,11 +170,13 @@ class AsyncTally(Registry):
         Example:
             receipt = await tally.publish("transfers", {"amount": 100}, key="account-1")
         """
-        session, topic, body = published(arguments, options)
+        session, topic, body = published(arguments, options, immediate=immediate)
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         if request_id is not None:
             sent = with_request_id(sent, request_id, session)
         if session is None:
+            if not immediate:
+                warn_in_transaction(topic)
             return self._drive(flows.publish(sent, self._timeout(timeout_s)))
         self._publish_with(session, sent, timeout_s)
         return Done()
@@ -231,7 +238,8 @@ class AsyncTally(Registry):
             timeout_s: The time allowed for storing the messages. Overrides the client's timeout.
 
         Returns:
-            An async context manager. Leaving it commits; an exception rolls back.
+            An async context manager. Leaving it commits; an exception rolls back. Nothing commits
+            earlier, even if the code inside calls `commit()`.
 
         Raises:
             ConfigurationError: The client has no `checker`, or the connection is blocking or unsupported.
@@ -260,7 +268,7 @@ class AsyncTally(Registry):
         self._require_checker("bind()")
         from tallymq._runtime.binding import bind_async
 
-        self._bound.append(bind_async(self, target, lambda: self._opened(begun=True)))
+        self._bound.append(bind_async(self, target, self._drive_in_listener))
 
     def saga(
         self, name: str, steps: Sequence[Step], *, stuck_after: Duration = "1h", **options: Unpack[SagaOptions]
@@ -425,7 +433,15 @@ class AsyncTally(Registry):
 
     async def _drive(self, flow: Flow[Result], begun: bool = False) -> Result:
         """Run a flow on this loop."""
-        return await flows.run_async(flow, await self._opened(begun))
+        runtime = await self._opened(begun)
+        return await run_async(flow, lambda call: call.on(runtime))
+
+    def _drive_in_listener(self, flow: Flow[None]) -> None:
+        """SQLAlchemy runs its listeners in a greenlet, where waiting does not block the loop."""
+        from sqlalchemy.util import await_only
+
+        runtime = await_only(self._opened(begun=True))
+        run(flow, lambda call: await_only(call.on(runtime)))
 
 
 class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransaction", None]):
@@ -453,11 +469,11 @@ class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransa
 
     @asynccontextmanager
     async def _savepoint(self) -> AsyncIterator[None]:
-        if has_savepoints(self._work.adapter):
-            async with self._work.adapter.savepoint(self._work.connection):
+        if (block := self._work.adapter.savepoint(self._work.connection)) is not None:
+            async with block:
                 yield
             return
-        savepoint = flows.Savepoint(self._work)
+        savepoint = Savepoint(self._work)
         await self._tally._drive(savepoint.begin(), begun=True)
         try:
             yield

@@ -11,17 +11,19 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
+from tallymq._base.flows import Flow, run
 from tallymq._base.records import outgoing, published, with_request_id
 from tallymq._base.settings import Forwarding, Mode, settings_of
 from tallymq._consume.options import pull_spec, subscribe_spec
-from tallymq._db.adapter import has_savepoints
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
-from tallymq._runtime.flows import EngineCall, Flow, Work
+from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.host import Host
+from tallymq._runtime.immediate import warn_in_transaction
 from tallymq._runtime.registry import Registry
+from tallymq._runtime.sending import Savepoint, Work
 from tallymq._runtime.signals import on_sigterm
 from tallymq.receiving import Receiver
 from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
@@ -143,6 +145,7 @@ class Tally(Registry):
         /,
         *,
         request_id: str | None = None,
+        immediate: bool = False,
         timeout_s: float | None = None,
         **options: Unpack[MessageOptions],
     ) -> Receipt: ...
@@ -163,6 +166,7 @@ class Tally(Registry):
         self,
         *arguments: Any,
         request_id: str | None = None,
+        immediate: bool = False,
         timeout_s: float | None = None,
         **options: Unpack[MessageOptions],
     ) -> Receipt | None:
@@ -177,6 +181,8 @@ class Tally(Registry):
                 value to encode as JSON, such as a dict, a dataclass or a pydantic model.
             request_id: Stores the message once, however often it is published with this id within the topic's
                 deduplication window, also by other processes. At most 255 bytes, and not with `db`.
+            immediate: Says that a message from inside a block or a handler's transaction is meant to go out at once,
+                even if that rolls back. Without it, each such call site logs a warning once. Not with `db`.
             timeout_s: Overrides the client's timeout.
             **options: See `MessageOptions`.
 
@@ -193,11 +199,13 @@ class Tally(Registry):
         Example:
             receipt = tally.publish("transfers", {"amount": 100}, key="account-1")
         """
-        session, topic, body = published(arguments, options)
+        session, topic, body = published(arguments, options, immediate=immediate)
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         if request_id is not None:
             sent = with_request_id(sent, request_id, session)
         if session is None:
+            if not immediate:
+                warn_in_transaction(topic)
             return self._drive(flows.publish(sent, self._timeout(timeout_s)))
         self._publish_with(session, sent, timeout_s)
         return None
@@ -230,9 +238,8 @@ class Tally(Registry):
 
         No check decides it while this process holds the undecided `Half`, however long that takes. Once the process
         ends or drops the `Half`, the topic's `@check` decides. Without one, a client of the group that has a `checker`
-        rolls it back. A client with neither leaves the check to the other clients after it has ended. If checks
-        keep finding a `Half` held, the client calls `gc.collect()`, at most every 30 s, in case only a reference cycle
-        holds it. That pauses all threads and event loops briefly, also after `gc.disable()`.
+        rolls it back. A client with neither leaves the check to the other clients after it has ended. A `Half` in
+        a reference cycle of your own counts as held until Python collects that.
 
         Args:
             topic: The topic.
@@ -268,7 +275,8 @@ class Tally(Registry):
             timeout_s: The time allowed for storing the messages. Overrides the client's timeout.
 
         Returns:
-            A context manager. Leaving it commits; an exception rolls back.
+            A context manager. Leaving it commits; an exception rolls back. Nothing commits
+            earlier, even if the code inside calls `commit()`.
 
         Raises:
             ConfigurationError: The client has no `checker`, or the connection is async or unsupported.
@@ -413,7 +421,10 @@ class Tally(Registry):
 
     def _drive(self, flow: Flow[Result]) -> Result:
         """Run a flow: engine calls on the engine's thread, database calls on this one."""
-        return flows.run(flow, self._on_engine)
+        return run(flow, self._on_engine)
+
+    def _drive_in_listener(self, flow: Flow[None]) -> None:
+        self._drive(flow)
 
     def _on_engine(self, call: EngineCall) -> object:
         if self.settings.broker is not None:
@@ -453,11 +464,11 @@ class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
 
     @contextmanager
     def _savepoint(self) -> Iterator[None]:
-        if has_savepoints(self._work.adapter):
-            with self._work.adapter.savepoint(self._work.connection):
+        if (block := self._work.adapter.savepoint(self._work.connection)) is not None:
+            with block:
                 yield
             return
-        savepoint = flows.Savepoint(self._work)
+        savepoint = Savepoint(self._work)
         self._tally._drive(savepoint.begin())
         try:
             yield

@@ -12,12 +12,12 @@ from numbers import Real
 from typing import Any, Self, TypeVar
 
 from tallymq._base import tracing
+from tallymq._base.flows import Flow
 from tallymq._base.tasks import Done
 from tallymq._consume.consumer import DELAY_MS_MAX
 from tallymq._consume.leases import Nack, cut_reason
 from tallymq._consume.puller import RELEASED, Hold, Puller, PullSpec
 from tallymq._runtime import flows
-from tallymq._runtime.flows import Flow
 from tallymq.exceptions import ClosedError, ConfigurationError
 from tallymq.types import Duration, Message, duration_ms
 

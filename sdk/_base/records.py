@@ -57,7 +57,7 @@ def check_name(name: str, what: str) -> str:
     return name
 
 
-def published(arguments: tuple[Any, ...], options: Mapping[str, object]) -> tuple[Any, str, Any]:
+def published(arguments: tuple[Any, ...], options: Mapping[str, object], *, immediate: bool) -> tuple[Any, str, Any]:
     """Split the positional arguments of publish() into session (or None), topic and body. Raises TypeError."""
     *session, topic, body = arguments if len(arguments) in {2, 3} else (None, None)
     # Reject a session of None: the message would be sent at once instead of with a commit.
@@ -67,6 +67,8 @@ def published(arguments: tuple[Any, ...], options: Mapping[str, object]) -> tupl
             "publish() takes (topic, body) or (db, topic, body) by position, and everything else by "
             'keyword: publish("transfers", body, key="it").'
         )
+    if immediate and session:
+        raise TypeError("publish(db, topic, body) waits for the commit: leave out db or immediate=True.")
     return session[0] if session else None, topic, body
 
 

@@ -7,7 +7,7 @@ row, a delay, redelivery and a redrive. A flow is a generator that others resume
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import islice
@@ -17,6 +17,7 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.context import Context
 from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode, TracerProvider
 
+from tallymq._base.flows import Flow
 from tallymq._base.records import HEADER_BYTES_MAX, HEADERS_MAX, RECORD_BYTES_MAX, Outgoing
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
@@ -30,7 +31,6 @@ SPARE_HEADERS, SPARE_BYTES = 2, 256
 
 Rest = ParamSpec("Rest")
 Result = TypeVar("Result")
-Flow = Generator[Any, Any, Result]
 Attributes = dict[str, Any]
 
 

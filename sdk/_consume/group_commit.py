@@ -30,7 +30,7 @@ class GroupCommit:
         self._turn = asyncio.Lock()
         self._serial_until = 0.0
         self.is_allowed = True
-        """False once the handler has shown that it commits by itself."""
+        """False once the handler has shown that it may commit unseen."""
 
     @asynccontextmanager
     async def run(self, worker: Worker, works: Sequence[Work]) -> AsyncIterator[Sequence[Work]]:
@@ -50,7 +50,8 @@ class GroupCommit:
         except EndedByHandler:
             self.is_allowed = False
             log.error(
-                "The handler of %s, group %s, commits by itself, so group_commit is off. Leave that to the client",
+                "The handler of %s, group %s, calls a stored procedure or commits beneath its ORM, so "
+                "group_commit is off",
                 self._spec.topic,
                 self._spec.group,
             )

@@ -15,15 +15,15 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Literal, TypeVar
 
-from tallymq._base import tracing
+from tallymq._base import flows, tracing
 from tallymq._base.callables import finish, is_async, reject_generator
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.signature import Signature
-from tallymq._db import flows, steps
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
+from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import HandlerTimeout, Inbox, Sender
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql.key_locks import probe_key_locks
@@ -139,7 +139,9 @@ class Worker:
     def _new_resources(self) -> tuple[DaemonThreads | None, Inbox | None]:
         spec = self._spec
         thread = None if spec.is_async else DaemonThreads(1, self._name)
-        return thread, None if spec.source is None else Inbox(spec.source, spec.group, spec.topic, spec.sender)
+        if spec.source is None:
+            return thread, None
+        return thread, Inbox(spec.source, spec.group, spec.topic, spec.sender, is_async=spec.is_async)
 
     @property
     def reached_handler(self) -> bool:
@@ -258,7 +260,7 @@ class Worker:
 
         try:
             if inbox is not None:
-                return inbox.handle(call.messages, *self._calls(call, run))
+                return bool(inbox.handle(call.messages, *self._calls(call, run)))
             run(call.messages)
         except Exception:
             raise
@@ -287,7 +289,7 @@ class Worker:
                     await invoke(database, messages)
 
         if self._inbox is not None:
-            return await _guarded(self._inbox.handle_async(call.messages, *self._calls(call, run)))
+            return await _guarded(self._inbox.handle(call.messages, *self._calls(call, run)))
         await _guarded(run(call.messages))
         return True
 
@@ -323,7 +325,7 @@ class Worker:
 
     async def probe_inbox(self) -> None:
         """Raise the driver's error if the inbox table is missing."""
-        await self._run(lambda _inbox, _dialect: steps.probe_inbox(), commit=False)
+        await self._run(lambda _inbox, _dialect: probe_inbox(), commit=False)
 
     async def probe_key_locks(self) -> None:
         """Raise the driver's error if the table of key locks is missing."""
@@ -360,7 +362,7 @@ class Worker:
             return
         statements = functools.partial(make, self._inbox)
         if self._thread is None:
-            await self._inbox.run_async(statements, commit)
+            await self._inbox.run(statements, commit)
         else:
             await asyncio.get_running_loop().run_in_executor(self._thread, self._inbox.run, statements, commit)
 
@@ -371,7 +373,7 @@ class Worker:
             if wait:
                 await asyncio.wrap_future(closed)
         elif self._inbox is not None:
-            await self._inbox.close_async()
+            await self._inbox.close()
 
     def _end_thread(self, thread: DaemonThreads) -> Future[None]:
         closed = thread.submit(self._inbox.close if self._inbox is not None else lambda: None)

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
 from typing import Protocol
 
+from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
-from tallymq._db.flows import Flow
 from tallymq.types import Message
 
 

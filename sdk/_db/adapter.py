@@ -1,14 +1,18 @@
-"""The database adapter interface, the lookup of adapters, and the blocking and async runners of SQL steps."""
+"""The database adapter interface, the lookup of adapters, and how SQL steps run on one."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import importlib
-from collections.abc import Generator
-from typing import Any, Protocol, TypeGuard, TypeVar, cast, runtime_checkable
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Generator
+from typing import Any, TypeVar, cast
 
-from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._base import flows
+from tallymq._base.flows import Flow
+from tallymq._db import undone
+from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement
 from tallymq.exceptions import ConfigurationError
 
@@ -36,96 +40,88 @@ packages it is `commit`.
 """
 
 
-class Adapter(Protocol):
+class Adapter(ABC):
     """The adapter for one database driver. With `is_async`, the methods return awaitables."""
 
     dialect: str
     is_async: bool
+    needs_mark = False
+    """Whether a block sets a savepoint at its start, because the driver may not show that a transaction has ended."""
 
-    def own(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection, or an awaitable of None
+    @abstractmethod
+    def own(self, connection: Any) -> Any:
         """Set up one of the client's own connections for steps that send BEGIN and COMMIT as statements."""
 
-    def execute(self, connection: Any, statement: Statement) -> Any:  # noqa: ANN401 - Rows or an awaitable of Rows
+    @abstractmethod
+    def execute(self, connection: Any, statement: Statement) -> Any:
         """Run one statement, in the open transaction if there is one."""
 
-    def in_transaction(self, connection: Any) -> Any:  # noqa: ANN401 - a bool or an awaitable of one
+    @abstractmethod
+    def in_transaction(self, connection: Any) -> Any:
         """Return whether a transaction is already open."""
 
-    def begin(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
+    @abstractmethod
+    def begin(self, connection: Any) -> Any:
         """Begin a transaction for the application."""
 
-    def commit(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
+    @abstractmethod
+    def commit(self, connection: Any) -> Any:
         """Commit it."""
 
-    def rollback(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
+    @abstractmethod
+    def rollback(self, connection: Any) -> Any:
         """Roll it back."""
 
-    def close(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection
+    @abstractmethod
+    def close(self, connection: Any) -> Any:
         """Close one of the client's own connections."""
 
+    @abstractmethod
     def is_ambiguous(self, error: BaseException) -> bool:
         """Return whether a commit that raised this error may still have taken effect."""
 
+    @abstractmethod
+    def hook(self, connection: Any, guard: Guard) -> Hooks:
+        """Route the commits, rollbacks and statements in the transaction of `begin` through a guard. It does no I/O."""
 
-@runtime_checkable
-class DetectsRollback(Protocol):
-    """An adapter that can itself detect that a transaction was rolled back, by an error or manually."""
+    def is_undone(self, connection: Any) -> Any:
+        """Return whether the database has rolled back a transaction that an ORM still takes for open."""
+        return False
 
-    def is_undone(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection; a bool or an awaitable of one
-        """Return whether the transaction of `begin` has already been rolled back or committed."""
+    def savepoint(self, connection: Any) -> Any:
+        """Return the library's savepoint block, or None if its savepoints are statements."""
+        return None
 
+    def flush(self, connection: Any, *, expire: bool = False) -> Any:
+        """Write an ORM's pending changes. With `expire`, it then reads its objects again, as a new session would."""
+        return None
 
-def detects_rollback(adapter: object) -> TypeGuard[DetectsRollback]:
-    """Return whether an adapter is a DetectsRollback. On Python 3.11, isinstance() is too slow for each transaction."""
-    return hasattr(adapter, "is_undone")
+    def is_joined(self, connection: Any) -> bool:
+        """After `commit`, return whether that has left an outer transaction open."""
+        return False
 
+    def on_outer_rollback(self, connection: Any, action: Callable[[], None]) -> None:
+        """If `is_joined`, call `action` when a savepoint that is open now is rolled back."""
+        return
 
-class HasSavepoints(Protocol):
-    """An adapter whose library has savepoints in its API. With the other drivers they are statements."""
+    def was_lost(self, connection: Any) -> bool:
+        """After a `rollback` that did not raise, return whether the connection broke. Most drivers raise instead."""
+        return False
 
-    def savepoint(self, connection: Any) -> Any:  # noqa: ANN401 - a driver's connection; a context manager
-        """Return the library's savepoint block."""
-
-    def follow_savepoints(self, connection: Any, savepoints: Savepoints) -> Stop:  # noqa: ANN401 - a driver's connection
-        """Report the savepoints of the transaction of `begin` from now on. It does no I/O."""
-
-
-def has_savepoints(adapter: object) -> TypeGuard[HasSavepoints]:
-    """Return whether an adapter is a HasSavepoints."""
-    return hasattr(adapter, "savepoint")
-
-
-def next_call(adapter: Adapter, connection: object) -> Any:  # noqa: ANN401 - a bool or an awaitable of one
-    """Prepare for another handler call in the same transaction. Return False if the last call ended it."""
-    return getattr(adapter, "next_call", adapter.in_transaction)(connection)
-
-
-def was_lost(adapter: Adapter, connection: object) -> bool:
-    """After a `rollback` that did not raise, return whether the connection broke during the transaction.
-
-    With most drivers the rollback of a broken connection raises, so their adapters have no such method.
-    """
-    return hasattr(adapter, "was_lost") and adapter.was_lost(connection)
-
-
-def reads_mark_with_markers(adapter: Adapter, connection: object) -> bool:
-    """Return whether the insert of the markers can answer for `is_undone`, which saves a round trip."""
-    return hasattr(adapter, "reads_mark_with_markers") and adapter.reads_mark_with_markers(connection)
-
-
-def begin_unmarked(adapter: Adapter, connection: object) -> Any:  # noqa: ANN401 - None or an awaitable of None
-    """Begin a transaction that starts with one of the client's own statements, and is never passed to `is_undone`."""
-    return getattr(adapter, "begin_unmarked", adapter.begin)(connection)
+    def explain(self, error: BaseException) -> BaseException:
+        """Return the error to raise for one that leaves a block."""
+        return error
 
 
 def packages_of(value: object) -> set[str]:
     """Return the top-level packages of a value's class and its bases. Programs subclass those of libraries."""
-    return {each.__module__.partition(".")[0] for each in type(value).__mro__}
+    return {each.__module__.partition(".")[0] for each in value.__class__.__mro__}
 
 
 def adapter_of(connection: object) -> Adapter:
     """Return the adapter for a connection or session. Raises ConfigurationError for an unsupported one."""
-    for each in type(connection).__mro__:
+    # Not type(): the proxies of instrumentation libraries forward only this.
+    for each in connection.__class__.__mro__:
         package = each.__module__.partition(".")[0]
         if package in _MODULES and hasattr(connection, _OF_CONNECTIONS.get(package, "commit")):
             module = importlib.import_module(f"tallymq.{_MODULES[package]}")
@@ -138,60 +134,54 @@ def adapter_of(connection: object) -> Adapter:
     )
 
 
+def execute(adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Flow[Result]:
+    """Return the flow that runs steps on a connection."""
+    try:
+        statement = next(steps)
+        while True:
+            try:
+                rows = yield adapter.execute(connection, statement)
+            except BaseException as error:  # noqa: BLE001 - the steps handle it
+                statement = steps.throw(error)
+            else:
+                statement = steps.send(rows)
+    except StopIteration as stop:
+        return cast("Result", stop.value)
+
+
 def drive(adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
     """Run steps on a blocking connection."""
-    try:
-        statement = next(steps)
-        while True:
-            try:
-                rows = adapter.execute(connection, statement)
-            except BaseException as error:  # noqa: BLE001 - the steps handle it
-                statement = steps.throw(error)
-            else:
-                statement = steps.send(rows)
-    except StopIteration as stop:
-        return cast("Result", stop.value)
+    return flows.run(execute(adapter, connection, steps))
 
 
-async def drive_async(adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
-    """Run steps on an async connection."""
-    try:
-        statement = next(steps)
-        while True:
-            try:
-                rows = await adapter.execute(connection, statement)
-            except BaseException as error:  # noqa: BLE001 - the steps handle it
-                statement = steps.throw(error)
-            else:
-                statement = steps.send(rows)
-    except StopIteration as stop:
-        return cast("Result", stop.value)
+def begin_block(adapter: Adapter, connection: object) -> Flow[None]:
+    """Begin the transaction of a block. An error or a cancellation leaves none open."""
+    if adapter.is_async:
+        yield _begin_shielded(adapter, connection)
+    else:
+        yield from _begin(adapter, connection)
 
 
-async def begin_async(adapter: Adapter, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
-    """Begin a transaction on an async connection and run the `first` steps. Cancellation leaves none open.
+def _begin(adapter: Adapter, connection: object) -> Flow[None]:
+    yield adapter.begin(connection)
+    if adapter.needs_mark:
+        try:
+            yield from execute(adapter, connection, undone.mark())
+        except BaseException:
+            with contextlib.suppress(Exception):
+                yield adapter.rollback(connection)
+            raise
 
-    BEGIN itself is not interrupted. The database might still begin, and some drivers would then not know of the
-    transaction, while others close the connection.
-    """
-    opening = asyncio.ensure_future(_begin(adapter, connection, first))
+
+async def _begin_shielded(adapter: Adapter, connection: object) -> None:
+    """Do not interrupt BEGIN: the database might still begin, unknown to some drivers, while others disconnect."""
+    opening = asyncio.ensure_future(flows.run_async(_begin(adapter, connection)))
     try:
         await asyncio.shield(opening)
     except asyncio.CancelledError:
         # Shield the rollback too: nothing else would end the transaction if the caller is cancelled again.
         await asyncio.shield(asyncio.ensure_future(_undo_begin(adapter, connection, opening)))
         raise
-
-
-async def _begin(adapter: Adapter, connection: object, first: Generator[Statement, Rows, None] | None) -> None:
-    await adapter.begin(connection)
-    if first is not None:
-        try:
-            await drive_async(adapter, connection, first)
-        except BaseException:
-            with contextlib.suppress(Exception):
-                await adapter.rollback(connection)
-            raise
 
 
 async def _undo_begin(adapter: Adapter, connection: object, opening: asyncio.Future[None]) -> None:

@@ -10,9 +10,10 @@ from collections.abc import Callable, Coroutine, Generator, Sequence
 from concurrent.futures import Executor
 from typing import Any, TypeVar
 
+from tallymq._base import flows
 from tallymq._base.threads import DaemonThreads
 from tallymq._db import steps
-from tallymq._db.adapter import adapter_of, drive, drive_async
+from tallymq._db.adapter import adapter_of, drive, execute
 from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_refusal
@@ -279,7 +280,7 @@ class Checker:
         adapter = adapter_of(connection)
         steps_of = make(adapter.dialect)
         if adapter.is_async:
-            return await drive_async(adapter, connection, steps_of)
+            return await flows.run_async(execute(adapter, connection, steps_of))
         return await asyncio.get_running_loop().run_in_executor(
             self._kept.executor, drive, adapter, connection, steps_of
         )
@@ -317,7 +318,7 @@ class Checker:
             raise ConfigurationError("An awaitable must give an async connection.")
         try:
             await adapter.own(connection)
-            result = await drive_async(adapter, connection, make(adapter.dialect))
+            result = await flows.run_async(execute(adapter, connection, make(adapter.dialect)))
         except BaseException as error:
             if self._keeps and isinstance(error, asyncio.CancelledError):
                 self._kept.connection = connection

@@ -6,6 +6,8 @@ _CONFLICTS = {"40001", "40P01", 1020, 1213}
 """PostgreSQL's serialization failure and deadlock; MariaDB's snapshot conflict and MySQL's deadlock."""
 _MYSQL_NOT_COMMITTED = {1062, 1205, 1213}
 """Duplicate key, lock wait timeout and deadlock."""
+_TIMEOUTS = {"55P03", "57014", 1205, 1969, 3024}
+"""Lock and statement timeouts."""
 _CAUSES_MAX = 8
 
 
@@ -22,7 +24,14 @@ def sqlstate(error: BaseException) -> str | None:
 def codes(error: BaseException) -> set[object]:
     """Return the error's SQLSTATE and its MySQL error number, as far as it has them."""
     cause = original(error)
-    return {sqlstate(cause), *(each for each in cause.args[:1] if isinstance(each, int))}
+    # PEP 249 names this base class. The argument of any other error, such as KeyError(1213), is no error number.
+    is_of_driver = any(each.__name__ == "DatabaseError" for each in type(cause).__mro__)
+    return {sqlstate(cause), *(each for each in cause.args[:1] if is_of_driver and isinstance(each, int))}
+
+
+def is_transient(error: BaseException) -> bool:
+    """Tell whether a statement failed by a conflict or a timeout, so that it may succeed later."""
+    return not codes(error).isdisjoint(_CONFLICTS | _TIMEOUTS)
 
 
 def is_conflict(error: BaseException) -> bool:

@@ -6,39 +6,23 @@ Following may begin as late as the first message: an unknown savepoint is older 
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Self
 
-Stop = Callable[[], object]
-"""Ends an adapter's reports to a `Savepoints`."""
+from tallymq._db.control import Control, Kind
 
-_STATEMENT = re.compile(
-    r"""(?:\s|/\*.*?\*/|--[^\n]*\n)*+
-    (?: (?P<set>SAVEPOINT)
-      | (?P<release>RELEASE)(?:\s+SAVEPOINT\b)?
-      | ROLLBACK(?:\s+(?:WORK|TRANSACTION))?\s+TO(?:\s+SAVEPOINT\b)?
-    )\b\s*(?:["'`\[](?P<quoted>[^"'`\]]+).|(?P<name>[\w$]+))\s*;?""",
-    re.IGNORECASE | re.VERBOSE | re.DOTALL,
-)
-_OTHER_STATEMENT = re.compile(
-    r"""(?: [^;'"`$/-]++
-      | (?<=\bE)'(?:[^'\\]|\\.|'')*+' | '[^'\\]*+' | "[^"\\]*+" | `[^`]*+` | (\$(?:[^\W\d]\w*)?\$).*?\1
-      | /\*.*?\*/ | --[^\n]*+ | [$/-]
-    )*+;""",
-    re.IGNORECASE | re.VERBOSE | re.DOTALL,
-)
-"""Does not match past a backslash in a plain string, whose meaning depends on the database and its settings."""
+Stop = Callable[[], object]
+"""Removes a hook."""
 
 
 class Savepoints:
-    """The open savepoints of one transaction, as an adapter reports them.
+    """The open savepoints of one transaction.
 
     `count()` returns the number of waiting messages, and `withdraw(n)` drops all but the first n.
     """
 
     def __init__(self, count: Callable[[], int], withdraw: Callable[[int], None]) -> None:
-        self._count = count
+        self.count = count
         self._withdraw = withdraw
         self._named: list[tuple[str, int]] = []
         """Savepoints seen as statements, outermost first. A name may repeat, and then means the innermost."""
@@ -52,7 +36,7 @@ class Savepoints:
 
     def began(self, block: object) -> None:
         """Record that a library's savepoint block has begun."""
-        self._blocks[block] = self._count()
+        self._blocks[block] = self.count()
 
     def ended(self, block: object, *, is_rolled_back: bool) -> None:
         """Record the end of a library's savepoint block."""
@@ -60,31 +44,24 @@ class Savepoints:
         if is_rolled_back:
             self._withdraw(position)
 
-    def executed(self, sql: object) -> None:
-        """Record statements that succeeded. Only SAVEPOINT, RELEASE and ROLLBACK TO have an effect."""
-        for found in _savepoint_statements(sql) if isinstance(sql, str) else ():
-            name = (found["quoted"] or found["name"]).lower()
-            if found["set"]:
-                self._named.append((name, self._count()))
-                continue
-            while self._named and self._named[-1][0] != name:
-                self._named.pop()
-            if found["release"]:
-                del self._named[-1:]
-            else:
-                self._withdraw(self._named[-1][1] if self._named else 0)
+    def executed(self, controls: list[Control]) -> None:
+        """Record statements that the database has run."""
+        for kind, name, _is_alone in controls:
+            if kind is Kind.SAVEPOINT:
+                self._named.append((name, self.count()))
+            elif kind in {Kind.RELEASE, Kind.ROLLBACK_TO}:
+                while self._named and self._named[-1][0] != name:
+                    self._named.pop()
+                if kind is Kind.RELEASE:
+                    del self._named[-1:]
+                else:
+                    self._withdraw(self._named[-1][1] if self._named else 0)
+
+    def failed(self, controls: list[Control]) -> None:
+        """Record a text that failed. In `SAVEPOINT a; INSERT ...`, the savepoint is set all the same."""
+        self.executed([each for each in controls if each.kind is Kind.SAVEPOINT and not each.is_alone])
 
     def reset(self) -> None:
         """Forget the positions, because the list of messages has been emptied."""
         self._named.clear()
         self._blocks.clear()
-
-
-def _savepoint_statements(sql: str) -> Iterator[re.Match[str]]:
-    at = 0
-    while True:
-        if found := _STATEMENT.match(sql, at):
-            yield found
-        elif sql.find(";", at) < 0 or not (found := _OTHER_STATEMENT.match(sql, at)):
-            return
-        at = found.end()

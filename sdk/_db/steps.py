@@ -199,56 +199,11 @@ def probe_fence(dialect: str) -> Plain:
     yield Statement("ROLLBACK")
 
 
-def probe_inbox() -> Plain:
-    """Query the inbox table, so that the driver raises if it is missing."""
-    yield from is_claimed("", "0" * 32, 0)
-
-
 def write_markers(ids: Sequence[str]) -> Plain:
     """Write commit markers, as the last statements of the application's transaction."""
     for start in range(0, len(ids), schema.IDS_MAX // 3):
         sql, parameters = schema.insert_markers(sorted(ids)[start : start + schema.IDS_MAX // 3], now_ms())
         yield Statement(sql, parameters)
-
-
-def claim(dialect: str, rows: Sequence[Sequence[object]], claimed_ms: int) -> Generator[Statement, Rows, int]:
-    """Insert inbox rows for distinct messages, first in the handler's transaction. Return how many were new."""
-    claimed = 0
-    # Sorted, so that concurrent claims of overlapping messages cannot deadlock.
-    ordered = sorted(rows, key=lambda row: str(row[1]))
-    for start in range(0, len(ordered), schema.IDS_MAX // 6):
-        chunk = ordered[start : start + schema.IDS_MAX // 6]
-        sql, parameters = schema.insert_inbox(dialect, [[*row, claimed_ms] for row in chunk])
-        if dialect == "postgresql":
-            sql += " RETURNING set_config('tallymq.claim', CAST(created_ms AS text), true)"
-        inserted = yield Statement(sql, parameters)
-        claimed += inserted.count
-    return claimed
-
-
-def unclaim(group: str, message_ids: Sequence[str], claimed_ms: int) -> Plain:
-    """Delete inbox rows of the claim at `claimed_ms`."""
-    for each in message_ids:
-        sql = "DELETE FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
-        yield Statement(sql, [group, each, claimed_ms])
-
-
-def is_in_claiming_transaction(dialect: str, claimed_ms: int) -> Generator[Statement, Rows, bool]:
-    """Return whether the transaction of that `claim` is known to be still open. Only PostgreSQL is asked.
-
-    It reads a setting and no table. At SERIALIZABLE, a read of the inbox would conflict with other workers' claims.
-    """
-    if dialect != "postgresql":
-        return False
-    found = yield Statement("SELECT current_setting('tallymq.claim', true)")
-    return text(found.rows[0][0]) == str(claimed_ms)
-
-
-def is_claimed(group: str, message_id: str, claimed_ms: int) -> Generator[Statement, Rows, bool]:
-    """Return whether the inbox has this message from the claim at `claimed_ms`. Another consumer's claim is later."""
-    sql = "SELECT message_id FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
-    found = yield Statement(sql, [group, message_id, claimed_ms])
-    return bool(found.rows)
 
 
 def with_style(sql: str, style: str) -> str:

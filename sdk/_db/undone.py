@@ -4,27 +4,21 @@ MySQL rolls back the whole transaction on a deadlock, and SQLite with ON CONFLIC
 error continues in a new transaction, and COMMIT reports nothing. PostgreSQL accepts only ROLLBACK after an error, but
 the program may send that itself, with the same result.
 
-On a raw driver connection, a savepoint set at the start reveals this, since it ends with the transaction. PostgreSQL
-uses a setting instead, because the isolation level cannot be chosen after a savepoint. With SQLAlchemy and Django the
-client sees each error, which costs no statement.
+The guard sees most of this as it happens. On MySQL and SQLite, a savepoint that is set at the start confirms it, since
+it ends with the transaction. With SQLAlchemy and Django the client sees each error, which costs no statement.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
-from tallymq._db.steps import Plain, Rows, Statement
+from tallymq._db.steps import Plain, Statement
 from tallymq.exceptions import ConfigurationError
 
-POSTGRESQL_MARK = "SET LOCAL tallymq.block = 'open'"
-"""Ends with the transaction, as a savepoint does, but still lets the program choose the isolation level after it."""
-_IS_MARKED = "current_setting('tallymq.block', true) = 'open'"
-POSTGRESQL_IS_MARKED = f"SELECT {_IS_MARKED}"
-
 _SAVEPOINT = "tallymq_whole"
-_MYSQL_GIVES_UP = {1020, 1206, 1213}
+MYSQL_GIVES_UP = {1020, 1206, 1213}
 """The errors that roll back a transaction: row changed since the snapshot (MariaDB), lock table full, deadlock."""
 _MYSQL_LOCK_TIMEOUT = 1205
 _SQLITE_MAY_GIVE_UP = {7, 9, 10, 13, 19}
@@ -43,29 +37,42 @@ def need_mark() -> Plain:
     except Exception as error:
         # The error names the missing savepoint, whatever the server's language.
         if _SAVEPOINT in str(error):
-            raise undone() from error
+            raise ended_unseen() from error
         raise
 
 
-def insert_and_read_mark(inserts: Plain) -> Generator[Statement, Rows, bool]:
-    """Run inserts on PostgreSQL. Return whether the same round trip showed that POSTGRESQL_MARK is still set.
+def forbid_commit(cursor: str) -> str:
+    """Return a statement after which PostgreSQL's COMMIT fails, until this cursor is closed.
 
-    False proves nothing: a trigger that redirects the rows makes the insert return none.
+    COMMIT runs the cursor's query; random() keeps the planner from running it earlier. A block cannot begin with this,
+    because the isolation level could then no longer be chosen.
     """
-    is_marked = False
-    for statement in inserts:
-        inserted = yield Statement(f"{statement.sql} RETURNING {_IS_MARKED}", statement.parameters)
-        is_marked = (True,) in inserted.rows
-    return is_marked
+    text = "concat('COMMIT is left to TallyMQ', left(CAST(random() AS text), 0))"
+    return f"DECLARE {cursor} CURSOR WITH HOLD FOR SELECT CAST({text} AS integer)"
 
 
-def undone() -> ConfigurationError:
-    """Return the error for a block whose transaction ended early."""
-    return ConfigurationError(
-        "The database transaction ended before its block: the database undid it with an error that was caught, or a "
-        "statement ended it. Nothing was sent.",
-        hint="Let errors such as a deadlock leave the block, then retry it. Leave commit and rollback to the client.",
+class Undone(ConfigurationError):
+    """The transaction was rolled back before its block ended."""
+
+
+def undone() -> Undone:
+    """Return the error for a transaction that is known to have been rolled back."""
+    return Undone(
+        "The database transaction ended before its block: the database undid it with an error that was caught, or the "
+        "program rolled it back. No message was sent.",
+        hint="Let errors such as a deadlock leave the block, then retry it. Use a savepoint to undo only a part.",
     )
+
+
+def ended_unseen() -> ConfigurationError:
+    """Return the error for a transaction that has ended in a way that the client could not see."""
+    error = ConfigurationError(
+        "The database transaction ended before its block, by a stored procedure or a statement. No message was sent, "
+        "but your changes may have committed.",
+        hint="Check before you retry, and remove that COMMIT or ROLLBACK.",
+    )
+    error.definite = False
+    return error
 
 
 def has_undone(
@@ -86,4 +93,4 @@ def has_undone(
         with closing(connection.cursor()) as cursor:
             cursor.execute("SELECT @@innodb_rollback_on_timeout")
             return bool(cursor.fetchone()[0])
-    return dialect == "mysql" and code in _MYSQL_GIVES_UP
+    return dialect == "mysql" and code in MYSQL_GIVES_UP

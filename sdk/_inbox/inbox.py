@@ -6,18 +6,25 @@ messages that the handler publishes on its connection commit with them.
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Generator, Sequence
+import time
+from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Protocol
 
+from tallymq._base import flows
 from tallymq._base.backoff import backoff_s
-from tallymq._db import errors, flows, steps
-from tallymq._db.adapter import Adapter, begin_unmarked, next_call, was_lost
-from tallymq._db.flows import ASYNC, BLOCKING, Calls, Flow
+from tallymq._base.flows import Flow
+from tallymq._db import errors, steps
+from tallymq._db.adapter import Adapter, execute
+from tallymq._db.guard import Guard
+from tallymq._db.intercept import rejects_proxy
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
+from tallymq._db.undone import Undone, forbid_commit
+from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.horizon import Horizon, time_of
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
 from tallymq._inbox.sql import pruning
@@ -30,17 +37,7 @@ CONFLICT_RETRIES_MAX = 10
 """Retries of a transaction that hit a serialization failure or a deadlock."""
 CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX = 0.005, 0.25
 
-_IN_FAILED_TRANSACTION = "25P02"
-
-
-class RolledBack(Exception):
-    """The handler returned, but its transaction was rolled back. The attempt fails."""
-
-    def __init__(self, what: str) -> None:
-        super().__init__(
-            f"The handler returned, but {what}. Let the database's errors out of the handler, or put what may fail "
-            "into a savepoint, and leave commit and rollback to the client."
-        )
+_GROUP_CURSOR = "tallymq_group"
 
 
 class HandlerTimeout(Exception):
@@ -48,7 +45,11 @@ class HandlerTimeout(Exception):
 
 
 class EndedByHandler(SplitBatch):
-    """The handler committed in the middle of a group. The rest of the group has not run."""
+    """The handler may commit where the guard cannot prevent it. That would mark the rest of its group as done."""
+
+
+class _Repeat(Exception):
+    """The handler needs a guard of another kind, which it gets from now on. Its transaction runs again."""
 
 
 class ConnectionLost(Exception):
@@ -63,44 +64,46 @@ _VERDICTS = (Reject, RetryLater, HandlerTimeout)
 """These decide the attempt, whatever happened to the transaction."""
 
 
-class Published(Protocol):
-    """What a handler has published on its connection."""
-
-    @property
-    def is_plain(self) -> bool:
-        """Whether the driver's own commit will do."""
-
-
 class Sender(Protocol):
     """The client's side of a handler's transaction."""
 
-    def collect(self, adapter: Adapter, connection: object) -> AbstractContextManager[Published]:
+    def collect(self, adapter: Adapter, connection: object, guard: Guard) -> AbstractContextManager[object]:
         """Take the messages that are published on this connection during the block."""
 
-    def commit(self, published: Any, /) -> None:  # noqa: ANN401 - the result of `collect`
-        """Store the messages and commit the transaction, from a worker's thread."""
+    def commit(self, published: Any, /) -> Flow[None]:  # noqa: ANN401 - the result of `collect`
+        """Store the messages and commit the transaction."""
 
-    async def commit_async(self, published: Any, /) -> None:  # noqa: ANN401 - the same
-        """The async form of `commit`."""
+    def on_loop(self, request: Any, /) -> object:  # noqa: ANN401 - its own
+        """Serve a request of `commit` on the event loop."""
+
+    def from_thread(self, request: Any, /) -> object:  # noqa: ANN401 - its own
+        """Serve a request of `commit` from a worker's thread."""
 
 
-Work = Callable[[Adapter, Any], Flow[bool]]
+Body = Callable[[Adapter, Any], Flow[bool]]
 """The inside of a transaction. It returns whether to commit."""
+Call = Callable[[Any], object]
 
 
 class Inbox:
-    """Used by one worker: the blocking methods on its thread, or the async ones on the event loop."""
+    """Used by one worker: on its thread or, with `is_async`, on the event loop, where its methods return awaitables."""
 
-    def __init__(self, source: Source, group: str, topic: str, sender: Sender | None = None) -> None:
+    def __init__(
+        self, source: Source, group: str, topic: str, sender: Sender | None = None, *, is_async: bool = False
+    ) -> None:
         self._source = source
+        self._is_async = is_async
         self._sender = sender
         self._group = group
         self._kept: tuple[Adapter, Any] | None = None
-        self._claimed_ms = 0
-        self._was_ended = False
-        self._progress: tuple[int, int] | None = None
-        """In a group, the time of the last successful claim and how many calls have begun under it."""
-        self._published: Published | None = None
+        self._claim = InboxClaim(group)
+        self._progress: tuple[InboxClaim, int] | None = None
+        """The last successful claim, and how many calls have begun under it."""
+        self._expects_rollbacks = False
+        """Whether the handler has rolled back before, and so gets a savepoint for each call."""
+        self._needs_real_connection = False
+        """Whether the handler passes `db` to a driver's C function, which takes no proxy."""
+        self._published: object = None
         """Set once the handler of the current transaction has returned."""
         self._horizon = Horizon(group, topic)
         self._older_rows: list[str] = []
@@ -109,69 +112,95 @@ class Inbox:
         self.conflicts = 0
         """How many deadlocks and serialization failures it has retried."""
 
-    def handle(self, messages: Sequence[Message], *calls: Callable[[Any], None]) -> bool:
-        """Claim the messages and run `call(connection)` in one transaction. Return False if already handled.
+    def handle(self, messages: Sequence[Message], *calls: Call) -> Any:  # noqa: ANN401 - a bool or an awaitable of one
+        """Claim the messages and run `call(db)` in one transaction. Return False if they were handled before.
 
-        There is one call, or one for each message. Raises EndedByHandler if one of several ends the transaction.
+        There is one call, or one for each message. Raises EndedByHandler if one of several may commit.
         """
-        return flows.run(self._handle(BLOCKING, messages, calls))
+        return self._drive(self._handle(messages, calls))
 
-    async def handle_async(self, messages: Sequence[Message], *calls: Callable[[Any], Awaitable[None]]) -> bool:
-        """The async form of `handle`."""
-        return await flows.run_async(self._handle(ASYNC, messages, calls))
-
-    def run(self, make: Callable[[str], Plain], commit: bool) -> None:
+    def run(self, make: Callable[[str], Plain], commit: bool) -> Any:  # noqa: ANN401 - may be awaitable
         """Run the statements of `make(dialect)` in a transaction, then commit or roll back."""
-        flows.run(self._run(BLOCKING, make, commit=commit))
+        return self._drive(self._run(make, commit=commit))
 
-    async def run_async(self, make: Callable[[str], Plain], commit: bool) -> None:
-        """The async form of `run`."""
-        await flows.run_async(self._run(ASYNC, make, commit=commit))
-
-    def close(self) -> None:
+    def close(self) -> Any:  # noqa: ANN401 - may be awaitable
         """Close the connection that is kept between transactions, if there is one."""
-        flows.run(self._close())
+        return self._drive(self._close())
 
-    async def close_async(self) -> None:
-        """The async form of `close`."""
-        await flows.run_async(self._close())
+    def _drive(self, flow: Flow[Any]) -> object:
+        if self._is_async:
+            return flows.run_async(flow, None if self._sender is None else self._sender.on_loop)
+        return flows.run(flow, None if self._sender is None else self._sender.from_thread)
 
-    def _handle(self, io: Calls, messages: Sequence[Message], calls: Sequence[Callable[[Any], object]]) -> Flow[bool]:
-        def work(adapter: Adapter, connection: object) -> Flow[bool]:
-            if not (yield io.drive(adapter, connection, self._admit(adapter.dialect, messages))):
+    def _shielded(self, flow: Flow[Any]) -> object:
+        """Run a flow to its end, even if the task is cancelled meanwhile."""
+        return asyncio.shield(flows.run_async(flow)) if self._is_async else flows.run(flow)
+
+    def _handle(self, messages: Sequence[Message], calls: Sequence[Call]) -> Flow[bool]:
+        def body(adapter: Adapter, connection: object) -> Flow[bool]:
+            if not (yield from execute(adapter, connection, self._admit(adapter.dialect, messages))):
                 return False
-            is_watched = len(calls) > 1 and (yield adapter.in_transaction(connection))
-            with self._collect(adapter, connection) as published:
-                for number, call in enumerate(calls):
-                    if number and is_watched and not (yield next_call(adapter, connection)):
-                        yield io.drive(adapter, connection, self._unclaim(messages[number:], self._claimed_ms))
-                        break
-                    self._progress = (self._claimed_ms, number + 1)
-                    yield call(connection)
-            self._published = published
-            yield io.drive(adapter, connection, self._still_claimed(adapter.dialect, messages))
+            if has_cursor := len(calls) > 1 and adapter.dialect == "postgresql":
+                yield adapter.execute(connection, steps.Statement(forbid_commit(_GROUP_CURSOR)))
+            guard = yield from self._call(adapter, connection, calls)
+            # The rows were inserted together, so one stands for all.
+            yield from self._claim.confirm(adapter, connection, messages[0].inbox_id, guard)
+            if has_cursor:
+                yield adapter.execute(connection, steps.Statement(f"CLOSE {_GROUP_CURSOR}"))
             return True
 
         self._progress = None
         try:
-            is_new = yield from self._in_transaction(io, work)
-        except Exception:
-            if len(calls) > 1 and self._progress:
-                with suppress(Exception):
-                    yield from self._run(io, lambda _dialect: self._unclaim_if_committed(messages), commit=True)
-                self._require_not_ended()
+            is_new = yield from self._in_transaction(body)
+        except Exception as error:
+            if len(calls) > 1 and (yield from self._take_back_committed_claims(messages)):
+                raise EndedByHandler from error
             raise
-        self._require_not_ended()
         if not is_new and self._older_rows:
-            yield from self._renew_rows(io, time_of(messages[0]))
+            yield from self._renew_rows(time_of(messages[0]))
         return is_new
 
-    def _renew_rows(self, io: Calls, time_ms: int) -> Flow[None]:
+    def _call(self, adapter: Adapter, connection: object, calls: Sequence[Call]) -> Flow[Guard]:
+        """Make the calls under a guard. Return the guard, which has stopped."""
+        is_single = len(calls) == 1
+        guard = Guard(adapter, connection, [], expects_rollbacks=self._expects_rollbacks, allows_procedures=is_single)
+        db = connection if self._needs_real_connection else guard.db
+        try:
+            with (
+                nullcontext() if self._sender is None else self._sender.collect(adapter, connection, guard) as published
+            ):
+                for number, call in enumerate(calls):
+                    if number:
+                        yield adapter.flush(connection, expire=True)
+                    yield from guard.begin_call()
+                    self._progress = (self._claim, number + 1)
+                    yield call(db)
+                    if guard.is_rolled_back or guard.is_broken or guard.swallowed:
+                        break
+        except Exception as error:
+            if rejects_proxy(db, error):
+                self._needs_real_connection = True
+                raise _Repeat from error
+            if isinstance(error, Undone) or guard.has_refused_procedure:
+                self._adapt_to(guard)
+            raise
+        finally:
+            guard.stop()
+        self._adapt_to(guard)
+        self._published = published
+        return guard
+
+    def _adapt_to(self, guard: Guard) -> None:
+        if guard.has_refused_procedure:
+            raise EndedByHandler
+        if guard.lacked_checkpoint and not self._expects_rollbacks:
+            self._expects_rollbacks = True
+            raise _Repeat
+
+    def _renew_rows(self, time_ms: int) -> Flow[None]:
         """Give a duplicate's rows its own time. If they were pruned earlier, it would seem new or lost."""
         try:
-            yield from self._run(
-                io, lambda _dialect: pruning.renew(self._group, self._older_rows, time_ms), commit=True
-            )
+            yield from self._run(lambda _dialect: pruning.renew(self._group, self._older_rows, time_ms), commit=True)
         except Exception as error:
             if not is_refusal(error):
                 raise
@@ -179,33 +208,30 @@ class Inbox:
                 "The inbox row of a duplicate cannot be renewed. To prune safely, grant UPDATE on tallymq_inbox"
             )
 
-    def _unclaim_if_committed(self, messages: Sequence[Message]) -> Plain:
-        """After a group was rolled back: if its claims are still there, the handler has committed them."""
-        self._was_ended = False
-        if self._progress is not None:
-            claimed_ms, begun = self._progress
-            if (yield from steps.is_claimed(self._group, messages[0].inbox_id, claimed_ms)):
-                yield from self._unclaim(messages[begun:], claimed_ms)
+    def _take_back_committed_claims(self, messages: Sequence[Message]) -> Flow[bool]:
+        """After a failed group: return whether the handler has committed it, and unclaim what has not run.
 
-    def _unclaim(self, messages: Sequence[Message], claimed_ms: int) -> Plain:
-        """Take back the claims of messages that have not run: a commit by the handler has marked them as done."""
-        self._was_ended = True
-        names = [name for each in messages for name in (each.inbox_id, each.outbox_id) if name]
-        return steps.unclaim(self._group, names, claimed_ms)
+        That takes a commit on the driver's connection beneath an ORM, on MySQL or SQLite.
+        """
+        if self._progress is None:
+            return False
+        claim, begun = self._progress
 
-    def _require_not_ended(self) -> None:
-        if self._was_ended:
-            raise EndedByHandler
+        def body(adapter: Adapter, connection: object) -> Flow[bool]:
+            if has_committed := (yield from execute(adapter, connection, claim.has_row(messages[0].inbox_id))):
+                yield from execute(adapter, connection, claim.delete([name for name, _ in _named(messages[begun:])]))
+            return has_committed
 
-    def _collect(self, adapter: Adapter, connection: object) -> AbstractContextManager[Published | None]:
-        return nullcontext() if self._sender is None else self._sender.collect(adapter, connection)
+        with suppress(Exception):
+            return (yield from self._in_transaction(body))
+        return False
 
-    def _run(self, io: Calls, make: Callable[[str], Plain], *, commit: bool) -> Flow[bool]:
-        def work(adapter: Adapter, connection: object) -> Flow[bool]:
-            yield io.drive(adapter, connection, make(adapter.dialect))
+    def _run(self, make: Callable[[str], Plain], *, commit: bool) -> Flow[bool]:
+        def body(adapter: Adapter, connection: object) -> Flow[bool]:
+            yield from execute(adapter, connection, make(adapter.dialect))
             return commit
 
-        return self._in_transaction(io, work)
+        return self._in_transaction(body)
 
     def _close(self) -> Flow[None]:
         if self._kept is not None:
@@ -217,13 +243,9 @@ class Inbox:
 
     def claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
         """Insert the inbox rows and lock the keys. Return whether all are new. Raises SplitBatch, StaleAttempt."""
-        # An outbox that lost its progress sends a message again under a new ID, so the outbox ID is claimed too.
-        # The message ID is still claimed, because inbox rows of older consumers have only that.
-        named = [(name, each) for each in messages for name in (each.inbox_id, each.outbox_id) if name]
-        rows = [(self._group, name, each.topic, each.queue, each.offset) for name, each in named]
-        self._claimed_ms, self._was_ended = steps.now_ms(), False
-        claimed = yield from steps.claim(dialect, rows, self._claimed_ms)
-        first = _all_new(messages, claimed - (len(rows) - len(messages)))
+        named, self._claim = _named(messages), InboxClaim(self._group)
+        claimed = yield from self._claim.insert(dialect, named)
+        first = _all_new(messages, claimed - (len(named) - len(messages)))
         if first:
             yield from self.key_locks.take(dialect, messages)
         return first
@@ -232,63 +254,50 @@ class Inbox:
         """Like `claims`, and raise Pruned for a message that only seems new."""
         is_new = yield from self.claims(dialect, messages)
         if is_new:
-            yield from self._horizon.check(dialect, messages, self._claimed_ms)
+            yield from self._horizon.check(dialect, messages, self._claim.time_ms)
         else:
             ids = [name for name in (messages[0].inbox_id, messages[0].outbox_id) if name]
             self._older_rows = yield from pruning.older_than(self._group, ids, time_of(messages[0]))
         return is_new
 
-    def _still_claimed(self, dialect: str, messages: Sequence[Message]) -> Plain:
-        """Raise RolledBack if the claims are gone. Runs after the handler, before COMMIT.
-
-        The handler may have rolled back, or caught an error that aborted the transaction. COMMIT reports neither, so
-        the message would be acknowledged without its effect. The rows were inserted together, so one stands for all.
-        """
-        try:
-            if (yield from steps.is_in_claiming_transaction(dialect, self._claimed_ms)):
-                return
-            found = yield from steps.is_claimed(self._group, messages[0].inbox_id, self._claimed_ms)
-        except Exception as error:
-            if _IN_FAILED_TRANSACTION in errors.codes(error):
-                raise RolledBack(
-                    "its transaction can only roll back, after an error that the handler caught"
-                ) from error
-            raise
-        if not found:
-            raise RolledBack("its transaction was rolled back, by the handler or with an error that it caught")
-
-    def _in_transaction(self, io: Calls, work: Work) -> Flow[bool]:
-        """Run `work` in a transaction, and commit if it returns True. Retry after a conflict.
+    def _in_transaction(self, body: Body) -> Flow[bool]:
+        """Run `body` in a transaction, and commit if it returns True. Retry after a conflict.
 
         Raises ConnectionLost and SendFailed in place of the errors that they stand for.
         """
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
-                return (yield from self._try_transaction(io, work))
+                return (yield from self._try_transaction(body))
+            except _Repeat:
+                continue
             except Exception as error:
                 if not _may_retry(error):
                     raise
             self.conflicts += 1
-            yield io.sleep(backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX))
-        return (yield from self._try_transaction(io, work))
+            yield (asyncio.sleep if self._is_async else time.sleep)(
+                backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX)
+            )
+        return (yield from self._try_transaction(body))
 
-    def _try_transaction(self, io: Calls, work: Work) -> Flow[bool]:
-        adapter, connection = self._kept or (yield io.open(self._source))
+    def _try_transaction(self, body: Body) -> Flow[bool]:
+        adapter, connection = self._kept or (
+            yield (self._source.open_async if self._is_async else self._source.open_blocking)()
+        )
         self._kept = self._published = None
         try:
-            yield begin_unmarked(adapter, connection)
-            done = yield from work(adapter, connection)
+            yield adapter.begin(connection)
+            done = yield from body(adapter, connection)
             if not done:
                 yield adapter.rollback(connection)
-            elif sender := self._needed_sender():
-                yield (sender.commit_async if io.is_async else sender.commit)(self._published)
+            elif self._sender is not None and self._published is not None:
+                yield from self._sender.commit(self._published)
             else:
                 yield adapter.commit(connection)
         except BaseException as error:
-            self._explain(error, is_lost=(yield io.finish(self._discard(adapter, connection))))
+            self._explain(error, is_lost=(yield self._shielded(self._discard(adapter, connection))))
             raise
         if self._source.pooled:
-            yield io.finish(self._give_back(adapter, connection))
+            yield self._shielded(self._give_back(adapter, connection))
         else:
             self._kept = (adapter, connection)
         return done
@@ -297,7 +306,7 @@ class Inbox:
         """Roll back after an error and give the connection up. Return whether it was broken."""
         try:
             yield adapter.rollback(connection)
-            return was_lost(adapter, connection)
+            return adapter.was_lost(connection)
         except Exception:  # noqa: BLE001 - only a broken connection cannot roll back
             return True
         finally:
@@ -309,9 +318,6 @@ class Inbox:
     def _give_back(self, adapter: Adapter, connection: object) -> Flow[None]:
         yield self._source.give_back(adapter, connection)
 
-    def _needed_sender(self) -> Sender | None:
-        return None if self._published is None or self._published.is_plain else self._sender
-
     def _explain(self, error: BaseException, *, is_lost: bool) -> None:
         """Raise ConnectionLost or SendFailed if that is why the transaction failed."""
         if not isinstance(error, Exception) or isinstance(error, _VERDICTS):
@@ -320,6 +326,15 @@ class Inbox:
             raise ConnectionLost(f"{type(error).__name__}: {error}") from error
         if self._published is not None and isinstance(error, TallyError) and error.retryable:
             raise SendFailed(str(error)) from error
+
+
+def _named(messages: Sequence[Message]) -> list[tuple[str, Message]]:
+    """Return the ids to claim.
+
+    An outbox that lost its progress sends a message again under a new id, so the outbox id is claimed too. The message
+    id is still claimed, because inbox rows of older consumers have only that.
+    """
+    return [(name, each) for each in messages for name in (each.inbox_id, each.outbox_id) if name]
 
 
 def _may_retry(error: Exception) -> bool:

@@ -2,13 +2,7 @@
 
 from __future__ import annotations
 
-import gc
-import math
 import weakref
-from collections.abc import Iterable
-
-COLLECT_EVERY_S = 30.0
-"""The least time between two garbage collections for claims. A collection pauses the whole process."""
 
 
 class Claim:
@@ -22,7 +16,6 @@ class Claims:
 
     def __init__(self) -> None:
         self._live: weakref.WeakValueDictionary[str, Claim] = weakref.WeakValueDictionary()
-        self._collected_time = -math.inf
 
     def __contains__(self, identity: str) -> bool:
         return identity in self._live
@@ -34,15 +27,6 @@ class Claims:
     def drop(self, identity: str) -> None:
         """Let checks decide a transaction, even if its claim is still alive."""
         self._live.pop(identity, None)
-
-    def drop_unreachable(self, identities: Iterable[str], now_s: float) -> None:
-        """Collect garbage if one of these transactions is claimed.
-
-        A traceback often keeps a dropped claim in a reference cycle, and an idle program may never collect that.
-        """
-        if now_s - self._collected_time >= COLLECT_EVERY_S and any(each in self for each in identities):
-            self._collected_time = now_s
-            gc.collect()
 
 
 class Claimed:

@@ -7,33 +7,32 @@ the messages; rolling back a savepoint withdraws those that were published in it
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
-from sqlalchemy.util import await_only
 
 from tallymq._base import tracing
+from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
 from tallymq._db.drivers.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
-from tallymq._db.drivers.sqlalchemy import (
-    adapter_for,
+from tallymq._db.drivers.sqlalchemy import adapter_for, need_transactions
+from tallymq._db.drivers.sqlalchemy_events import (
+    follow,
     has_changes,
-    need_transactions,
     note_changes,
     note_markers,
-    rolled_back,
+    too_late,
 )
-from tallymq._db.drivers.sqlalchemy_savepoints import follow, on_rollback_of_open_savepoint
+from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
 from tallymq._db.savepoints import Savepoints, Stop
-from tallymq._runtime import flows
-from tallymq._runtime.flows import Flow, Work
+from tallymq._runtime import sending
 from tallymq._runtime.open_transactions import OpenTransactions
-from tallymq._runtime.runtime import Runtime
+from tallymq._runtime.sending import Work
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
 
@@ -68,7 +67,7 @@ class _Pending:
     stored: list[Work] = field(default_factory=list)
     within_savepoints: list[Work] = field(default_factory=list)
     """Stored while a savepoint was open. That may still roll the markers back, so only the check can decide."""
-    is_guarded: bool = False
+    unawaited_starts: int = 0
     delivery_path: DeliveryPath | None = None
     """The delivery path, reported once the transaction has committed."""
     has_committed: bool = False
@@ -140,6 +139,7 @@ class Binding:
         if not _is_outermost_commit(session):
             return
         pending = self._pending(session) or _new_pending(self._owner, session)
+        sending.require_awaited(pending.unawaited_starts)
         pending.is_collected = False
         if pending.messages:
             # SQLAlchemy would release these savepoints now anyway. Iterate a snapshot: a listener may open a new one
@@ -155,7 +155,7 @@ class Binding:
     def _after_flush(self, session: Session, _context: object) -> None:
         """Store what hooks published during the commit's own flush. No later event precedes COMMIT."""
         pending = self._pending(session)
-        if pending is not None and pending.is_collected and _is_busy(pending.root):
+        if pending is not None and pending.is_collected and sqlalchemy_is_busy(pending.root):
             self._store(session, pending)
 
     def _store(self, session: Session, pending: _Pending) -> None:
@@ -168,9 +168,8 @@ class Binding:
         work.outgoing.extend(message.outgoing for message in pending.messages)
         if pending.delivery_path is DeliveryPath.OUTBOX:
             # Earlier messages are in the outbox, uncommitted, so the per-key order check cannot see them. Follow them.
-            self._drive(flows.defer(work, self._owner.settings.group))
-        else:
-            self._drive(flows.store(work))
+            work.outbox_group = self._owner.settings.group
+        self._drive(sending.store(work))
         note_markers(session.connection())
         pending.messages.clear()
         pending.savepoints.reset()
@@ -205,33 +204,16 @@ class Binding:
         pending = self._pending(session)
         if pending is None or not _is_outermost_commit(session):
             return
-        _require_all_stored(pending)
+        if pending.messages:
+            pending.messages.clear()
+            raise too_late()
         pending.has_committed = True
         try:
             while pending.stored:
-                work = pending.stored.pop(0)
-                if work.by_status:
-                    self._follow_outer_savepoints(session.get_bind(), work)
-                self._drive(flows.committed(work))
+                self._drive(sending.committed(pending.stored.pop(0)))
         except SimulatedCrash as crash:
             # Raise it after the session has returned its connection. The test did not ask for a connection leak.
             pending.crash = crash
-
-    def _follow_outer_savepoints(self, bind: Engine | Connection, work: Work) -> None:
-        """Roll a joined session's half messages back with a savepoint around it. pg_xact_status does not show that."""
-        if not isinstance(bind, Connection) or not bind.in_nested_transaction():
-            return
-
-        def withdraw() -> None:
-            try:
-                for handle in work.handles:
-                    self._drive(flows.decide(handle, False, work.timeout_s))
-            except BaseException:
-                # The outer transaction must not commit, even if the error is caught.
-                bind.invalidate()
-                raise
-
-        on_rollback_of_open_savepoint(bind, withdraw)
 
     def _after_transaction_end(self, session: Session, transaction: SessionTransaction) -> None:
         pending = self._pending(session)
@@ -250,7 +232,7 @@ class Binding:
             raise pending.crash
         for work in pending.stored + pending.within_savepoints:
             # The messages were stored, but no commit was confirmed. It may have failed, or only its reply was lost.
-            self._drive(flows.leave_to_check(work))
+            self._drive(sending.leave_to_check(work))
 
 
 def _is_for_markers(session: Session, connection: Connection) -> bool:
@@ -269,28 +251,6 @@ def _new_pending(owner: object, session: Session) -> _Pending:
     return pending
 
 
-def _guard(session: Session, pending: _Pending) -> None:
-    """Make the commit fail if a message that is published from now on has not been stored.
-
-    A flush can end without the event that stores it: if before_flush removed all changes from the session, or if a
-    later listener of that same event published the message.
-    """
-    if not pending.is_guarded:
-        pending.is_guarded = True
-
-        def need_all_stored(connection: Connection) -> None:
-            with rolled_back(connection):
-                _require_all_stored(pending)
-
-        event.listen(session.connection(), "commit", need_all_stored)
-
-
-def _require_all_stored(pending: _Pending) -> None:
-    if pending.messages:
-        pending.messages.clear()
-        raise ConfigurationError("A hook published too late for this commit.", hint="Publish before commit().")
-
-
 def _flush_all(session: Session) -> None:
     """Flush until the session is clean, as SQLAlchemy does after before_commit. Hooks change objects and publish."""
     for _ in range(FLUSHES_MAX):
@@ -304,7 +264,7 @@ def _is_outermost_commit(session: Session) -> bool:
 
     The event is the same for both and no public API tells them apart, so this reads SQLAlchemy's private state.
     """
-    return not any(_is_busy(savepoint) for savepoint in _open_transactions(session)[:-1])
+    return not any(sqlalchemy_is_busy(savepoint) for savepoint in _open_transactions(session)[:-1])
 
 
 def _open_transactions(session: Session) -> list[SessionTransaction]:
@@ -320,11 +280,7 @@ def _open_transactions(session: Session) -> list[SessionTransaction]:
 
 
 def _is_ending(transaction: SessionTransaction) -> bool:
-    return _is_busy(transaction) or not transaction.is_active
-
-
-def _is_busy(transaction: SessionTransaction) -> bool:
-    return transaction._current_fn is not None
+    return sqlalchemy_is_busy(transaction) or not transaction.is_active
 
 
 def _key(owner: object) -> tuple[str, int]:
@@ -362,6 +318,19 @@ def _bound_session(owner: Owner, session: Any) -> Session:  # noqa: ANN401 - che
     return session
 
 
+def pending_of(owner: Owner, given: object) -> _Pending:
+    """Return what waits for a session's commit, and begin its transaction if needed. Raises ConfigurationError."""
+    session = _bound_session(owner, given)
+    if session.get_transaction() is None:
+        session.begin()
+    if _AUTOCOMMIT in session.info:
+        raise session.info[_AUTOCOMMIT]
+    pending: _Pending | None = session.info.get(_key(owner))
+    if pending is None or pending.root is not session.get_transaction():
+        return _new_pending(owner, session)
+    return pending
+
+
 def add(
     owner: Owner,
     session: Any,  # noqa: ANN401 - checked here
@@ -373,17 +342,9 @@ def add(
     Raises ConfigurationError if the session's class is not bound, or its engine uses autocommit.
     """
     session = _bound_session(owner, session)
-    if session.get_transaction() is None:
-        session.begin()
-    if _AUTOCOMMIT in session.info:
-        raise session.info[_AUTOCOMMIT]
-    pending = session.info.get(_key(owner))
-    if pending is None or pending.root is not session.get_transaction():
-        pending = _new_pending(owner, session)
-    if pending.is_collected and _is_ending(pending.root):
-        if not session._flushing:
-            raise ConfigurationError("The session is committing already; publish before commit().")
-        _guard(session, pending)
+    pending = pending_of(owner, session)
+    if pending.is_collected and _is_ending(pending.root) and not sqlalchemy_is_flushing(session):
+        raise ConfigurationError("The session is committing already; publish before commit().")
     if not pending.stops:
         begun = (root.connection for root in session.info.get(_ENGINES, {}).values() if root is not None)
         own = [connection for connection in begun if _is_for_markers(session, connection)]
@@ -403,13 +364,8 @@ def bind_blocking(owner: Owner, target: object, drive: Drive) -> type[Session]:
     return target
 
 
-def bind_async(owner: Owner, target: object, opened: Callable[[], Awaitable[Runtime]]) -> type[Session]:
+def bind_async(owner: Owner, target: object, drive: Drive) -> type[Session]:
     """Listen on the blocking class behind an AsyncSession class or async_sessionmaker; return it."""
-
-    def drive(flow: Flow[None]) -> None:
-        """Run a flow. SQLAlchemy runs its events in a greenlet, where waiting does not block the loop."""
-        runtime = await_only(opened())
-        flows.run(flow, lambda call: await_only(call.on(runtime)))
 
     session_class = _blocking_class(target)
     Binding(owner, session_class, drive).listen()

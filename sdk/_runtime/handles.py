@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 from typing import Unpack
 
+from tallymq._base.flows import Flow
 from tallymq._base.records import outgoing
 from tallymq._base.settings import Settings
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
-from tallymq._runtime.flows import Flow, Work, abandon, begin, decide, finish
+from tallymq._runtime.flows import decide
 from tallymq._runtime.open_transactions import OpenTransactions
+from tallymq._runtime.sending import Work, begin, end
 from tallymq.exceptions import AlreadyDecided, ConfigurationError, ForkedHandleError, HandleExpired
 from tallymq.types import Body, DeliveryPath, MessageOptions
 
@@ -84,7 +86,9 @@ class BaseTransaction(Forkable):
 
     def _end(self, error: BaseException | None) -> Flow[None]:
         self._transactions.remove(self._work)
-        return finish(self._work) if error is None else abandon(self._work)
+        assert self._work.guard is not None
+        self._work.guard.stop()
+        return end(self._work, error)
 
     def _enter(self) -> None:
         self._check_process()

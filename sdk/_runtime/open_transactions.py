@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from tallymq._base.flows import Flow
 from tallymq._base.settings import Settings
 from tallymq._db.adapter import Adapter
-from tallymq._runtime import flows
-from tallymq._runtime.flows import EngineCall, Flow, Work
+from tallymq._db.guard import Guard
+from tallymq._db.intercept import unwrapped
+from tallymq._runtime import sending
+from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.runtime import Runtime
+from tallymq._runtime.sending import Work
 from tallymq.exceptions import ClosedError
 
 
 class OpenTransactions:
     """One per client. Any thread may use it, each for its own connections."""
 
-    def __init__(self, settings: Settings, by_status: bool) -> None:
+    def __init__(self, settings: Settings, by_status: bool, drive: Callable[[Flow[None]], None]) -> None:
+        self._drive = drive
         self._timeout_s = settings.timeout_s
         self._outbox_group = settings.group if settings.mode == "outbox" else ""
         self._by_status = by_status
@@ -27,20 +32,19 @@ class OpenTransactions:
     def new(self, adapter: Adapter, connection: object, timeout_s: float | None = None) -> Work:
         """Return a transaction that has not begun."""
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
-        return Work(adapter, connection, timeout_s, self._by_status, self._outbox_group)
+        return Work(adapter, connection, timeout_s, self._by_status, self._outbox_group, self._drive)
 
     def of(self, connection: object) -> Work | None:
         """Return the transaction that takes messages on this connection."""
-        return self._by_connection.get(id(connection))
+        return self._by_connection.get(id(unwrapped(connection)))
 
     def add(self, work: Work) -> None:
         """Let a transaction that has begun take messages."""
-        self._by_connection[id(work.connection)] = work
+        self._by_connection[id(unwrapped(work.connection))] = work
 
     def remove(self, work: Work) -> None:
         """Take no more messages for a transaction: it is about to commit or roll back."""
-        self._by_connection.pop(id(work.connection), None)
-        work.close()
+        self._by_connection.pop(id(unwrapped(work.connection)), None)
 
 
 class HandlerSender:
@@ -53,31 +57,29 @@ class HandlerSender:
         """Whether checks are known to look at the inbox's database."""
 
     @contextmanager
-    def collect(self, adapter: Adapter, connection: object) -> Iterator[Work]:
+    def collect(self, adapter: Adapter, connection: object, guard: Guard) -> Iterator[Work]:
         """Take messages for a handler's transaction during the block."""
         work = self._transactions.new(adapter, connection)
-        work.is_of_handler = True
+        work.is_of_handler, work.guard, work.outgoing = True, guard, guard.messages
         self._transactions.add(work)
         try:
             yield work
         finally:
             self._transactions.remove(work)
 
-    def commit(self, work: Work) -> None:
-        """Commit from a handler's thread."""
-        flows.run(self._finish(work), self._from_thread)
-
-    async def commit_async(self, work: Work) -> None:
-        """Commit on the engine's loop."""
-        await flows.run_async(self._finish(work), self._runtime)
-
-    def _finish(self, work: Work) -> Flow[None]:
+    def commit(self, work: Work) -> Flow[None]:
+        """Store the messages, and commit the transaction."""
         if work.outgoing and not self._is_verified:
-            yield from flows.require_checkers_database(work)
+            yield from sending.require_checkers_database(work)
             self._is_verified = True
-        yield from flows.finish(work)
+        yield from sending.finish(work)
 
-    def _from_thread(self, call: EngineCall) -> object:
+    def on_loop(self, call: EngineCall) -> object:
+        """Serve a request of `commit` on the engine's loop."""
+        return call.on(self._runtime)
+
+    def from_thread(self, call: EngineCall) -> object:
+        """Serve a request of `commit` from a handler's thread."""
         if call.is_needed is not None and not call.is_needed(self._runtime):
             return None
         if self._runtime.engine.closed:

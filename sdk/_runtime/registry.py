@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from tallymq._base.callables import check_function, name_of
+from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, check_name
 from tallymq._base.settings import MEMORY, Settings, check_seconds
 from tallymq._consume.handlers import ConsumerSpec, Handler
@@ -18,10 +20,10 @@ from tallymq._db.adapter import adapter_of, packages_of
 from tallymq._db.sources import Source, source_of
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq._optional import load
-from tallymq._runtime.flows import Work
 from tallymq._runtime.handles import BaseTransaction
 from tallymq._runtime.open_transactions import HandlerSender, OpenTransactions
 from tallymq._runtime.runtime import Runtime
+from tallymq._runtime.sending import Work
 from tallymq._transactions.checks import CheckFunction
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import DeliveryPath, Duration, SubscribeOptions
@@ -40,7 +42,7 @@ CONCURRENCY_MAX = 1_024
 BATCH_MAX = 1_000
 
 
-class Registry:
+class Registry(ABC):
     """Base of Tally and AsyncTally."""
 
     _takes_async = False
@@ -55,7 +57,7 @@ class Registry:
         self._asked_to_start = 0
         """The length of `consumers` at the last start()."""
         self._bound: list[type[Any]] = []
-        self._transactions = OpenTransactions(settings, self.by_status)
+        self._transactions = OpenTransactions(settings, self.by_status, self._drive_in_listener)
         self._checker_argument = checker
         self._inbox: Source | None = None if inbox is None else self._inbox_source(inbox)
         if self.checker is not None:
@@ -70,6 +72,10 @@ class Registry:
                 # A half message stored despite a timeout must roll back, since the outbox has the message too. A
                 # missing marker does that; the PostgreSQL status would commit it.
                 raise ConfigurationError(f'{option} does not go together with check_by="{PG_XACT_STATUS}".')
+
+    @abstractmethod
+    def _drive_in_listener(self, flow: Flow[None]) -> None:
+        """Run a flow from a listener of an ORM, which cannot await."""
 
     def _timeout(self, timeout_s: float | None) -> float:
         if timeout_s is None:
@@ -123,18 +129,14 @@ class Registry:
     def _publish_with(self, connection: object, message: Outgoing, timeout_s: float | None) -> None:
         """Queue a message for the commit of a bound session, a block or a handler's transaction."""
         work = self._transactions.of(connection)
-        if "sqlalchemy" in packages_of(connection) and hasattr(connection, "flush"):
+        if _is_session(connection):
             from tallymq._runtime import binding
 
             if work is None or binding.is_bound(self, connection):
                 binding.add(self, connection, message, self._timeout(timeout_s))
                 return
         if work is None:
-            raise ConfigurationError(
-                f"This client has no transaction open on the {type(connection).__name__} that publish() was given.",
-                hint="Give it the db of one of this client's handlers while that runs, the connection of an open "
-                "transaction() block, or a bound SQLAlchemy session.",
-            )
+            raise _no_transaction(connection, "publish()")
         self._require_checker("publish() in a handler's transaction")
         self._shorten_timeout(work, timeout_s)
         work.add(message)
@@ -148,11 +150,16 @@ class Registry:
 
     def _expect_await(self, connection: object) -> Callable[[], None]:
         """Keep the connection's transaction from committing until the returned function is called."""
-        work = self._transactions.of(connection)
+        work: Any = self._transactions.of(connection)
+        if work is None and _is_session(connection):
+            from tallymq._runtime import binding
+
+            work = binding.pending_of(self, connection)
+        if work is None:
+            raise _no_transaction(connection, "start()")
 
         def count(change: int = -1) -> None:
-            if work is not None:
-                work.unawaited_starts += change
+            work.unawaited_starts += change
 
         count(1)
         return count
@@ -333,6 +340,18 @@ class Registry:
                 hint="Give an engine, a pool, a session maker or a function that connects.",
             )
         return source
+
+
+def _is_session(connection: object) -> bool:
+    return hasattr(connection, "flush") and "sqlalchemy" in packages_of(connection)
+
+
+def _no_transaction(connection: object, method: str) -> ConfigurationError:
+    return ConfigurationError(
+        f"This client has no transaction open on the {type(connection).__name__} that {method} was given.",
+        hint="Give it the db of one of this client's handlers while that runs, the connection of an open "
+        "transaction() block, or a bound SQLAlchemy session.",
+    )
 
 
 def _with_broker(settings: Settings) -> Settings:

@@ -22,13 +22,13 @@ from tallymq._db.identity import Identity, identify
 from tallymq._db.outbox import probe_outbox
 from tallymq._db.sources import Source
 from tallymq._db.status import StatusChecker
-from tallymq._db.steps import probe_inbox
 from tallymq._db.tables import probe
+from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import Sender
-from tallymq._inbox.upkeep import Upkeep
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
+from tallymq._pruning.upkeep import Upkeep
 from tallymq._transactions.checks import CheckFunction, Checks
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.markers import MarkerCleaner

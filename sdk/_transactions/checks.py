@@ -33,6 +33,7 @@ from tallymq.types import Decision, HalfMessage, utc_time
 log = logging.getLogger("tallymq")
 
 CONFIRM_S = 2.0
+HELD_WARNING_ATTEMPT = 5
 
 CheckFunction = Callable[[HalfMessage], "Decision | Awaitable[Decision]"]
 
@@ -87,10 +88,9 @@ class Checks:
     async def _decisions(self, check: messaging_pb2.Check) -> dict[int, Decision]:
         bits = bit_positions(check.in_doubt_bits)
         ids = {bit: message_id(check.instance, check.sequence, check.half.first_position + bit) for bit in bits}
-        if check.attempt > 1:
-            broker = self._engine.settings.broker
-            now_s = self._engine.loop.time() if broker is None else broker.now_ms() / 1_000
-            self._engine.claims.drop_unreachable(ids.values(), now_s)
+        if check.attempt == HELD_WARNING_ATTEMPT:
+            for each in filter(self._engine.claims.__contains__, ids.values()):
+                log.warning("Half message %s of %s stays in doubt while this process holds it", each, check.topic)
         closed = {bit: each for bit, each in ids.items() if not self._engine.is_open(each)}
         records = dict(zip(bits, check.records.records, strict=False))
         # A check of several messages carries the first one's topic, and a check function cannot know whether the relay

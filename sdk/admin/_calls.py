@@ -22,7 +22,7 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Duration, duration_ms
 
 if TYPE_CHECKING:
-    from tallymq._runtime.flows import Flow
+    from tallymq._base.flows import Flow
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")

@@ -13,8 +13,10 @@ from celery import Task, states
 from celery.backends.base import DisabledBackend
 from celery.exceptions import Ignore, Reject, Retry
 
-from tallymq._db import steps
+from tallymq._base import flows
 from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.guard import Guard, guard_of
+from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.horizon import Horizon, Pruned, time_of
 from tallymq._inbox.sql import pruning
 from tallymq.celery.options import Database, options_of
@@ -47,10 +49,11 @@ class InboxTask(Task):  # type: ignore[misc]
     reject_on_worker_lost = True
     # Older versions of Celery have only the first.
     acks_on_failure_or_timeout = acks_on_failure = acks_on_timeout = False
+    _rolls_back = False
 
     @property
     def db(self) -> Any:  # noqa: ANN401 - a session or a connection
-        """The SQLAlchemy session or Django connection of the running task. Leave its commit to the task's end."""
+        """The SQLAlchemy session or Django connection of the running task. It commits only when the task returns."""
         return _db.get()
 
     def __call__(self, *arguments: object, **named: object) -> object:
@@ -65,12 +68,11 @@ class InboxTask(Task):  # type: ignore[misc]
         place = (self.request.properties or {}).get(PLACE)
         claim = None if place is None else _Claim(self, options.namespace, Place(*place))
         try:
-            with database.transaction() as db:
-                token = _db.set(db)
-                try:
-                    result = _outcome_of(call) if claim is None else claim.run_once(db, call)
-                finally:
-                    _db.reset(token)
+            try:
+                result = self._in_transaction(database, claim, call)
+            except _NeedsSavepoint:
+                self._rolls_back = True
+                result = self._in_transaction(database, claim, call)
         except Retry:
             if claim is not None:
                 claim.note_retry(database)
@@ -83,6 +85,40 @@ class InboxTask(Task):  # type: ignore[misc]
         if isinstance(result, Ignore):
             raise result
         return result
+
+    def _in_transaction(self, database: Database, claim: _Claim | None, call: Callable[[], object]) -> object:
+        with database.transaction() as db:
+            token = _db.set(db)
+            try:
+                guarded = partial(self._guarded, db, call)
+                if claim is not None:
+                    return claim.run_once(db, guarded)
+                outcome, guard = guarded()
+                if guard is not None:
+                    flows.run(guard.settle())
+                return outcome
+            finally:
+                _db.reset(token)
+
+    def _guarded(self, db: object, call: Callable[[], object]) -> tuple[object, Guard | None]:
+        """Return the call's outcome, and its guard unless it runs inside a handler's transaction."""
+        if guard_of(db) is not None:
+            return _outcome_of(call), None
+        # A session's savepoints fire the application's after_commit listeners, so only a task that needs one gets it.
+        expects_rollbacks = self._rolls_back or not hasattr(db, "flush")
+        guard = Guard(adapter_of(db), db, [], expects_rollbacks=expects_rollbacks)
+        try:
+            flows.run(guard.begin_call())
+            outcome = _outcome_of(call)
+        finally:
+            guard.stop()
+        if guard.lacked_checkpoint and not expects_rollbacks:
+            raise _NeedsSavepoint
+        return outcome, guard
+
+
+class _NeedsSavepoint(Exception):
+    """The task has rolled back its inbox rows along with its own work, and must run again."""
 
 
 def _outcome_of(call: Callable[[], object]) -> object:
@@ -105,10 +141,10 @@ class _Claim:
         request = task.request
         identity = f"{task.name} {request.id} {request.get('replaced_task_nesting', 0)} {place.replay_epoch}"
         self._key = hashlib.sha256(identity.encode()).hexdigest()[:32]
-        self._claimed_ms = steps.now_ms()
+        self._rows = InboxClaim(group)
         self.has_called = False
 
-    def run_once(self, db: object, call: Callable[[], object]) -> object:
+    def run_once(self, db: object, call: Callable[[], tuple[object, Guard | None]]) -> object:
         """Return the outcome of the call, or of the earlier one that has committed."""
         adapter, task = adapter_of(db), self._task
         is_new_message, is_new_task = self._insert(db, self._place.inbox_id), self._insert(db, self._key)
@@ -122,17 +158,16 @@ class _Claim:
             return self._earlier_outcome()
         if not is_new_message:
             # It has sent its retry, which must still run.
-            drive(adapter, db, steps.unclaim(self._group, [self._key], self._claimed_ms))
+            drive(adapter, db, self._rows.delete([self._key]))
             return Ignore()
         horizon = Horizon(self._group, self._place.topic)
         try:
-            drive(adapter, db, horizon.check(adapter.dialect, [self._place], self._claimed_ms))
+            drive(adapter, db, horizon.check(adapter.dialect, [self._place], self._rows.time_ms))
         except Pruned as error:
             raise Reject(str(error), requeue=False) from None
         self.has_called = True
-        outcome = _outcome_of(call)
-        if not drive(adapter, db, steps.is_claimed(self._group, self._key, self._claimed_ms)):
-            raise ConfigurationError(f"{task.name} returned, but its transaction was rolled back.")
+        outcome, guard = call()
+        flows.run(self._rows.confirm(adapter, db, self._key, guard))
         # A result backend in the same SQLite file would wait for this transaction's lock.
         if not (adapter.dialect == "sqlite" and str(getattr(task.backend, "url", "")).startswith("sqlite")):
             self._save(outcome)
@@ -147,9 +182,8 @@ class _Claim:
             log.info("The retry of message %s is not noted in the inbox: %s", self._place.id, type(error).__name__)
 
     def _insert(self, db: object, name: str) -> bool:
-        adapter, place = adapter_of(db), self._place
-        row = (self._group, name, place.topic, place.queue, place.offset)
-        return bool(drive(adapter, db, steps.claim(adapter.dialect, [row], self._claimed_ms)))
+        adapter = adapter_of(db)
+        return bool(drive(adapter, db, self._rows.insert(adapter.dialect, [(name, self._place)])))
 
     @property
     def _keeps_results(self) -> bool:

@@ -9,17 +9,20 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 from django.db.utils import IntegrityError
 
+from tallymq._base.flows import Flow
 from tallymq._db.adapter import Adapter
-from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.checkpoints import Checkpoints
+from tallymq._db.guard import Guard, Hooks
+from tallymq._db.intercept import intercept
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq.databases.schema import known_dialect
-from tallymq.django.savepoints import follow
+from tallymq.django.savepoints import Watcher
 from tallymq.django.transactions import Atomic, is_inside
 from tallymq.django.undone import is_undone
 from tallymq.exceptions import ConfigurationError
 
 
-class DjangoAdapter:
+class DjangoAdapter(Adapter):
     """A connection of one alias. Its transactions are `atomic()` blocks of tallymq.django."""
 
     is_async = False
@@ -56,15 +59,20 @@ class DjangoAdapter:
         self._driver_connection = connection.connection
 
     def savepoint(self, connection: BaseDatabaseWrapper) -> object:
-        """See HasSavepoints."""
+        """Return a nested block."""
         return transaction.atomic(using=connection.alias)
 
-    def follow_savepoints(self, connection: BaseDatabaseWrapper, savepoints: Savepoints) -> Stop:
-        """See HasSavepoints."""
-        return follow(connection, savepoints.executed)
+    def hook(self, connection: BaseDatabaseWrapper, guard: Guard) -> Hooks:
+        """Override commit() and rollback(), which Django would refuse inside a block."""
+        Watcher.of(connection)
+        overrides = guard.overrides()
+        db, stop = intercept(connection, {name: overrides[name] for name in ("commit", "rollback")})
+        return Hooks(
+            db, stop, lambda: self.dialect == "postgresql" or not is_undone(connection), _Checkpoints(connection, guard)
+        )
 
     def was_lost(self, connection: BaseDatabaseWrapper) -> bool:
-        """See `adapter.was_lost`. Django replaces a connection that it cannot roll back."""
+        """Django replaces a connection that it cannot roll back."""
         return self._driver_connection not in (None, connection.connection)
 
     def commit(self, connection: BaseDatabaseWrapper) -> None:
@@ -85,7 +93,7 @@ class DjangoAdapter:
             Atomic(connection.alias).__exit__(None, None, None)
 
     def is_undone(self, connection: BaseDatabaseWrapper) -> bool:
-        """See DetectsRollback."""
+        """See `Adapter`."""
         return is_undone(connection)
 
     def close(self, connection: BaseDatabaseWrapper) -> None:
@@ -104,6 +112,29 @@ class DjangoAdapter:
         cause = error.__cause__ or error
         state = getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
         return not (isinstance(state, str) and state[:2] in {"23", "40"} and state != "40003")
+
+
+class _Checkpoints(Checkpoints):
+    """A rollback also discards the later on_commit callbacks, and makes the block usable after an error."""
+
+    def __init__(self, connection: BaseDatabaseWrapper, guard: Guard) -> None:
+        super().__init__(guard.dialect, guard.execute)
+        self._connection = connection
+        self._callbacks = 0
+
+    def next_statement(self) -> str:
+        self._callbacks = len(self._connection.run_on_commit)
+        return super().next_statement()
+
+    def restore(self) -> Flow[None]:
+        self._connection.needs_rollback = False
+        yield from super().restore()
+        del self._connection.run_on_commit[self._callbacks :]
+
+    def restart(self) -> Flow[None]:
+        self._connection.needs_rollback = False
+        yield from super().restart()
+        self._connection.run_on_commit.clear()
 
 
 def adapter_for(connection: BaseDatabaseWrapper) -> Adapter:

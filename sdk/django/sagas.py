@@ -8,7 +8,7 @@ from typing import Unpack
 
 from django.db import connections
 
-from tallymq._db import flows
+from tallymq._base import flows
 from tallymq.django.client import alias, tally
 from tallymq.django.transactions import send_with
 from tallymq.exceptions import ConfigurationError

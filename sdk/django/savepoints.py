@@ -1,4 +1,4 @@
-"""Reports the savepoints of a Django connection, whether blocks, `transaction.savepoint()` or raw SQL made them."""
+"""Watches the statements of a Django connection, whether blocks, `transaction.savepoint()` or raw SQL send them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.control import controls_in, refuse_endings
+from tallymq._db.guard import guard_of
+from tallymq._db.savepoints import Savepoints
+from tallymq.databases.schema import DIALECTS
 
 
 class Withdrawable:
@@ -20,36 +23,51 @@ class Withdrawable:
         """React to the rollback of a savepoint that the message was published in."""
 
 
-def follow(connection: BaseDatabaseWrapper, executed: Callable[[str], None]) -> Stop:
-    """Pass the SQL of each statement that succeeds to `executed`."""
+class Watcher:
+    """The execute wrapper of one connection. It withdraws the `Withdrawable` callbacks of rolled-back savepoints."""
 
-    def wrapper(execute: Callable[..., Any], sql: str, *others: Any) -> Any:  # noqa: ANN401 - Django's own
-        result = execute(sql, *others)
-        executed(sql)
+    def __init__(self, connection: BaseDatabaseWrapper) -> None:
+        self._connection = connection
+        self._savepoints = Savepoints(lambda: len(connection.run_on_commit), self._withdraw)
+        self.refuses_endings = False
+        """True inside our outermost `atomic()`, whose messages are stored only at its end."""
+
+    @classmethod
+    def of(cls, connection: BaseDatabaseWrapper) -> Watcher:
+        """Return the connection's watcher, which is installed on first use."""
+        for each in connection.execute_wrappers:
+            if isinstance(each, cls):
+                return each
+        watcher = cls(connection)
+        if connection.vendor in DIALECTS:
+            # Not at the end: the program's own wrappers are removed from there.
+            connection.execute_wrappers.insert(0, watcher)
+        return watcher
+
+    def __call__(self, execute: Callable[..., object], sql: str, *others: object) -> object:
+        """Run a statement."""
+        if (guard := guard_of(self._connection)) is not None:
+            return guard.checked(self._follow, sql, execute, *others)
+        if self.refuses_endings:
+            refuse_endings(controls_in(self._connection.vendor, sql))
+        return self._follow(sql, execute, *others)
+
+    def _follow(self, sql: str, execute: Callable[..., object], *others: object) -> object:
+        if not self._connection.run_on_commit:
+            self._savepoints.reset()
+            return execute(sql, *others)
+        controls = controls_in(self._connection.vendor, sql)
+        try:
+            result = execute(sql, *others)
+        except Exception:
+            self._savepoints.failed(controls)
+            raise
+        self._savepoints.executed(controls)
         return result
 
-    # Not at the end: the program's own wrappers are removed from there.
-    connection.execute_wrappers.insert(0, wrapper)
-    return lambda: connection.execute_wrappers.remove(wrapper)
-
-
-def follow_for_callbacks(connection: BaseDatabaseWrapper) -> None:
-    """From now on, withdraw the `Withdrawable` callbacks of every savepoint that is rolled back. Idempotent."""
-    if "_tallymq_savepoints" in connection.__dict__:
-        return
-
-    def withdraw(kept: int) -> None:
-        later: list[Any] = connection.run_on_commit[kept:]
-        connection.run_on_commit[kept:] = [each for each in later if not isinstance(each[1], Withdrawable)]
+    def _withdraw(self, kept: int) -> None:
+        later: list[Any] = self._connection.run_on_commit[kept:]
+        self._connection.run_on_commit[kept:] = [each for each in later if not isinstance(each[1], Withdrawable)]
         for _savepoints, callback, *_ in later:
             if isinstance(callback, Withdrawable):
                 callback.withdraw()
-
-    def executed(sql: str) -> None:
-        if connection.run_on_commit:
-            savepoints.executed(sql)
-        else:
-            savepoints.reset()
-
-    savepoints = Savepoints(lambda: len(connection.run_on_commit), withdraw)
-    connection.__dict__["_tallymq_savepoints"] = follow(connection, executed)

@@ -22,20 +22,17 @@ from django.db import connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from tallymq._base import tracing
-from tallymq._base.records import Outgoing, numbered, outgoing, with_header
-from tallymq._db import outbox, status, steps
+from tallymq._base.records import Outgoing, outgoing
+from tallymq._db import status, steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.undone import undone
-from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
-from tallymq._runtime import flows
-from tallymq._runtime.flows import EngineCall, Flow, Work
-from tallymq._transactions.outbox import Deferred
+from tallymq._runtime import sending
+from tallymq._runtime.sending import Work
 from tallymq.django.client import alias, tally
-from tallymq.django.savepoints import Withdrawable, follow_for_callbacks
+from tallymq.django.savepoints import Watcher, Withdrawable
 from tallymq.django.undone import Stored, is_undone
 from tallymq.exceptions import ConfigurationError
-from tallymq.proto.headers import PG_XACT_HEADER
 from tallymq.types import Body, DeliveryPath, MessageOptions
 
 if TYPE_CHECKING:
@@ -86,8 +83,7 @@ class _Queued(Withdrawable):
 class _Committed:
     """The first on_commit callback. It sends the commits."""
 
-    def __init__(self, client: Tally, work: Work, sent: Sent) -> None:
-        self._client = client
+    def __init__(self, work: Work, sent: Sent) -> None:
         self._work = work
         self._sent = sent
         self.was_called = False
@@ -95,7 +91,7 @@ class _Committed:
     def __call__(self) -> None:
         self.was_called = True
         self._sent.delivery_path = self._work.delivery_path
-        self._client._drive(flows.committed(self._work))
+        self._work.drive(sending.committed(self._work))
 
 
 class _Written(Stored, Withdrawable):
@@ -104,18 +100,13 @@ class _Written(Stored, Withdrawable):
     If its savepoint rolls back, the callback is discarded. That releases the claim, and the check finds no marker.
     """
 
-    def __init__(self, client: Tally, work: Work, claim: Claim | None = None, xact_header: str = "") -> None:
-        self._client = client
+    def __init__(self, work: Work) -> None:
         self._work = work
-        self._claim = claim
-        self._xact_header = xact_header
-        """The PostgreSQL transaction id, when checks use pg_xact_status."""
-        self.is_in_outbox = claim is None
+        self.is_in_outbox = work.delivery_path is DeliveryPath.OUTBOX
 
     def __call__(self) -> None:
         has_committed = self.is_in_outbox or self._has_committed()
-        self._claim = None
-        self._client._drive((flows.committed if has_committed else flows.leave_to_check)(self._work))
+        self._work.drive((sending.committed if has_committed else sending.leave_to_check)(self._work))
 
     def withdraw(self) -> None:
         """Without a marker, roll the half message back now: a check sees only the outcome of the whole transaction.
@@ -123,9 +114,9 @@ class _Written(Stored, Withdrawable):
         If that fails, closing the connection keeps the transaction from committing, whichever block catches the error.
         Tests may have run this callback already, or closed the client before TestCase rolls its own savepoint back.
         """
-        if self._xact_header and self._claim is not None and _blocks_of_program(self._work.connection):
+        if self._work.xact_header and self._work.claim is not None and _blocks_of_program(self._work.connection):
             try:
-                self._client._drive(flows.decide(self._work.opened[0], False, self._work.timeout_s))
+                self._work.drive(sending.withdraw(self._work))
             except BaseException:
                 self._work.connection.close()
                 raise
@@ -145,8 +136,8 @@ class _Written(Stored, Withdrawable):
             # Proxies send a locking read to the primary. It comes second because it writes and may wait.
             steps.committed(adapter.dialect, [identity], locking=True),
         ]
-        if self._xact_header:
-            looks = [status.statuses({identity: self._xact_header})]
+        if self._work.xact_header:
+            looks = [status.statuses({identity: self._work.xact_header})]
         try:
             if any(drive(adapter, connection, look).get(identity) for look in looks):
                 return True
@@ -154,11 +145,6 @@ class _Written(Stored, Withdrawable):
         except Exception as error:  # noqa: BLE001 - after any driver error the check decides
             log.warning("The commit of %s cannot be verified: %s: %s", identity, type(error).__name__, error)
         return False
-
-
-def _prepared(sent: Outgoing, timeout_s: float, claim: Claim) -> Flow[HalfHandle]:
-    handle: HalfHandle = yield EngineCall(lambda runtime: runtime.prepare_now(sent, timeout_s, claim))
-    return handle
 
 
 def _blocks(connection: BaseDatabaseWrapper) -> list[_Block]:
@@ -189,6 +175,8 @@ class Atomic(ContextDecorator):
         # A nested block sends nothing itself, and shares the outer block's result.
         sent = Sent() if outermost or not blocks else blocks[-1].sent
         blocks.append(_Block(inner, outermost, sent))
+        if outermost:
+            Watcher.of(connection).refuses_endings = True
         return sent
 
     def __exit__(
@@ -196,6 +184,8 @@ class Atomic(ContextDecorator):
     ) -> None:
         connection = connections[self._using]
         block = _blocks(connection).pop()
+        if block.outermost:
+            Watcher.of(connection).refuses_endings = False
         commits = block.outermost and kind is None
         if commits and not connection.needs_rollback and not connection.closed_in_transaction:
             queued = [each for _savepoints, each, *_ in connection.run_on_commit if isinstance(each, _Queued)]
@@ -214,9 +204,9 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
     client = tally()
     work = _work(client, connection, min(each.timeout_s for each in queued))
     work.outgoing.extend(each.sent for each in queued)
-    committed = _Committed(client, work, block.sent)
+    committed = _Committed(work, block.sent)
     try:
-        client._drive(flows.store(work))
+        client._drive(sending.store(work))
         others = [each for each in connection.run_on_commit if not isinstance(each[1], _Queued)]
         # Run first: an application callback that raises stops those after it.
         connection.run_on_commit[:] = [(set(), committed, True), *others]
@@ -227,7 +217,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
         block.inner.__exit__(None, None, None)
     except BaseException as error:
         if not committed.was_called:
-            client._drive((flows.leave_to_check if work.adapter.is_ambiguous(error) else flows.rolled_back)(work))
+            client._drive(sending.commit_failed(work, error))
         raise
 
 
@@ -308,7 +298,7 @@ def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float 
     if is_undone(connection):
         raise undone()
     sent = tracing.created(sent)
-    follow_for_callbacks(connection)
+    Watcher.of(connection)
     blocks = _blocks(connection)
     if blocks and blocks[0].outermost:
         transaction.on_commit(_Queued(sent, client._timeout(timeout_s)), using=connection.alias, robust=True)
@@ -329,39 +319,15 @@ def require_no_other_block(connection: BaseDatabaseWrapper) -> None:
 
 
 def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float) -> None:
-    work, claim, xact_header = _work(client, connection, timeout_s), Claim(), ""
-    if work.outbox_group:
-        client._drive(flows.open_runtime())
-        _defer(client, connection, sent)
-        return
+    work = _work(client, connection, timeout_s)
+    work.outgoing, work.claim = [sent], Claim()
     if any(isinstance(each, _Written) and each.is_in_outbox for _savepoints, each, *_ in connection.run_on_commit):
         # An earlier message is in the outbox, uncommitted, so the per-key order check cannot see it. Follow it.
-        _defer(client, connection, sent)
-        return
-    if client.by_status:
-        status.need_postgresql(work.adapter.dialect)
-        xact_header = drive(work.adapter, connection, status.current())
-        sent = with_header(sent, PG_XACT_HEADER, xact_header)
-    try:
-        work.opened[0] = client._drive(_prepared(sent, work.timeout_s, claim))
-    except Deferred:
-        _defer(client, connection, sent)
-        return
-    try:
-        if not client.by_status:
-            drive(work.adapter, connection, steps.write_markers([work.opened[0].id]))
-    except BaseException:
-        client._drive(flows.rolled_back(work))
-        raise
-    transaction.on_commit(_Written(client, work, claim, xact_header), using=connection.alias, robust=True)
+        work.outbox_group = client.settings.group
+    client._drive(sending.store(work))
+    transaction.on_commit(_Written(work), using=connection.alias, robust=True)
 
 
 def _blocks_of_program(connection: BaseDatabaseWrapper) -> list[Any]:
     """Return the open blocks, except those in which TestCase wraps a test."""
     return [each for each in connection.atomic_blocks if not getattr(each, "_from_testcase", False)]
-
-
-def _defer(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing) -> None:
-    work = _work(client, connection, client.settings.timeout_s)
-    drive(work.adapter, connection, outbox.defer(client.settings.group, [numbered(sent)]))
-    transaction.on_commit(_Written(client, work), using=connection.alias, robust=True)

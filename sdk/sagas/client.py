@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Protocol, TypeVar
 
+from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
-from tallymq._db.adapter import adapter_of, drive, drive_async
-from tallymq._db.flows import Flow
+from tallymq._db.adapter import adapter_of, execute
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_missing_table
 from tallymq.exceptions import ConfigurationError
@@ -34,7 +34,7 @@ def run_sql(connection: object, make: Callable[[str], Generator[Statement, Rows,
     """Run the statements of `make(dialect)` in the open transaction. Raises ConfigurationError for a missing table."""
     adapter = adapter_of(connection)
     try:
-        result: Result = yield (drive_async if adapter.is_async else drive)(adapter, connection, make(adapter.dialect))
+        result = yield from execute(adapter, connection, make(adapter.dialect))
     except Exception as error:
         if is_missing_table(error):
             raise ConfigurationError(

@@ -6,8 +6,8 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypedDict, TypeVar, Unpack
 
+from tallymq._base import flows
 from tallymq._base.callables import check_function, finish, is_async, name_of, reject_generator, wraps_async
-from tallymq._db import flows
 from tallymq.exceptions import ConfigurationError
 from tallymq.sagas.coordinator import Coordinator, SagaResult
 from tallymq.sagas.progress import DONE, FAILED

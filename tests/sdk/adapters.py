@@ -28,6 +28,9 @@ from tallymq import AsyncTally, Message, Tally
 from tallymq.databases.schema import statements, table_names
 from tests.support.servers import MariaDb, Postgres
 
+with contextlib.suppress(ImportError):  # Only `make mysqlclient` installs it.
+    import MySQLdb
+
 TABLE = "CREATE TABLE account (id VARCHAR(20) PRIMARY KEY, balance INTEGER NOT NULL)"
 SUBTRACT = "UPDATE account SET balance = balance - 100"
 ADD = "UPDATE account SET balance = balance + "
@@ -279,8 +282,11 @@ async def make(name: str, bank: Bank) -> Kit:
         return _sqlalchemy(name, bank)
     if name.endswith("-pool"):
         return await _pool(name, bank)
-    if name in {"sqlite3", "psycopg", "psycopg2", "pymysql"}:
-        other = functools.partial(psycopg2.connect, bank.url()) if name == "psycopg2" else None
+    if name in {"sqlite3", "psycopg", "psycopg2", "pymysql", "mysqlclient"}:
+        other = {
+            "psycopg2": functools.partial(psycopg2.connect, bank.url()),
+            "mysqlclient": lambda: MySQLdb.connect(host="127.0.0.1", port=bank.port, user="root", database="bank"),
+        }.get(name)
         return Kit(bank, other or bank.url(), other or bank.connect, on_cursor)
     if name == "psycopg-async":
 

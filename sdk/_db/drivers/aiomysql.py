@@ -9,7 +9,9 @@ import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
 from pymysql.converters import escape_item
 
 from tallymq._db.adapter import Adapter
+from tallymq._db.drivers import mysql
 from tallymq._db.drivers.pymysql import PyMySqlAdapter
+from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement, with_style
 
 
@@ -20,10 +22,10 @@ class _QuietCursor(aiomysql.Cursor):  # type: ignore[misc]  # aiomysql ships no 
     delivery would fail.
     """
 
-    async def _show_warnings(self, _connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
+    async def _show_warnings(self, _connection: Any) -> None:
         pass
 
-    def _escape_args(self, values: Sequence[object], connection: Any) -> tuple[str, ...]:  # noqa: ANN401 - the same
+    def _escape_args(self, values: Sequence[object], connection: Any) -> tuple[str, ...]:
         # For bytes, aiomysql 0.3 calls a function that PyMySQL 1.2 has removed.
         return tuple(
             escape_item(each, connection.charset) if isinstance(each, bytes) else connection.escape(each)
@@ -31,40 +33,45 @@ class _QuietCursor(aiomysql.Cursor):  # type: ignore[misc]  # aiomysql ships no 
         )
 
 
-class AiomysqlAdapter:
+class AiomysqlAdapter(Adapter):
     """An async connection."""
 
     dialect = "mysql"
     is_async = True
+    needs_mark = True
     is_ambiguous = PyMySqlAdapter.is_ambiguous
 
-    async def own(self, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
+    async def own(self, connection: Any) -> None:
         """Leave START TRANSACTION and COMMIT to the steps."""
         await connection.autocommit(True)
 
-    async def execute(self, connection: Any, statement: Statement) -> Rows:  # noqa: ANN401 - aiomysql ships no types
+    async def execute(self, connection: Any, statement: Statement) -> Rows:
         """Run one statement."""
         async with connection.cursor(_QuietCursor) as cursor:
             count = await cursor.execute(with_style(statement.sql, "format"), tuple(statement.parameters) or None)
             return Rows(count, await cursor.fetchall() if cursor.description else ())
 
-    def in_transaction(self, connection: Any) -> bool:  # noqa: ANN401 - aiomysql ships no types
+    def in_transaction(self, connection: Any) -> bool:
         """Use the server's last status. A connection that aiomysql closed, as on cancellation, has no transaction."""
         return not connection.closed and bool(connection.get_transaction_status())
 
-    async def begin(self, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
+    async def begin(self, connection: Any) -> None:
         """Begin a transaction, regardless of autocommit."""
         await connection.begin()
 
-    async def commit(self, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
+    def hook(self, connection: Any, guard: Guard) -> Hooks:
+        """Leave close() alone: aiomysql calls it when a statement is cancelled."""
+        return mysql.hook(connection, guard, close="ensure_closed")
+
+    async def commit(self, connection: Any) -> None:
         """Commit."""
         await connection.commit()
 
-    async def rollback(self, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
+    async def rollback(self, connection: Any) -> None:
         """Roll back."""
         await connection.rollback()
 
-    async def close(self, connection: Any) -> None:  # noqa: ANN401 - aiomysql ships no types
+    async def close(self, connection: Any) -> None:
         """Close."""
         await connection.ensure_closed()
 

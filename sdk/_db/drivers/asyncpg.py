@@ -2,36 +2,23 @@
 
 from __future__ import annotations
 
-import functools
+from collections.abc import Callable
 from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
-from tallymq._db import errors
+from tallymq._db import errors, patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.guard import Guard, Hooks
+from tallymq._db.intercept import intercept
 from tallymq._db.steps import Rows, Statement, with_style
 
-_followed: dict[object, Savepoints] = {}
-_execute = asyncpg.Connection.execute
+patches.require("asyncpg")
+
+_QUERIES = ("execute", "fetch", "fetchrow", "fetchval")
 
 
-@functools.wraps(_execute)
-async def _execute_and_report(connection: object, query: str, *arguments: object, **options: object) -> object:
-    """Replace Connection.execute for the whole process. asyncpg's savepoint blocks send their statements through it.
-
-    A query logger would not do: it is called a loop iteration later, when the program may have published again.
-    """
-    status = await _execute(connection, query, *arguments, **options)
-    if savepoints := _followed.get(connection):
-        savepoints.executed(query)
-    return status
-
-
-asyncpg.Connection.execute = _execute_and_report
-
-
-class AsyncpgAdapter:
+class AsyncpgAdapter(Adapter):
     """An async connection, or a pool's proxy of one."""
 
     dialect = "postgresql"
@@ -42,17 +29,16 @@ class AsyncpgAdapter:
         # id(), since a pool's proxy allows no weak reference. An entry lives from begin to commit or rollback.
         self._transactions: dict[int, Any] = {}
 
-    async def own(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
+    async def own(self, connection: Any) -> None:
         """Prepare no statement by name from now on, unless the connection belongs to a pool.
 
         Behind PgBouncer, asyncpg's numbered names collide with those of other processes. SQLAlchemy avoids that with
-        names of its own, so the connections of an engine usually have asyncpg's statement cache left on. Only a private
-        attribute turns it off after connecting: prepare(name="") would not parse the statement again when it runs.
+        names of its own, so the connections of an engine usually have asyncpg's statement cache left on.
         """
-        if type(connection) is not asyncpg.pool.PoolConnectionProxy and hasattr(connection, "_stmt_cache_enabled"):
-            connection._stmt_cache_enabled = False
+        if type(connection) is not asyncpg.pool.PoolConnectionProxy:
+            patches.asyncpg_disable_cache(connection)
 
-    async def execute(self, connection: Any, statement: Statement) -> Rows:  # noqa: ANN401 - asyncpg ships no types
+    async def execute(self, connection: Any, statement: Statement) -> Rows:
         """Run one statement. The row count comes from the status tag, such as "INSERT 0 1"."""
         sql = with_style(statement.sql, "numeric_dollar")
         # Not prepare(), which bypasses asyncpg's statement cache.
@@ -62,57 +48,52 @@ class AsyncpgAdapter:
         last = (await connection.execute(sql, *statement.parameters)).rpartition(" ")[2]
         return Rows(int(last) if last.isdecimal() else 0)
 
-    def in_transaction(self, connection: Any) -> bool:  # noqa: ANN401 - asyncpg ships no types
+    def in_transaction(self, connection: Any) -> bool:
         """Return whether a transaction is open. asyncpg still reports one after its connection has closed."""
         return not connection.is_closed() and bool(connection.is_in_transaction())
 
-    async def begin(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
+    async def begin(self, connection: Any) -> None:
         """Begin a transaction."""
         transaction = connection.transaction()
         await transaction.start()
         self._transactions[id(connection)] = transaction
 
-    async def is_undone(self, connection: Any) -> bool:  # noqa: ANN401 - asyncpg ships no types
-        """See DetectsRollback. asyncpg has no rollback(), and begins no new transaction after a manual ROLLBACK."""
-        return not self.in_transaction(connection)
+    def hook(self, connection: Any, guard: Guard) -> Hooks:
+        """asyncpg has no commit() or rollback(), and its blocks send their statements through execute()."""
+        plain = patches.asyncpg_connection(connection)
 
-    def savepoint(self, connection: Any) -> object:  # noqa: ANN401 - asyncpg ships no types
-        """See HasSavepoints."""
+        def send(method: Callable[..., object], query: str, *arguments: object, **named: object) -> object:
+            return guard.checked(method, query, *arguments, **named)
+
+        _plain, stop = intercept(plain, dict.fromkeys(_QUERIES, send) | {"close": guard.overrides()["close"]})
+        return Hooks(connection, stop, lambda: plain.is_closed() or plain.is_in_transaction())
+
+    def savepoint(self, connection: Any) -> object:
+        """Return a nested transaction block."""
         return connection.transaction()
 
-    def follow_savepoints(self, connection: Any, savepoints: Savepoints) -> Stop:  # noqa: ANN401 - asyncpg ships no types
-        """See HasSavepoints."""
-        plain = _behind_proxy(connection)
-        _followed[plain] = savepoints
-        return lambda: _followed.pop(plain, None)
-
-    def was_lost(self, connection: Any) -> bool:  # noqa: ANN401 - asyncpg ships no types
-        """See `adapter.was_lost`."""
-        plain = _behind_proxy(connection)
+    def was_lost(self, connection: Any) -> bool:
+        """asyncpg does not roll a closed connection back."""
+        plain = patches.asyncpg_connection(connection)
         return plain is None or bool(plain.is_closed())
 
-    async def commit(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
+    async def commit(self, connection: Any) -> None:
         """Commit."""
         await self._transactions.pop(id(connection)).commit()
 
-    async def rollback(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
+    async def rollback(self, connection: Any) -> None:
         """Roll back."""
         transaction = self._transactions.pop(id(connection), None)
         if transaction is not None and not connection.is_closed():
             await transaction.rollback()
 
-    async def close(self, connection: Any) -> None:  # noqa: ANN401 - asyncpg ships no types
+    async def close(self, connection: Any) -> None:
         """Close."""
         await connection.close(timeout=5)
 
     def is_ambiguous(self, error: BaseException) -> bool:
         """Decide by SQLSTATE. A lost connection is always ambiguous."""
         return not isinstance(error, asyncpg.PostgresError) or errors.is_ambiguous_on_postgresql(error)
-
-
-def _behind_proxy(connection: Any) -> Any:  # noqa: ANN401 - asyncpg ships no types
-    """Return the connection that a pool's proxy stands for, or None once the pool has taken it back."""
-    return connection._con if isinstance(connection, asyncpg.pool.PoolConnectionProxy) else connection
 
 
 _ADAPTER = AsyncpgAdapter()

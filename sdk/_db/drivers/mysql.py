@@ -1,39 +1,78 @@
-"""What the adapters of the blocking MySQL drivers, PyMySQL and mysqlclient, have in common."""
+"""What the adapters of the MySQL drivers have in common."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
+from tallymq._base.flows import Flow
 from tallymq._db import errors
+from tallymq._db.adapter import Adapter
+from tallymq._db.control import Kind, controls_in, early_end
+from tallymq._db.guard import Guard, Hooks
+from tallymq._db.intercept import intercept
 from tallymq._db.steps import Rows, Statement, with_style
+from tallymq._db.undone import MYSQL_GIVES_UP
 
 
-class BlockingMySqlAdapter:
+def hook(connection: Any, guard: Guard, close: str = "close") -> Hooks:
+    """Guard a connection of any of the three drivers. Their cursors send everything through query()."""
+    is_open = True
+
+    def send(plain: Callable[..., object], sql: object, *others: object, **named: object) -> Flow[object]:
+        nonlocal is_open
+        try:
+            result = yield from guard.statement(sql, lambda text: plain(text, *others, **named))
+        except Exception as error:
+            # An error packet has no status flags.
+            is_open = is_open and errors.codes(error).isdisjoint(MYSQL_GIVES_UP)
+            raise
+        is_open = is_open or any(each.kind is Kind.ROLLBACK for each in controls_in("mysql", sql))
+        return result
+
+    def autocommit(plain: Callable[[object], object], value: object) -> object:
+        if value and not connection.get_autocommit():
+            raise early_end("autocommit(True)")
+        return plain(value)
+
+    overrides = dict(guard.overrides())
+    overrides[close] = overrides.pop("close")
+    overrides |= {"begin": overrides["commit"], "autocommit": autocommit}
+    overrides["query"] = lambda *arguments, **named: guard.run(send(*arguments, **named))
+    return Hooks(*intercept(connection, overrides), lambda: is_open)
+
+
+class BlockingMySqlAdapter(Adapter):
     """A blocking connection. A driver's subclass adds `cursor_class`, `in_transaction` and `begin`."""
 
     dialect = "mysql"
     is_async = False
+    needs_mark = True
     cursor_class: type
 
-    def own(self, connection: Any) -> None:  # noqa: ANN401 - either driver's
+    def own(self, connection: Any) -> None:
         """Leave START TRANSACTION and COMMIT to the steps."""
         connection.autocommit(True)
 
-    def execute(self, connection: Any, statement: Statement) -> Rows:  # noqa: ANN401 - either driver's
+    def execute(self, connection: Any, statement: Statement) -> Rows:
         """Run one statement on a plain cursor, whatever the connection's `cursorclass` is."""
         with connection.cursor(self.cursor_class) as cursor:
             count = cursor.execute(with_style(statement.sql, "format"), tuple(statement.parameters) or None)
             return Rows(count, cursor.fetchall() if cursor.description else ())
 
-    def commit(self, connection: Any) -> None:  # noqa: ANN401 - either driver's
+    def hook(self, connection: Any, guard: Guard) -> Hooks:
+        """Guard the connection."""
+        return hook(connection, guard)
+
+    def commit(self, connection: Any) -> None:
         """Commit."""
         connection.commit()
 
-    def rollback(self, connection: Any) -> None:  # noqa: ANN401 - either driver's
+    def rollback(self, connection: Any) -> None:
         """Roll back."""
         connection.rollback()
 
-    def close(self, connection: Any) -> None:  # noqa: ANN401 - either driver's
+    def close(self, connection: Any) -> None:
         """Close."""
         connection.close()
 

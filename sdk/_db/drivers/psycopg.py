@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import weakref
 from typing import Any
 
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from tallymq._db import errors
+from tallymq._db import errors, patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.guard import Guard, Hooks
+from tallymq._db.intercept import intercept, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
-from tallymq._db.undone import POSTGRESQL_IS_MARKED, POSTGRESQL_MARK
+
+patches.require("psycopg")
+patches.patch_psycopg_cursors(psycopg.Cursor, psycopg.AsyncCursor)
 
 Blocking = psycopg.Connection[Any]
 Async = psycopg.AsyncConnection[Any]
@@ -24,10 +26,9 @@ _NOT_OPEN = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
 
 _autocommit_before: weakref.WeakKeyDictionary[Blocking | Async, bool] = weakref.WeakKeyDictionary()
 """The setting that `own` found on each connection."""
-_followed: dict[Blocking | Async, Savepoints] = {}
 
 
-class PsycopgAdapter:
+class PsycopgAdapter(Adapter):
     """A blocking connection."""
 
     dialect = "postgresql"
@@ -48,7 +49,7 @@ class PsycopgAdapter:
 
     def execute(self, connection: Blocking, statement: Statement) -> Rows:
         """Run one statement on a plain cursor. The connection's factory may give a RawCursor, which takes no %s."""
-        with psycopg.Cursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
+        with psycopg.Cursor(unwrapped(connection), row_factory=psycopg.rows.tuple_row) as cursor:
             cursor.execute(_query(statement), tuple(statement.parameters) or None)
             return Rows(cursor.rowcount, cursor.fetchall() if cursor.description else ())
 
@@ -61,36 +62,17 @@ class PsycopgAdapter:
 
         In pipeline mode a nested pipeline forces a sync. Until then libpq does not know that a transaction is open.
         """
-        with connection.pipeline() if connection.pgconn.pipeline_status else contextlib.nullcontext():
-            for sql in _opening(connection):
-                connection.execute(sql.encode(), prepare=False)
+        with connection.pipeline() if connection.pgconn.pipeline_status else contextlib.nullcontext(), connection.lock:
+            patches.psycopg_command(connection, _begin_statement(connection))
 
-    def begin_unmarked(self, connection: Blocking) -> None:
-        """Leave BEGIN to the next statement if psycopg sends one by itself. That saves the mark's round trip."""
-        if connection.autocommit or connection.pgconn.pipeline_status:
-            self.begin(connection)
-
-    def is_undone(self, connection: Blocking) -> bool:
-        """See DetectsRollback."""
-        if not self.in_transaction(connection):
-            return True
-        with psycopg.Cursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
-            # In pipeline mode the result arrives only on fetch.
-            return cursor.execute(POSTGRESQL_IS_MARKED).fetchone() != (True,)
-
-    def reads_mark_with_markers(self, connection: Blocking | Async) -> bool:
-        """Return whether a transaction is known to be open and has not failed. In pipeline mode the status lags."""
-        pgconn = connection.pgconn
-        return pgconn.transaction_status == TransactionStatus.INTRANS and not pgconn.pipeline_status
+    def hook(self, connection: Blocking | Async, guard: Guard) -> Hooks:
+        """The cursors find the guard by themselves."""
+        db, stop = intercept(connection, {**guard.overrides(), **patches.psycopg_commands(connection, guard)})
+        return Hooks(db, stop, lambda: connection.pgconn.transaction_status != TransactionStatus.IDLE)
 
     def savepoint(self, connection: Blocking | Async) -> object:
-        """See HasSavepoints."""
+        """Return a nested transaction block."""
         return connection.transaction()
-
-    def follow_savepoints(self, connection: Blocking | Async, savepoints: Savepoints) -> Stop:
-        """See HasSavepoints."""
-        _followed[connection] = savepoints
-        return lambda: _followed.pop(connection, None)
 
     def commit(self, connection: Blocking) -> None:
         """Commit."""
@@ -112,15 +94,14 @@ class PsycopgAdapter:
         return errors.is_ambiguous_on_postgresql(error)
 
 
-class AsyncPsycopgAdapter:
+class AsyncPsycopgAdapter(Adapter):
     """An async connection."""
 
     dialect = "postgresql"
     is_async = True
     is_ambiguous = PsycopgAdapter.is_ambiguous
-    reads_mark_with_markers = PsycopgAdapter.reads_mark_with_markers
     savepoint = PsycopgAdapter.savepoint
-    follow_savepoints = PsycopgAdapter.follow_savepoints
+    hook = PsycopgAdapter.hook
 
     async def own(self, connection: Async) -> None:
         """Leave BEGIN and COMMIT to the steps, until `restore`."""
@@ -137,7 +118,7 @@ class AsyncPsycopgAdapter:
 
     async def execute(self, connection: Async, statement: Statement) -> Rows:
         """Run one statement, like the blocking adapter."""
-        async with psycopg.AsyncCursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
+        async with psycopg.AsyncCursor(unwrapped(connection), row_factory=psycopg.rows.tuple_row) as cursor:
             await cursor.execute(_query(statement), tuple(statement.parameters) or None)
             return Rows(cursor.rowcount, await cursor.fetchall() if cursor.description else ())
 
@@ -147,21 +128,11 @@ class AsyncPsycopgAdapter:
 
     async def begin(self, connection: Async) -> None:
         """Begin now, like the blocking adapter."""
-        async with connection.pipeline() if connection.pgconn.pipeline_status else contextlib.nullcontext():
-            for sql in _opening(connection):
-                await connection.execute(sql.encode(), prepare=False)
-
-    async def begin_unmarked(self, connection: Async) -> None:
-        """Leave BEGIN to the next statement, like the blocking adapter."""
-        if connection.autocommit or connection.pgconn.pipeline_status:
-            await self.begin(connection)
-
-    async def is_undone(self, connection: Async) -> bool:
-        """See DetectsRollback."""
-        if not self.in_transaction(connection):
-            return True
-        async with psycopg.AsyncCursor(connection, row_factory=psycopg.rows.tuple_row) as cursor:
-            return await (await cursor.execute(POSTGRESQL_IS_MARKED)).fetchone() != (True,)
+        async with (
+            connection.pipeline() if connection.pgconn.pipeline_status else contextlib.nullcontext(),
+            connection.lock,
+        ):
+            await patches.psycopg_command(connection, _begin_statement(connection))
 
     async def commit(self, connection: Async) -> None:
         """Commit."""
@@ -177,41 +148,6 @@ class AsyncPsycopgAdapter:
             await self.restore(connection)
         finally:
             await connection.close()
-
-
-def _report_blocks(kind: Any, enter: str, leave: str) -> None:  # noqa: ANN401 - either class of transaction blocks
-    """Wrap the context manager methods of psycopg's transaction blocks, for the whole process. It has no hook.
-
-    The wrappers report first and then return what psycopg returns, so they serve the async methods too.
-    """
-    plain_enter, plain_leave = getattr(kind, enter), getattr(kind, leave)
-
-    @functools.wraps(plain_enter)
-    def entering(block: Any) -> object:  # noqa: ANN401 - the same
-        if savepoints := _followed.get(block.connection):
-            savepoints.began(block)
-        return plain_enter(block)
-
-    @functools.wraps(plain_leave)
-    def leaving(block: Any, kind: object, error: object, trace: object) -> object:  # noqa: ANN401 - the same
-        if savepoints := _followed.get(block.connection):
-            savepoints.ended(block, is_rolled_back=bool(error) or block.force_rollback)
-        return plain_leave(block, kind, error, trace)
-
-    setattr(kind, enter, entering)
-    setattr(kind, leave, leaving)
-
-
-_report_blocks(psycopg.Transaction, "__enter__", "__exit__")
-_report_blocks(psycopg.AsyncTransaction, "__aenter__", "__aexit__")
-
-
-def _opening(connection: Blocking | Async) -> tuple[str, ...]:
-    """Return the SQL that begins and marks a transaction: in one round trip, except in pipeline mode."""
-    if not connection.autocommit:
-        return (POSTGRESQL_MARK,)
-    statements = (_begin_statement(connection), POSTGRESQL_MARK)
-    return statements if connection.pgconn.pipeline_status else ("; ".join(statements),)
 
 
 def _begin_statement(connection: Blocking | Async) -> str:

@@ -2,38 +2,26 @@
 
 from __future__ import annotations
 
-import contextlib
-import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from sqlalchemy import event
-from sqlalchemy.engine import Connection, CursorResult, RootTransaction
-from sqlalchemy.engine.default import DefaultExecutionContext
+from sqlalchemy.engine import Connection, CursorResult
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
 from sqlalchemy.util import await_only
 
+from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers.asyncio_kinds import AsyncConnection, AsyncSession
-from tallymq._db.drivers.sqlalchemy_savepoints import begin_before_savepoints, follow
-from tallymq._db.drivers.sqlite import autocommit_of
-from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.drivers.sqlalchemy_events import is_undone, listen, on_rollback_of_open_savepoint
+from tallymq._db.drivers.sqlalchemy_guard import Guarded
+from tallymq._db.drivers.sqlite_guard import autocommit_of
+from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement, with_style
-from tallymq._db.undone import has_undone
 from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
 
 _SERIALIZATION = {"40001", "40P01"}
-
-_UNDOING = {"sqlite", "mysql", "mariadb"}
-"""The supported dialects in which an error can roll back the whole transaction."""
-_undone: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Transactions that the database rolled back with an error, but that SQLAlchemy still considers open."""
-_marked: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Transactions whose markers are written. The client does not inspect them again before COMMIT."""
-_changing: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Transactions that have changed data, on the connections passed to `note_changes`."""
 
 
 def execute_on(connection: Connection, statement: Statement) -> Rows:
@@ -84,88 +72,15 @@ def need_transactions(connection: Connection) -> None:
             "The engine's connections commit each statement by itself (AUTOCOMMIT): nothing could be rolled back.",
             hint="Give an engine without it; engine.execution_options(isolation_level=...) makes one of the same pool.",
         )
-    begin_before_savepoints(connection)
+    if connection.dialect.name == "sqlite":
+        listen(connection)
 
 
-def _sqlite_autocommit(connection: Connection, driver: Any) -> bool | None:  # noqa: ANN401 - a driver's connection
+def _sqlite_autocommit(connection: Connection, driver: Any) -> bool | None:
     if connection.dialect.driver != "aiosqlite":
         return autocommit_of(driver)
-    from tallymq._db.drivers.aiosqlite import on_thread
-
-    return await_only(on_thread(driver, autocommit_of))
-
-
-_handle_error: Any = DefaultExecutionContext.handle_dbapi_exception
-
-
-def _note_undone(context: DefaultExecutionContext, error: BaseException) -> None:
-    """Record an implicit rollback on any connection, since a session may join it after the error.
-
-    This replaces SQLAlchemy's method for the whole process and calls it first. A `handle_error` listener would not do:
-    an application listener that raises hides the error from those after it.
-    """
-    _handle_error(context, error)
-    connection = context.root_connection
-    if connection.invalidated:
-        return
-    transaction = connection.get_transaction()
-    if connection.dialect.name == "postgresql" and transaction in _marked:
-        event.listen(connection, "commit", _require_alive)
-    if connection.dialect.name not in _UNDOING or transaction is None:
-        return
-    driver: Any = connection.connection
-    dialect = known_dialect(connection.dialect.name)
-    if has_undone(dialect, error, lambda: driver.driver_connection.in_transaction, driver):
-        _undone.add(transaction)
-
-
-DefaultExecutionContext.handle_dbapi_exception = _note_undone  # type: ignore[method-assign]
-
-
-def _require_alive(connection: Connection) -> None:
-    """Before COMMIT, raise if the transaction is aborted. PostgreSQL would otherwise roll it back silently."""
-    with rolled_back(connection):
-        connection.exec_driver_sql("SELECT 1")
-
-
-@contextlib.contextmanager
-def rolled_back(connection: Connection) -> Iterator[None]:
-    """Roll back if a pre-commit check raises. SQLAlchemy does not, and the pool's next user would commit the work."""
-    try:
-        yield
-    except BaseException:
-        if not connection.invalidated:
-            connection.dialect.do_rollback(connection.connection)
-        raise
-
-
-def note_markers(connection: Connection) -> None:
-    """Record that the open transaction's markers are written."""
-    transaction = connection.get_transaction()
-    if transaction is not None:
-        _marked.add(transaction)
-
-
-def note_changes(connection: Connection) -> None:
-    """Start tracking whether the connection's transactions change data."""
-    event.listen(connection, "after_cursor_execute", _note_change)
-
-
-def _note_change(
-    connection: Connection, _cursor: object, statement: str, _parameters: object, _context: object, _many: bool
-) -> None:
-    transaction = connection.get_transaction()
-    if transaction is not None and statement.lstrip()[:6].upper() in {"INSERT", "UPDATE", "DELETE"}:
-        _changing.add(transaction)
-
-
-def has_changes(transaction: RootTransaction | None) -> bool:
-    """Return whether a tracked transaction has changed data."""
-    return transaction in _changing
-
-
-def _is_undone(connection: Connection) -> bool:
-    return connection.get_transaction() in _undone
+    setting: bool | None = await_only(patches.aiosqlite_call(driver, autocommit_of))
+    return setting
 
 
 def _reject_session(connection: object) -> None:
@@ -174,7 +89,7 @@ def _reject_session(connection: object) -> None:
         raise ConfigurationError("Checks need a connection, not a session.", hint="Give checker= the engine.")
 
 
-class SqlAlchemyAdapter:
+class SqlAlchemyAdapter(Adapter):
     """A blocking Connection or Session."""
 
     is_async = False
@@ -213,30 +128,37 @@ class SqlAlchemyAdapter:
             raise
 
     def is_undone(self, connection: Connection | Session) -> bool:
-        """See DetectsRollback."""
+        """See `Adapter`."""
         if self._begun is not None and connection.get_transaction() is not self._begun:
             return True
-        return _is_undone(connection.connection() if isinstance(connection, Session) else connection)
+        return is_undone(connection.connection() if isinstance(connection, Session) else connection)
 
     def savepoint(self, connection: Connection | Session) -> object:
-        """See HasSavepoints."""
+        """Begin a nested transaction."""
         return connection.begin_nested()
 
-    def follow_savepoints(self, connection: Connection | Session, savepoints: Savepoints) -> Stop:
-        """See HasSavepoints."""
-        return follow(savepoints, connection, self._opened or connection)
+    def hook(self, connection: Any, guard: Guard) -> Hooks:
+        """Guard a connection or a session, blocking or async."""
+        return Guarded(connection, _blocking(connection), self._opened or connection.connection(), guard).hooks()
 
-    def next_call(self, connection: Connection | Session) -> bool:
-        """See `adapter.next_call`. The next call sees the last one's changes, as it would in a session of its own."""
-        if connection.get_transaction() is not self._begun:
-            return False
+    def flush(self, connection: Connection | Session, *, expire: bool = False) -> None:
+        """See `Adapter`."""
         if isinstance(connection, Session):
             connection.flush()
-            connection.expire_all()
-        return True
+            if expire:
+                connection.expire_all()
+
+    def is_joined(self, connection: Any) -> bool:
+        """A session that is bound to a connection, not an engine, joins its transaction and does not end it."""
+        bind = connection.get_bind() if isinstance(connection, Session | AsyncSession) else None
+        return isinstance(bind, Connection) and bind.in_transaction()
+
+    def on_outer_rollback(self, connection: Any, action: Callable[[], None]) -> None:
+        """See `Adapter`."""
+        on_rollback_of_open_savepoint(connection.get_bind(), action)
 
     def was_lost(self, _connection: object) -> bool:
-        """See `adapter.was_lost`."""
+        """See `Adapter`."""
         return self._was_lost
 
     def commit(self, connection: Connection | Session) -> None:
@@ -261,18 +183,22 @@ class SqlAlchemyAdapter:
         return state not in _SERIALIZATION
 
 
-def _blocking(connection: AsyncConnection | AsyncSession) -> Connection | Session:
+def _blocking(connection: Connection | Session | AsyncConnection | AsyncSession) -> Connection | Session:
     """Return the underlying blocking object."""
+    if isinstance(connection, Connection | Session):
+        return connection
     found = connection.sync_session if isinstance(connection, AsyncSession) else connection.sync_connection
     assert found is not None
     return found
 
 
-class AsyncSqlAlchemyAdapter:
+class AsyncSqlAlchemyAdapter(Adapter):
     """An AsyncConnection or AsyncSession. It runs the blocking adapter in SQLAlchemy's greenlet."""
 
     is_async = True
     is_ambiguous = SqlAlchemyAdapter.is_ambiguous
+    is_joined = SqlAlchemyAdapter.is_joined
+    on_outer_rollback = SqlAlchemyAdapter.on_outer_rollback
 
     def __init__(self, dialect: str) -> None:
         self.dialect = dialect
@@ -296,23 +222,23 @@ class AsyncSqlAlchemyAdapter:
         await connection.run_sync(self._blocking.begin)
 
     async def is_undone(self, connection: AsyncConnection | AsyncSession) -> bool:
-        """See DetectsRollback."""
+        """See `Adapter`."""
         return await connection.run_sync(self._blocking.is_undone)
 
     def savepoint(self, connection: AsyncConnection | AsyncSession) -> object:
-        """See HasSavepoints."""
+        """Begin a nested transaction."""
         return connection.begin_nested()
 
-    def follow_savepoints(self, connection: AsyncConnection | AsyncSession, savepoints: Savepoints) -> Stop:
-        """See HasSavepoints."""
-        return self._blocking.follow_savepoints(_blocking(connection), savepoints)
+    def hook(self, connection: AsyncConnection | AsyncSession, guard: Guard) -> Hooks:
+        """See `Adapter`."""
+        return self._blocking.hook(connection, guard)
 
-    async def next_call(self, connection: AsyncConnection | AsyncSession) -> bool:
-        """See `adapter.next_call`."""
-        return await connection.run_sync(self._blocking.next_call)
+    async def flush(self, connection: AsyncConnection | AsyncSession, *, expire: bool = False) -> None:
+        """See `Adapter`."""
+        await connection.run_sync(self._blocking.flush, expire=expire)
 
     def was_lost(self, connection: object) -> bool:
-        """See `adapter.was_lost`."""
+        """See `Adapter`."""
         return self._blocking.was_lost(connection)
 
     async def commit(self, connection: AsyncConnection | AsyncSession) -> None:
@@ -328,7 +254,7 @@ class AsyncSqlAlchemyAdapter:
         await connection.close()
 
 
-def _dialect_of(connection: Any) -> str:  # noqa: ANN401 - one of the four kinds
+def _dialect_of(connection: Any) -> str:
     if isinstance(connection, Session | AsyncSession):
         return known_dialect(connection.get_bind().dialect.name)
     return known_dialect(connection.dialect.name)

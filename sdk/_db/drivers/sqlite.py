@@ -5,22 +5,19 @@ from __future__ import annotations
 import sqlite3
 
 from tallymq._db.adapter import Adapter
+from tallymq._db.drivers.sqlite_guard import Authorizer, autocommit_of
+from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement
 
 _NOT_DONE = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_FULL}
 
 
-def autocommit_of(connection: sqlite3.Connection) -> bool | None:
-    """Return the `autocommit` setting of Python 3.12 and later, or None where `isolation_level` is in control."""
-    setting = getattr(connection, "autocommit", None)
-    return setting if isinstance(setting, bool) else None
-
-
-class SqliteAdapter:
+class SqliteAdapter(Adapter):
     """A blocking connection of the standard library."""
 
     dialect = "sqlite"
     is_async = False
+    needs_mark = True
 
     def own(self, connection: sqlite3.Connection) -> None:
         """Leave BEGIN and COMMIT to the steps."""
@@ -42,6 +39,10 @@ class SqliteAdapter:
         """Take the write lock at once. A transaction that reads first could fail later, when it writes."""
         if autocommit_of(connection) is not False or not connection.in_transaction:
             connection.execute("BEGIN IMMEDIATE")
+
+    def hook(self, connection: sqlite3.Connection, guard: Guard) -> Hooks:
+        """Install an authorizer."""
+        return Authorizer(connection, guard).hooks(guard)
 
     def commit(self, connection: sqlite3.Connection) -> None:
         """Commit."""

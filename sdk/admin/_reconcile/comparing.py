@@ -16,8 +16,8 @@ from itertools import groupby
 from tallymq._base.tasks import stop_tasks
 from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement, text
-from tallymq._inbox.access import END, Call, Database
 from tallymq._inbox.sql import pruning
+from tallymq._pruning.access import END, Call, Database
 from tallymq.admin._reconcile import ledger
 from tallymq.admin._reconcile.sent import sent_keys
 from tallymq.databases import schema

@@ -15,7 +15,7 @@ from tallymq._base import times
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.adapter import adapter_of, packages_of
 from tallymq._db.sources import Source
-from tallymq._inbox.access import explained
+from tallymq._pruning.access import explained
 from tallymq.exceptions import ConfigurationError
 
 PAGE = 5_000

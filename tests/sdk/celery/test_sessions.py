@@ -15,7 +15,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
 from tallymq import Tally
-from tallymq._inbox import upkeep
+from tallymq._pruning import upkeep
 from tallymq.celery import InboxTask, topics
 from tallymq.celery.payloads import PLACE, Place
 from tallymq.celery.sqlalchemy import Sessions

@@ -13,6 +13,7 @@ from tallymq._db import steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
 from tallymq._inbox import inbox as _inbox
+from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.inbox import Inbox
 from tallymq._inbox.sql import key_locks
 from tests.sdk import adapters
@@ -107,15 +108,15 @@ async def test_a_conflict_at_commit_is_retried_in_place(bank, name, state):
     with bank.connect() as connection:
         connection.execute(FAIL_AT_COMMIT.format(times=2, state=state))
     kit, calls = await adapters.make(name, bank), []
-    worker = Inbox(source_of(kit.sessions or kit.where), "bank-b", "transfers")
+    worker = Inbox(source_of(kit.sessions or kit.where), "bank-b", "transfers", is_async=kit.is_async)
 
     def handler(db):
         calls.append(db)
         return kit.run(db, ADD + "1")
 
     if kit.is_async:
-        assert await worker.handle_async([delivered(1, token=5)], handler)
-        await worker.close_async()
+        assert await worker.handle([delivered(1, token=5)], handler)
+        await worker.close()
     else:
         assert await asyncio.to_thread(worker.handle, [delivered(1, token=5)], handler)
         worker.close()
@@ -168,7 +169,7 @@ def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox):
         )
         handled = thread.submit(inbox(bank.url()).handle, [message], lambda db: adapters.on_cursor(db, ADD + "1"))
         wait_for("the worker's lock wait", lambda: bank.ask(waiting)[0][1] != "0")
-        assert drive(stack, other, steps.claim("mysql", [("bank-b", message.id, "transfers", 1, 1)], 0)) == 1
+        assert drive(stack, other, InboxClaim("bank-b").insert("mysql", [(message.id, message)])) == 1
         other.rollback()
         assert handled.result(DEADLINE_S)
     assert bank.balance() == 1001

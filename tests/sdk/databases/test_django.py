@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import functools
 import io
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -19,7 +20,7 @@ from django.test.utils import override_settings
 
 from tallymq import ConfigurationError, Decline, DeliveryPath, Message, Retry, StaleAttempt, Step, Tally
 from tallymq._consume.handlers import Worker
-from tallymq._inbox import upkeep
+from tallymq._pruning import upkeep
 from tallymq.databases.schema import table_names
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.adapters import delivered
@@ -41,7 +42,8 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> None:
     if settings.configured:
         return
     # Django uses MySQLdb for MariaDB, and PyMySQL can stand in for it.
-    pymysql.install_as_MySQLdb()
+    if "MySQLdb" not in sys.modules:
+        pymysql.install_as_MySQLdb()
     path = tmp_path_factory.mktemp("project") / "bank.db"
     databases = {
         "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": path, "OPTIONS": {"timeout": 30}},

@@ -17,11 +17,10 @@ from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Message, Tally
 from tallymq._consume.handlers import ConsumerSpec, Worker
-from tallymq._db import steps
 from tallymq._db.adapter import drive
 from tallymq._db.drivers.sqlite import SqliteAdapter
 from tallymq._db.sources import source_of
-from tallymq._inbox.inbox import RolledBack
+from tallymq._inbox.claim import InboxClaim, RolledBack
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.adapters import Bank, Kit, delivered
@@ -182,11 +181,14 @@ async def test_another_consumers_claim_does_not_stand_for_one_that_was_rolled_ba
     message = delivered(100, token=0)
 
     def handler(_message: Message, db: sqlite3.Connection) -> None:
-        db.rollback()
+        db.set_authorizer(None)  # Leave the detection to the inbox row.
+        db.execute("ROLLBACK")
         # Simulate a lease that was lost meanwhile.
         with contextlib.closing(sqlite.connect()) as other, other:
-            row = ("bank-b", message.id, message.topic, message.queue, message.offset)
-            drive(SqliteAdapter(), other, steps.claim("sqlite", [row], steps.now_ms() + 1_000))
+            claim = InboxClaim("bank-b")
+            claim.time_ms += 1_000
+            drive(SqliteAdapter(), other, claim.insert("sqlite", [(message.id, message)]))
+        db.execute("BEGIN")
 
     worker = Worker(
         ConsumerSpec("transfers", "bank-b", handler, None, 1, None, 30_000, True, source_of(sqlite.url())), 0
@@ -262,5 +264,5 @@ def test_django_acknowledges_nothing_that_was_rolled_back_or_not_committed(postg
     command = [sys.executable, "-c", DJANGO, str(postgres.port)]
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[3])}
     ran = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False, env=environment)
-    assert ran.stdout.split() == ["True", "RolledBack", "RolledBack", "ConfigurationError"], ran.stderr
-    assert (bank.balance(), bank.ask("SELECT count(*) FROM tallymq_inbox")) == (1_001, [(1,)])
+    assert ran.stdout.split() == ["True", "RolledBack", "True", "ConfigurationError"], ran.stderr
+    assert (bank.balance(), bank.ask("SELECT count(*) FROM tallymq_inbox")) == (1_001, [(2,)])

@@ -9,6 +9,7 @@ import sqlalchemy
 from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import ConfigurationError, Tally
+from tallymq._db.control import controls_in
 from tallymq._db.savepoints import Savepoints
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, DUPLICATE, done, entered
@@ -35,9 +36,27 @@ from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401
 def test_statements_move_the_end_of_the_list(script, kept):
     messages = []
     savepoints = Savepoints.over(messages)
+    dialect = "mysql" if "MySQL" in str(script) else "postgresql"
     for step in script:
-        messages.append(step) if isinstance(step, int) else savepoints.executed(step)
+        messages.append(step) if isinstance(step, int) else savepoints.executed(controls_in(dialect, step))
     assert messages == kept
+
+
+@pytest.mark.parametrize(
+    ("dialect", "sql", "kinds"),
+    [
+        ("postgresql", "SELECT CASE WHEN true THEN 'C:\\' END; end", ["COMMIT"]),
+        ("postgresql", "BEGIN; DO $$BEGIN NULL; END$$; ABORT", ["ROLLBACK"]),
+        ("postgresql", "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END; TRUNCATE t", []),
+        ("postgresql", "ROLLBACK /* only */ TO a", ["ROLLBACK_TO"]),
+        ("sqlite", "CREATE TRIGGER a AFTER INSERT ON t BEGIN SELECT 1; END; COMMIT", ["COMMIT"]),
+        ("mysql", "# tidy up\nTRUNCATE t; start transaction", ["IMPLICIT_COMMIT", "BEGIN"]),
+        ("mysql", "CREATE OR REPLACE TEMPORARY TABLE t (a int); DROP TEMPORARY TABLE t; SET autocommit = 0", []),
+        ("mysql", b"SET @@session.autocommit=1; CALL f('\xff')", ["IMPLICIT_COMMIT", "PROCEDURE"]),
+    ],
+)
+def test_statements_that_end_a_transaction_are_told_from_others(dialect, sql, kinds):
+    assert [each.kind.name for each in controls_in(dialect, sql)] == kinds
 
 
 async def nest(kit, connection, publish, savepoint):  # noqa: F811 - a fixture
@@ -176,6 +195,10 @@ def test_an_outer_savepoint_withdraws_what_a_joined_session_has_committed(postgr
                     with sessions(bind=db) as session, session.begin():
                         tally.publish(session, "transfers", body)
                     adapters.raise_if(KeyError() if body == "withdrawn" else None)
+            db.exec_driver_sql("SAVEPOINT by_hand")
+            with Session(db) as session, tally.transaction(session) as tx:
+                tx.publish("transfers", "of a block")
+            db.exec_driver_sql("ROLLBACK TO by_hand")
         place.advance(6.1)
         place.wait_until_idle(WAIT_S)
         assert [message.text() for message in place.messages("transfers")] == ["kept"]

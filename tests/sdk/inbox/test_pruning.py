@@ -14,9 +14,9 @@ import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Tally
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._inbox import upkeep
 from tallymq._inbox.horizon import REASON
 from tallymq._inbox.sql import pruning
+from tallymq._pruning import upkeep
 from tallymq.databases import schema
 from tallymq.proto.headers import RELAYED_HEADER, content_hash
 from tallymq.proto.messaging_pb2 import Record

@@ -1,6 +1,7 @@
 """Features specific to the in-memory broker: a movable clock, limits, names and waiting until idle."""
 
 import asyncio
+import contextlib
 import os
 import threading
 import time
@@ -17,12 +18,14 @@ from tallymq import (
     Message,
     Retry,
     Tally,
+    TallyError,
     Unavailable,
     UnknownTopic,
 )
 from tallymq._consume.credit import Credit
 from tallymq.memory import Broker, MemoryFull, broker, broker_of
 from tallymq.memory.channel import MemoryChannels
+from tests.sdk.adapters import done, entered
 from tests.sdk.conftest import Bank
 from tests.support.waiting import until
 
@@ -74,18 +77,21 @@ def test_the_broker_is_not_idle_while_a_consumer_with_work_starts(
 
 
 @pytest.mark.usefixtures("without_collector")
-def test_half_messages_that_reference_cycles_hold_are_decided_by_the_brokers_clock(place: Broker) -> None:
-    with Tally(place.url, group="shop") as tally:
+@pytest.mark.parametrize("kind", [Tally, AsyncTally])
+async def test_a_half_message_that_is_dropped_after_a_failed_commit_is_checked(place: Broker, kind: type) -> None:
+    async def send() -> None:
+        half = await done(tally.prepare("transfers", "dropped"))
+        with place.unreachable(), contextlib.suppress(TallyError):
+            await done(half.commit(timeout_s=0.1))
+
+    async with entered(kind(place.url, group="shop")) as tally:
         tally.check("transfers")(lambda _half: Decision.COMMIT)
-        tally.start()
-        for text in ("first", "second"):
-            cycle: list[object] = [tally.prepare("transfers", text)]
-            cycle.append(cycle)
-            del cycle
-            for _ in range(3):
-                place.advance(30)
-                place.wait_until_idle(WAIT_S)
-            assert place.in_doubt() == []
+        await done(tally.start())
+        await send()
+        await place.until_idle(WAIT_S)
+        place.advance(30)
+        await place.until_idle(WAIT_S)
+        assert [(each.state, each.decided_by) for each in place.transactions()] == [("committed", "check")]
 
 
 def test_a_new_producer_gets_only_unanswered_checks(place: Broker, lilei: Path) -> None:

@@ -49,16 +49,6 @@ def test_a_held_half_message_is_not_decided_by_checks_and_a_dropped_one_is_rolle
     assert [message.text() for message in received(cluster, topic, 1)] == ["held"]
 
 
-@pytest.mark.usefixtures("without_collector")
-def test_a_half_message_that_only_a_reference_cycle_holds_is_decided(cluster: Cluster, topic: str) -> None:
-    with Tally(cluster.url, group="cycle") as tally:
-        tally.check(topic)(lambda _half: Decision.COMMIT)
-        cycle: list[object] = [tally.prepare(topic, "dropped")]
-        cycle.append(cycle)
-        del cycle
-        assert wait_decided(cluster, topic).decided_by == "check"
-
-
 def test_a_check_function_that_is_registered_after_the_first_call_decides(
     cluster: Cluster, topic: str, lilei: Path
 ) -> None:

@@ -53,8 +53,8 @@ class Upkeep:
         await end_tasks(self._tasks.values())
 
     async def _keep_pruning(self, source: Source, group: str, topic: str) -> None:
-        from tallymq._inbox.access import opened
-        from tallymq._inbox.pruning import BUSY, Pruner, Skipped
+        from tallymq._pruning.access import opened
+        from tallymq._pruning.pruning import BUSY, Pruner, Skipped
 
         keep_ms = self._engine.settings.inbox_keep_ms
         every_ms = min(max(keep_ms // PASSES_PER_KEEP, PASS_MS_MIN), PASS_MS_MAX)
@@ -79,7 +79,7 @@ class Upkeep:
             return not is_pruned and (yield from pruning.is_large(dialect, LARGE_ROWS))
 
         await asyncio.sleep(FIRST_LOOK_S)
-        from tallymq._inbox.access import opened
+        from tallymq._pruning.access import opened
 
         while not self._has_warned:
             try:
@@ -99,7 +99,7 @@ class Upkeep:
 
 
 async def _probe(source: Source) -> None:
-    from tallymq._inbox.access import opened
+    from tallymq._pruning.access import opened
 
     try:
         async with opened(source) as database:

@@ -13,8 +13,8 @@ import time
 from functools import partial
 from typing import NamedTuple
 
-from tallymq._inbox.access import END, Call, Database
 from tallymq._inbox.sql import pruning
+from tallymq._pruning.access import END, Call, Database
 from tallymq.databases.schema import IDS_MAX
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb

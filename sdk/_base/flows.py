@@ -1,0 +1,54 @@
+"""Flows: logic that is written once, as a generator, and runs in blocking and in async code.
+
+A flow makes a call and yields what it returned. The async runner awaits that, and gives the flow the result or the
+exception. In blocking code the call has already finished, and the flow gets its value back. A flow may also yield a
+`Request`, which the runner passes to `serve`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Generator
+from typing import Any, TypeVar, cast
+
+Result = TypeVar("Result")
+Flow = Generator[object, Any, Result]
+Serve = Callable[[Any], object]
+
+
+class Request:
+    """A call that the flow cannot make itself, because only its runner knows how to get there."""
+
+    __slots__ = ()
+
+
+def run(flow: Flow[Result], serve: Serve | None = None) -> Result:
+    """Run a flow whose calls block."""
+    try:
+        pending = next(flow)
+        while True:
+            try:
+                result = serve(pending) if serve and isinstance(pending, Request) else pending
+            except BaseException as error:  # noqa: BLE001 - the flow handles it
+                pending = flow.throw(error)
+            else:
+                pending = flow.send(result)
+    except StopIteration as stop:
+        return cast("Result", stop.value)
+
+
+async def run_async(flow: Flow[Result], serve: Serve | None = None) -> Result:
+    """Run a flow whose calls may return awaitables."""
+    try:
+        pending = next(flow)
+        while True:
+            try:
+                result = serve(pending) if serve and isinstance(pending, Request) else pending
+                if inspect.isawaitable(result):
+                    result = await result
+            except BaseException as error:  # noqa: BLE001 - the flow handles it
+                pending = flow.throw(error)
+            else:
+                pending = flow.send(result)
+    except StopIteration as stop:
+        return cast("Result", stop.value)

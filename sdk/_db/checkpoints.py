@@ -1,0 +1,66 @@
+"""Checkpoints: the savepoints that stand for the application's commits inside one of the client's transactions."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Callable
+
+from tallymq._base.flows import Flow
+from tallymq._db.steps import Statement
+
+PREFIX = "tallymq_commit_"
+
+_numbers = itertools.count(1)
+
+
+class Checkpoints:
+    """Keeps the latest checkpoint of a transaction. An ORM's adapter extends it, to keep the ORM's state in step."""
+
+    def __init__(self, dialect: str, execute: Callable[[Statement], object]) -> None:
+        self._dialect = dialect
+        self._execute = execute
+        self.name = ""
+        """Empty if there is none. No name is used twice, so going back to a checkpoint that is gone fails."""
+        self.is_innermost = False
+        """Whether it can be released without releasing a savepoint of the application."""
+
+    @property
+    def is_set(self) -> bool:
+        """Whether there is a checkpoint to go back to."""
+        return bool(self.name)
+
+    def next_statement(self) -> str:
+        """Return the statement that sets a new checkpoint. The caller runs it."""
+        self.name, self.is_innermost = f"{PREFIX}{next(_numbers)}", True
+        return f"SAVEPOINT {self.name}"
+
+    def set(self) -> Flow[None]:
+        """Move the checkpoint here."""
+        yield from self.release()
+        yield self._execute(Statement(self.next_statement()))
+
+    def release(self) -> Flow[None]:
+        """Give the checkpoint up. PostgreSQL holds a lock for each savepoint that stays open."""
+        if self.name and self.is_innermost:
+            yield self._execute(Statement(f"RELEASE SAVEPOINT {self.name}"))
+        self.forget()
+
+    def forget(self) -> None:
+        """Leave the checkpoint where it is, and never go back to it."""
+        self.name = ""
+
+    def restore(self) -> Flow[None]:
+        """Undo what was done since the checkpoint."""
+        yield self._execute(Statement(f"ROLLBACK TO SAVEPOINT {self.name}"))
+        self.is_innermost = True
+
+    def restart(self) -> Flow[None]:
+        """Without a checkpoint: roll the whole transaction back, and begin another."""
+        if self._dialect != "sqlite":
+            yield self._execute(Statement("ROLLBACK AND CHAIN"))
+            return
+        # SQLite may have rolled back by itself. After any other error, BEGIN fails too.
+        with contextlib.suppress(Exception):
+            yield self._execute(Statement("ROLLBACK"))
+        yield self._execute(Statement("BEGIN IMMEDIATE"))

@@ -1,0 +1,239 @@
+"""Follows the transactions of SQLAlchemy's connections and sessions: their savepoints, errors and early ends.
+
+A connection's savepoints are seen as statements. A session's are followed as objects too, because the session sends
+SAVEPOINT only with the block's first statement, which may come after a message or never. That holds also for a session
+that is bound to a followed connection.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import weakref
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from sqlalchemy import event
+from sqlalchemy.engine import Connection, RootTransaction
+from sqlalchemy.engine.default import DefaultExecutionContext
+from sqlalchemy.orm import Session, SessionTransaction
+
+from tallymq._db import patches
+from tallymq._db.control import Control, Kind, controls_in, early_end, refuse_endings
+from tallymq._db.guard import Guard
+from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.undone import has_undone
+from tallymq.databases.schema import known_dialect
+from tallymq.exceptions import ConfigurationError
+
+patches.require("sqlalchemy")
+
+_UNDOING = {"sqlite", "mysql", "mariadb"}
+"""The supported dialects in which an error can roll back the whole transaction."""
+_undone: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
+"""Transactions that the database rolled back with an error, but that SQLAlchemy still considers open."""
+_marked: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
+"""Transactions whose markers are written. The client does not inspect them again before COMMIT."""
+_changing: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
+"""Transactions that have changed data, on the connections passed to `note_changes`."""
+_guards: dict[Connection, Guard] = {}
+_of_stored: weakref.WeakSet[Savepoints] = weakref.WeakSet()
+"""Those whose messages are stored already, so that the transaction may end in any way."""
+_followed: weakref.WeakKeyDictionary[Connection | Session, list[Savepoints]] = weakref.WeakKeyDictionary()
+_released: weakref.WeakSet[SessionTransaction] = weakref.WeakSet()
+
+
+def follow(savepoints: Savepoints, *targets: Connection | Session) -> Stop:
+    """Report the savepoints of a connection, and of the session that uses it. Refuse to commit ahead of messages."""
+    unique = set(targets)
+    for target in unique:
+        if isinstance(target, Connection):
+            listen(target)
+        _followed.setdefault(target, []).append(savepoints)
+
+    def stop() -> None:
+        while unique:
+            _followed[unique.pop()].remove(savepoints)
+
+    return stop
+
+
+def on_rollback_of_open_savepoint(connection: Connection, action: Callable[[], None]) -> None:
+    """Call `action` once if a savepoint that is open now is rolled back before the connection's transaction ends."""
+    waiting = [action]
+
+    def withdraw(kept: int) -> None:
+        if len(waiting) > kept:
+            try:
+                waiting.pop()()
+            except BaseException:
+                # The transaction must not commit, even if the error is caught.
+                connection.invalidate()
+                raise
+
+    _of_stored.add(savepoints := Savepoints(waiting.__len__, withdraw))
+    stop = follow(savepoints, connection)
+    for end in ("commit", "rollback"):
+        event.listen(connection, end, lambda _connection: stop(), once=True)
+
+
+def report_to(guard: Guard, connection: Connection) -> Stop:
+    """Have a guard check the statements of a followed connection. An outer guard keeps that job."""
+    if connection in _guards:
+        return lambda: None
+    _guards[connection] = guard
+    return lambda: _guards.pop(connection)
+
+
+def listen(connection: Connection) -> None:
+    """Add the listeners to a connection, once."""
+    if connection not in _followed:
+        _followed[connection] = []
+        event.listen(connection, "before_cursor_execute", _check, retval=True)
+        event.listen(connection, "after_cursor_execute", _executed)
+        event.listen(connection, "commit", _before_commit)
+
+
+def _controls(connection: Connection, statement: object) -> list[Control]:
+    return controls_in(known_dialect(connection.dialect.name), statement)
+
+
+def _has_waiting(connection: Connection) -> bool:
+    return any(each.count() and each not in _of_stored for each in _followed[connection])
+
+
+def _check(connection: Connection, cursor: Any, statement: str, parameters: object, *_: object) -> tuple[str, object]:
+    driver: Any = connection.connection.driver_connection
+    # SQLite's driver sends BEGIN only before the first change.
+    is_unbegun = connection.dialect.name == "sqlite" and not driver.in_transaction
+    if is_unbegun and [each.kind for each in _controls(connection, statement)] == [Kind.BEGIN]:
+        return statement, parameters
+    if guard := _guards.get(connection):
+        statement, controls = guard.check(statement)
+    elif (controls := _controls(connection, statement)) and _has_waiting(connection):
+        refuse_endings(controls)
+    if is_unbegun and controls and controls[0].kind in {Kind.SAVEPOINT, Kind.ROLLBACK}:
+        # Outside of a transaction, releasing the savepoint would commit.
+        cursor.execute("BEGIN")
+    return statement, parameters
+
+
+def _executed(connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
+    for savepoints in _followed[connection]:
+        savepoints.executed(_controls(connection, statement))
+
+
+def _before_commit(connection: Connection) -> None:
+    with rolled_back(connection):
+        if guard := _guards.get(connection):
+            guard.is_broken = True
+            raise early_end("commit() of SQLAlchemy's transaction object")
+        if _has_waiting(connection):
+            raise too_late()
+
+
+def too_late() -> ConfigurationError:
+    """Return the error for a commit that would leave messages of a bound session behind."""
+    return ConfigurationError(
+        "A hook published too late for this commit, or the session's connection was committed directly.",
+        hint="Publish before commit(), and commit the session itself.",
+    )
+
+
+def _note_undone(context: DefaultExecutionContext, error: BaseException) -> None:
+    """Record an implicit rollback on any connection, since a session may join it after the error."""
+    connection = context.root_connection
+    if connection.invalidated:
+        return
+    for savepoints in _followed.get(connection, ()):
+        savepoints.failed(_controls(connection, getattr(context, "statement", None)))
+    if guard := _guards.get(connection):
+        guard.note_error(error)
+    transaction = connection.get_transaction()
+    if connection.dialect.name == "postgresql" and transaction in _marked:
+        event.listen(connection, "commit", _require_alive)
+    if connection.dialect.name not in _UNDOING or transaction is None:
+        return
+    driver: Any = connection.connection
+    dialect = known_dialect(connection.dialect.name)
+    if has_undone(dialect, error, lambda: driver.driver_connection.in_transaction, driver):
+        _undone.add(transaction)
+
+
+patches.patch_sqlalchemy_errors(DefaultExecutionContext, _note_undone)
+
+
+def _require_alive(connection: Connection) -> None:
+    """Before COMMIT, raise if the transaction is aborted. PostgreSQL would otherwise roll it back silently."""
+    with rolled_back(connection):
+        connection.exec_driver_sql("SELECT 1")
+
+
+@contextlib.contextmanager
+def rolled_back(connection: Connection) -> Iterator[None]:
+    """Roll back if a pre-commit check raises. SQLAlchemy does not, and the pool's next user would commit the work."""
+    try:
+        yield
+    except BaseException:
+        if not connection.invalidated:
+            connection.dialect.do_rollback(connection.connection)
+        raise
+
+
+def note_markers(connection: Connection) -> None:
+    """Record that the open transaction's markers are written."""
+    transaction = connection.get_transaction()
+    if transaction is not None:
+        _marked.add(transaction)
+
+
+def note_changes(connection: Connection) -> None:
+    """Start tracking whether the connection's transactions change data."""
+    event.listen(connection, "after_cursor_execute", _note_change)
+
+
+def _note_change(
+    connection: Connection, _cursor: object, statement: str, _parameters: object, _context: object, _many: bool
+) -> None:
+    transaction = connection.get_transaction()
+    if transaction is not None and statement.lstrip()[:6].upper() in {"INSERT", "UPDATE", "DELETE"}:
+        _changing.add(transaction)
+
+
+def has_changes(transaction: RootTransaction | None) -> bool:
+    """Return whether a tracked transaction has changed data."""
+    return transaction in _changing
+
+
+def is_undone(connection: Connection) -> bool:
+    """Return whether the database has rolled back the open transaction, with an error."""
+    return connection.get_transaction() in _undone
+
+
+def _followers(session: Session, transaction: SessionTransaction) -> set[Savepoints]:
+    """Return those for whom this transaction of a session is a savepoint."""
+    of_connection = _followed.get(session.bind, ()) if isinstance(session.bind, Connection) else ()
+    if transaction.nested:
+        return {*_followed.get(session, ()), *of_connection}
+    if transaction.parent is None and session.join_transaction_mode == "create_savepoint":
+        return {*of_connection} - {*_followed.get(session, ())}
+    return set()
+
+
+@event.listens_for(Session, "after_transaction_create")
+def _began(session: Session, transaction: SessionTransaction) -> None:
+    for savepoints in _followers(session, transaction):
+        savepoints.began(transaction)
+
+
+# First, because a listener that raises hides the event from those after it.
+@event.listens_for(Session, "after_commit", insert=True)
+def _committed(session: Session) -> None:
+    if (innermost := session.get_nested_transaction() or session.get_transaction()) is not None:
+        _released.add(innermost)
+
+
+@event.listens_for(Session, "after_transaction_end", insert=True)
+def _ended(session: Session, transaction: SessionTransaction) -> None:
+    """Whatever was not released is rolled back: close() does that without any rollback event."""
+    for savepoints in _followers(session, transaction):
+        savepoints.ended(transaction, is_rolled_back=transaction not in _released)

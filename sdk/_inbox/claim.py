@@ -1,0 +1,97 @@
+"""The inbox rows that one transaction inserts before it calls a handler or a task."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from typing import Protocol
+
+from tallymq._base.flows import Flow
+from tallymq._db import errors
+from tallymq._db.adapter import Adapter, execute
+from tallymq._db.guard import Guard
+from tallymq._db.steps import Plain, Rows, Statement, now_ms, text
+from tallymq.databases import schema
+
+_IN_FAILED_TRANSACTION = "25P02"
+_OF_CLAIM = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
+
+
+class RolledBack(Exception):
+    """The handler returned, but its transaction was rolled back. The attempt fails."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(
+            f"The handler returned, but {what}. Let the database's errors out of the handler, or put what may fail "
+            "into a savepoint."
+        )
+
+
+class Stored(Protocol):
+    """Where a message is."""
+
+    @property
+    def topic(self) -> str: ...
+    @property
+    def queue(self) -> int: ...
+    @property
+    def offset(self) -> int: ...
+
+
+class InboxClaim:
+    """Its rows carry its time, which tells them from those of another consumer's later claim."""
+
+    def __init__(self, group: str) -> None:
+        self._group = group
+        self.time_ms = now_ms()
+
+    def insert(self, dialect: str, named: Sequence[tuple[str, Stored]]) -> Generator[Statement, Rows, int]:
+        """Insert a row under each of these distinct ids. Return how many were new."""
+        # Sorted, so that concurrent claims of overlapping messages cannot deadlock.
+        rows = sorted((self._group, name, each.topic, each.queue, each.offset, self.time_ms) for name, each in named)
+        claimed = 0
+        for start in range(0, len(rows), schema.IDS_MAX // 6):
+            sql, parameters = schema.insert_inbox(dialect, rows[start : start + schema.IDS_MAX // 6])
+            if dialect == "postgresql":
+                sql += " RETURNING set_config('tallymq.claim', CAST(created_ms AS text), true)"
+            claimed += (yield Statement(sql, parameters)).count
+        return claimed
+
+    def delete(self, names: Sequence[str]) -> Plain:
+        """Take some of the rows back."""
+        for name in names:
+            yield Statement(f"DELETE {_OF_CLAIM}", [self._group, name, self.time_ms])
+
+    def has_row(self, name: str) -> Generator[Statement, Rows, bool]:
+        """Return whether the inbox has this row."""
+        return bool((yield Statement(f"SELECT message_id {_OF_CLAIM}", [self._group, name, self.time_ms])).rows)
+
+    def confirm(self, adapter: Adapter, connection: object, name: str, guard: Guard | None) -> Flow[None]:
+        """After the handler, raise RolledBack unless a COMMIT will keep this row and the handler's work.
+
+        COMMIT does not report that, so the message would be acknowledged without its effect.
+        """
+        if guard is not None and guard.swallowed is not None:
+            raise RolledBack("it had rolled back after a deadlock or a timeout") from guard.swallowed
+        try:
+            is_lost = guard is not None and (guard.is_broken or guard.is_rolled_back)
+            if is_lost or not (yield from execute(adapter, connection, self._is_held(adapter.dialect, name))):
+                raise RolledBack("its transaction was rolled back, by a statement or with an error that it caught")
+        except Exception as error:
+            if _IN_FAILED_TRANSACTION in errors.codes(error):
+                raise RolledBack("its transaction can only roll back, after an error that it caught") from error
+            raise
+        if guard is not None:
+            yield from guard.settle()
+
+    def _is_held(self, dialect: str, name: str) -> Generator[Statement, Rows, bool]:
+        if dialect == "postgresql":
+            # At SERIALIZABLE, a read of the table would conflict with the claims of other workers.
+            found = yield Statement("SELECT current_setting('tallymq.claim', true)")
+            if text(found.rows[0][0]) == str(self.time_ms):
+                return True
+        return (yield from self.has_row(name))
+
+
+def probe_inbox() -> Plain:
+    """Query the inbox table, so that the driver raises if it is missing."""
+    yield from InboxClaim("").has_row("0" * 32)

@@ -1,0 +1,291 @@
+"""The flows that commit a database transaction together with its messages.
+
+A marker row is reliable because of this order: store the half messages, write the markers as the last statements,
+COMMIT, send the decisions. The check resolves a failure at any step. If the half messages cannot be stored and the
+client has a fallback, outbox rows are written instead of markers. A half message that was stored after all then has no
+marker, and its check rolls it back. In outbox mode the rows are all that is written.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+from collections.abc import Callable, Generator
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from tallymq._base import tracing
+from tallymq._base.flows import Flow
+from tallymq._base.records import Outgoing, numbered, with_header
+from tallymq._db import outbox, status, steps, undone
+from tallymq._db.adapter import Adapter, begin_block, execute
+from tallymq._db.guard import Guard, guard_of
+from tallymq._db.identity import identify
+from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.claims import Claim
+from tallymq._runtime.flows import OPEN, EngineCall, decide
+from tallymq._transactions.outbox import Deferred
+from tallymq.exceptions import ConfigurationError, SimulatedCrash, TallyError
+from tallymq.proto.headers import PG_XACT_HEADER
+from tallymq.types import DeliveryPath
+
+log = logging.getLogger("tallymq")
+
+Result = TypeVar("Result")
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Work:
+    """One database transaction and its messages."""
+
+    adapter: Adapter
+    connection: Any
+    timeout_s: float
+    by_status: bool
+    """Whether checks use pg_xact_status instead of a marker row."""
+    outbox_group: str
+    """The producer group if the messages go straight to the outbox; otherwise empty."""
+    drive: Callable[[Flow[None]], None]
+    """Runs a flow from a listener of an ORM."""
+    outgoing: list[Outgoing] = field(default_factory=list)
+    opened: dict[int, HalfHandle] = field(default_factory=dict)
+    delivery_path: DeliveryPath | None = None
+    guard: Guard | None = None
+    """None in a transaction that an ORM has begun, and will commit."""
+    claim: Claim | None = None
+    """For a single message whose rollback nothing reports. Checks leave it undecided while this is alive."""
+    xact_header: str = ""
+    """With `by_status`, what identifies the transaction."""
+    is_of_handler: bool = False
+    """True for a handler's transaction. The inbox begins it, and checks that it has not been rolled back."""
+    unawaited_starts: int = 0
+    """Calls of `AsyncSaga.start` that were not awaited. A commit would keep the work, but lose its saga."""
+
+    def add(self, message: Outgoing) -> None:
+        """Queue a message. Rolling back a savepoint that is open now withdraws it."""
+        assert self.guard is not None
+        self.guard.add(tracing.created(message))
+
+    @property
+    def handles(self) -> list[HalfHandle]:
+        """The stored half messages, in publishing order."""
+        return [self.opened[number] for number in sorted(self.opened)]
+
+    def execute(self, statements: Generator[steps.Statement, steps.Rows, Result]) -> Flow[Result]:
+        """Run statements in the transaction."""
+        return execute(self.adapter, self.connection, statements)
+
+
+def begin(work: Work) -> Flow[None]:
+    """Begin the transaction of a block, and guard it."""
+    if guard_of(work.connection) or (yield work.adapter.in_transaction(work.connection)):
+        raise ConfigurationError(
+            "The connection is in a transaction already.",
+            hint="Commit or roll back first: the block must contain the whole transaction.",
+        )
+    yield from begin_block(work.adapter, work.connection)
+    try:
+        work.guard = Guard(work.adapter, work.connection, work.outgoing)
+    except BaseException:
+        yield from _roll_back(work)
+        raise
+
+
+def end(work: Work, error: BaseException | None) -> Flow[None]:
+    """End a block, whose guard has stopped: commit, or roll back after an error."""
+    assert work.guard is not None
+    if error is not None:
+        yield from _roll_back(work)
+        if (explained := work.adapter.explain(error)) is not error:
+            raise explained
+        return
+    try:
+        yield from work.guard.settle()
+        if work.outgoing and work.adapter.needs_mark:
+            yield from work.execute(undone.need_mark())
+    except BaseException:
+        yield from _roll_back(work)
+        raise
+    yield from finish(work)
+
+
+class Savepoint:
+    """A savepoint on a driver that has no API for them."""
+
+    _numbers = itertools.count(1)
+
+    def __init__(self, work: Work) -> None:
+        assert work.guard is not None
+        self._guard = work.guard
+        self._name = f"tallymq_{next(self._numbers)}"
+
+    def begin(self) -> Flow[None]:
+        """Set the savepoint."""
+        yield self._send("SAVEPOINT")
+
+    def end(self, *, roll_back: bool) -> Flow[None]:
+        """Release the savepoint, or roll it back. If that fails, the transaction can no longer commit."""
+        try:
+            if roll_back:
+                yield self._send("ROLLBACK TO SAVEPOINT")
+            yield self._send("RELEASE SAVEPOINT")
+        except BaseException as error:
+            self._guard.is_broken = True
+            # The caller must see the error that caused the rollback, such as a deadlock that ended the transaction.
+            if not roll_back or not isinstance(error, Exception):
+                raise
+
+    def _send(self, verb: str) -> object:
+        self._guard.note_savepoint(self._name)
+        return self._guard.execute(steps.Statement(f"{verb} {self._name}"))
+
+
+def require_checkers_database(work: Work) -> Flow[None]:
+    """Raise ConfigurationError if a check would not find a handler's commit, and would roll its messages back."""
+    own = yield from work.execute(identify(work.adapter.dialect, work.by_status))
+    if own != (yield EngineCall(lambda runtime: runtime.identify_checker())):
+        raise ConfigurationError(
+            "The handler has published on its db, but its inbox is another database or schema than checker=. The "
+            "messages would be lost if the process died, so the transaction was rolled back.",
+            hint="Run this handler on a client whose checker= is the inbox's database, with a group= of its own.",
+        )
+
+
+def require_awaited(unawaited_starts: int) -> None:
+    """Raise ConfigurationError if a commit would keep the work of a saga that has not started."""
+    if unawaited_starts:
+        raise ConfigurationError("A saga's start() was not awaited, so the transaction cannot commit.")
+
+
+@tracing.flow("store")
+def store(work: Work) -> Flow[None]:
+    """Store the half messages and write their markers, or write the messages to the outbox.
+
+    On an error the half messages are rolled back. Rolling back the database is left to the caller.
+    """
+    try:
+        if (yield work.adapter.is_undone(work.connection)):
+            raise undone.undone()
+        if work.outbox_group:
+            yield OPEN
+            yield from _defer(work, work.outbox_group)
+            return
+        try:
+            yield from _prepare(work)
+        except Deferred as deferred:
+            yield from rolled_back(work)
+            work.opened.clear()
+            yield from _defer(work, deferred.group)
+            return
+        work.delivery_path = DeliveryPath.SERVICE
+        if not work.by_status:
+            yield from work.execute(steps.write_markers([handle.id for handle in work.handles]))
+    except SimulatedCrash:
+        # A crashed process would send no rollback.
+        yield from leave_to_check(work)
+        raise
+    except BaseException:
+        yield from rolled_back(work)
+        raise
+
+
+def _prepare(work: Work) -> Flow[None]:
+    if work.by_status:
+        status.need_postgresql(work.adapter.dialect)
+        work.xact_header = yield from work.execute(status.current())
+        work.outgoing = [with_header(each, PG_XACT_HEADER, work.xact_header) for each in work.outgoing]
+    if (claim := work.claim) is None:
+        yield EngineCall(lambda runtime: runtime.prepare_all(work.outgoing, work.timeout_s, work.opened))
+    else:
+        work.opened[0] = yield EngineCall(lambda runtime: runtime.prepare_now(work.outgoing[0], work.timeout_s, claim))
+
+
+def _defer(work: Work, group: str) -> Flow[None]:
+    yield from work.execute(outbox.defer(group, [numbered(each) for each in work.outgoing]))
+    work.delivery_path = DeliveryPath.OUTBOX
+
+
+def finish(work: Work) -> Flow[None]:
+    """Commit the application's database transaction together with its messages."""
+    try:
+        require_awaited(work.unawaited_starts)
+        if work.outgoing:
+            # Flush now, so that its errors occur while certainly nothing has committed.
+            yield work.adapter.flush(work.connection)
+            yield from store(work)
+    except BaseException:
+        yield from _roll_back(work)
+        raise
+    try:
+        yield work.adapter.commit(work.connection)
+    except BaseException as error:
+        try:
+            yield from _roll_back(work)
+        finally:
+            # Even if the rollback is cancelled: no check can decide a transaction that stays open in this process.
+            if work.outgoing:
+                yield from commit_failed(work, error)
+        raise
+    if work.outgoing:
+        yield from committed(work)
+
+
+def commit_failed(work: Work, error: BaseException) -> Flow[None]:
+    """Send the rollbacks, unless the database may have committed all the same."""
+    # A session can fail after the connection with the markers has committed, in another engine or a listener.
+    if hasattr(work.connection, "flush") or work.adapter.is_ambiguous(error):
+        log.warning("The database's commit failed in doubt (%s); the check will find out", type(error).__name__)
+        yield from leave_to_check(work)
+    else:
+        yield from rolled_back(work)
+
+
+def committed(work: Work) -> Flow[None]:
+    """Send the commits, unless the session only joined an outer transaction that is still open."""
+    if not work.adapter.is_joined(work.connection):
+        # Without half messages, the call only wakes the relay.
+        is_needed = None if work.opened else lambda runtime: not runtime.is_relay_woken
+        call = EngineCall(lambda runtime: runtime.committed(work.handles), is_notice=True, is_needed=is_needed)
+        yield from _report(work, call)
+        return
+    if work.by_status:
+        # A savepoint takes a marker back, but pg_xact_status knows only the whole transaction.
+        work.adapter.on_outer_rollback(work.connection, lambda: work.drive(withdraw(work)))
+    yield from leave_to_check(work)
+
+
+def withdraw(work: Work) -> Flow[None]:
+    """Roll the half messages back, and wait for that. Raises TallyError."""
+    for handle in work.handles:
+        yield from decide(handle, False, work.timeout_s)
+
+
+def rolled_back(work: Work) -> Flow[None]:
+    """Send the rollbacks: the database certainly did not commit."""
+    yield from _report(work, EngineCall(lambda runtime: runtime.rolled_back(work.handles)))
+
+
+def leave_to_check(work: Work) -> Flow[None]:
+    """Leave the transaction to the check: the database outcome is unknown here."""
+    yield from _report(work, EngineCall(lambda runtime: runtime.leave_to_check(work.handles)))
+
+
+def _report(work: Work, call: EngineCall) -> Flow[None]:
+    """Tell the engine how a database transaction ended.
+
+    A TallyError is logged, not raised. Raising would suggest that nothing happened although the database may have
+    committed, or would hide the original error.
+    """
+    work.claim = None
+    try:
+        yield call
+    except TallyError as error:
+        if work.opened:
+            log.warning("The outcome of a database transaction could not be sent; the check will find out: %s", error)
+
+
+def _roll_back(work: Work) -> Flow[None]:
+    try:
+        yield work.adapter.rollback(work.connection)
+    except Exception as error:  # noqa: BLE001 - the caller must see the original error
+        log.info("The database's rollback failed too: %s: %s", type(error).__name__, error)

@@ -1,0 +1,168 @@
+"""Generated application programs, on every driver and in both modes.
+
+A program inserts a plain row beside each publish. Whatever else it does, the messages must equal the surviving rows.
+"""
+
+import asyncio
+import contextlib
+import functools
+import itertools
+import random
+
+import pytest
+from django.conf import settings
+from django.db import connections, transaction
+from django.test.utils import override_settings
+
+from tallymq import Retry
+from tallymq.memory import SimulatedCrash
+from tests.sdk.adapters import ADD, DUPLICATE, Kit, done, entered
+from tests.sdk.databases.test_adapters import WAIT_S, Running
+from tests.sdk.databases.test_django import mariadb, postgres, project, world  # noqa: F401 - fixtures
+from tests.sdk.databases.test_slips import kit  # noqa: F401 - a fixture
+
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")]
+
+STEPS = {"publish": 16, "write": 2, "commit": 3, "rollback": 2, "COMMIT": 1, "ROLLBACK": 1, "BEGIN": 0.5}
+STEPS |= {"script": 0.5, "ddl": 0.5, "error": 1, "fatal": 0.5, "raise": 1}
+BLOCKS = {"savepoint": 4, "by hand": 4, "with": 2, "try": 2, "try and roll back": 2}
+SIZES = [pytest.param(range(16), id="few"), pytest.param(range(16, 250), id="many", marks=pytest.mark.soak)]
+
+
+def generate(rng, depth=0):
+    """Return a list of steps, each a name and the steps inside it."""
+    weights = STEPS | BLOCKS if depth < 3 else STEPS
+    names = rng.choices(list(weights), list(weights.values()), k=rng.randint(1, 6 - depth))
+    ending = [("raise", [])] if depth and rng.random() < 0.4 else []
+    return [(name, generate(rng, depth + 1) if name in BLOCKS else []) for name in names] + ending
+
+
+class Program:
+    """One run of the program of a seed. Its rows and messages are named after the seed."""
+
+    runs = itertools.count()
+
+    def __init__(self, seed, kit, db, publish, savepoint, *, owns_transaction=False):  # noqa: F811 - a fixture
+        self.seed, self.kit, self.db, self.publish, self.savepoint = seed, kit, db, publish, savepoint
+        self.owns_transaction = owns_transaction
+
+    async def sql(self, text):
+        await done(self.kit.run(self.db, text))
+
+    async def run(self, steps=None):
+        for name, inside in generate(random.Random(self.seed)) if steps is None else steps:
+            await (self.block(name, inside) if name in BLOCKS else self.step(name))
+
+    async def step(self, name):
+        if name == "publish":
+            row = f"{self.seed}-{next(self.runs)}"
+            await self.sql(f"INSERT INTO account VALUES ('{row}', 0)")
+            self.publish("out", row)
+        elif name == "raise":
+            raise KeyError
+        elif name in {"commit", "rollback"} and hasattr(self.db, name):
+            await done(getattr(self.db, name)())
+        else:
+            if self.owns_transaction:
+                # Until it has a message, such a transaction is none of the client's business.
+                await self.step("publish")
+            fatal = DUPLICATE.replace("INSERT", "INSERT OR ROLLBACK")
+            texts = {"write": ADD + "1 WHERE id = 'it'", "error": DUPLICATE, "fatal": fatal}
+            texts |= {"script": "SELECT 1; COMMIT", "ddl": "DROP TABLE IF EXISTS absent"}
+            await self.sql(texts.get(name, name))
+
+    async def block(self, name, inside):
+        if name == "by hand":
+            await self.sql("SAVEPOINT mine")
+        try:
+            async with entered(self.manager(name)):
+                await self.run(inside)
+        except Exception:  # noqa: BLE001 - as careless programs do
+            if name == "by hand":
+                await self.sql("ROLLBACK TO SAVEPOINT mine")
+            elif name == "try and roll back":
+                await self.step("rollback")
+        else:
+            if name == "by hand":
+                await self.sql("RELEASE SAVEPOINT mine")
+
+    def manager(self, name):
+        if name == "savepoint":
+            return self.savepoint()
+        is_manager = hasattr(type(self.db), "__aenter__" if self.kit.is_async else "__enter__")
+        return self.db if name == "with" and is_manager else contextlib.nullcontext()
+
+
+def maybe_crash(place, seed, mode):
+    if mode == "half" and seed % 8 == 7:
+        place.crash_after("prepared" if seed % 16 == 7 else "database_commit")
+
+
+def check_books(place, ask):
+    place.wait_until_idle(WAIT_S)
+    place.advance(60)
+    place.wait_until_idle(WAIT_S)
+    rows = sorted(row[0] for row in ask("SELECT id FROM account WHERE id <> 'it'"))
+    sent = sorted(message.text() for message in place.messages("out"))
+    seeds = sorted({int(each.partition("-")[0]) for each in set(rows) ^ set(sent)})
+    assert sent == rows, [(seed, generate(random.Random(seed))) for seed in seeds[:3]]
+    assert len(rows) > 3
+
+
+@pytest.mark.parametrize("seeds", SIZES)
+@pytest.mark.parametrize("mode", ["half", "outbox"])
+async def test_senders(kit, place, mode, seeds):  # noqa: F811 - a fixture
+    async with Running(kit.client(place.url, group="bank", checker=kit.where, mode=mode), kit) as tally:
+        for seed in seeds:
+            maybe_crash(place, seed, mode)
+            with contextlib.suppress(Exception, SimulatedCrash):
+                async with kit.open() as db, entered(tally.transaction(db)) as tx:
+                    await Program(seed, kit, db, tx.publish, tx.savepoint).run()
+            if kit.sessions is not None:
+                with contextlib.suppress(Exception, SimulatedCrash):
+                    async with entered(kit.sessions()) as db:
+                        publish = functools.partial(tally.publish, db)
+                        await Program(seed + 1_000, kit, db, publish, db.begin_nested, owns_transaction=True).run()
+                        await done(db.commit())
+        await asyncio.to_thread(check_books, place, kit.bank.ask)
+
+
+@pytest.mark.parametrize("seeds", SIZES)
+@pytest.mark.parametrize(("mode", "group_commit"), [("half", 0), ("outbox", 3)])
+async def test_handlers(kit, place, mode, group_commit, seeds):  # noqa: F811 - a fixture
+    tally = kit.client(place.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where, mode=mode)
+
+    async def handle(message, db):
+        publish = functools.partial(tally.publish, db)
+        await Program(message.json(), kit, db, publish, lambda: tally.transaction(db)).run()
+
+    tally.consumer("in", group="bank", concurrency=1, retry=Retry(1), group_commit=group_commit)(kit.as_handler(handle))
+    for seed in seeds:
+        await done(tally.publish("in", seed))
+    async with Running(tally, kit):
+        await asyncio.to_thread(check_books, place, kit.bank.ask)
+    failed = {each.message.json() for each in place.dead_letters("in", "bank")}
+    assert failed.isdisjoint(int(message.text().partition("-")[0]) for message in place.messages("out"))
+    assert kit.bank.ask("SELECT count(*) FROM tallymq_inbox") == [(len(seeds) - len(failed),)]
+
+
+@pytest.mark.parametrize("seeds", SIZES)
+@pytest.mark.parametrize("mode", ["half", "outbox"])
+def test_django(world, mode, seeds):  # noqa: F811 - a fixture
+    from tallymq.django import atomic, publish
+
+    of_django = Kit(None, None, None, lambda _db, sql: world.ask(sql))
+
+    async def run(seed, db):
+        await Program(seed, of_django, db, publish, lambda: transaction.atomic(world.alias)).run()
+
+    with override_settings(TALLYMQ={**settings.TALLYMQ, "MODE": mode}):
+        blocking = of_django.as_handler(run)
+        world.tally.consumer("in", group="bank", concurrency=1, retry=Retry(1))(lambda m, db: blocking(m.json(), db))
+        for seed in seeds:
+            world.tally.publish("in", seed + 2_000)
+            for offset, block in ((0, atomic()), (1_000, transaction.atomic(world.alias))):
+                with contextlib.suppress(Exception), block:
+                    blocking(seed + offset, connections[world.alias])
+        world.tally.start()
+        check_books(world.place, world.ask)

@@ -1,0 +1,313 @@
+"""Code that commits, rolls back or closes by itself, in blocks and in handlers, on every driver."""
+
+import contextlib
+import functools
+import weakref
+
+import psycopg2.sql
+import pytest
+import sqlalchemy
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
+
+from tallymq import ConfigurationError, Decline, Retry, Step, Tally
+from tallymq._db import patches
+from tests.sdk import adapters
+from tests.sdk.adapters import ADD, DUPLICATE, done, entered
+from tests.sdk.databases.test_adapters import NAMES, WAIT_S, Running, bank_of
+
+POSTGRES, MARIADB = pytest.mark.needs_postgres, pytest.mark.needs_mariadb
+MORE = {"sqlalchemy-session-psycopg2": "psycopg", "mysqlclient": "pymysql"}
+"""Further adapters, each with another one of its database."""
+ALL = [
+    *NAMES,
+    pytest.param("sqlalchemy-session-psycopg2", marks=POSTGRES),
+    pytest.param("mysqlclient", marks=[MARIADB, pytest.mark.needs_mysqlclient]),
+]
+
+
+@pytest.fixture(params=ALL)
+async def kit(request, tmp_path):
+    made = await adapters.make(request.param, bank_of(request, tmp_path, MORE.get(request.param, request.param)))
+    yield made
+    await made.close()
+
+
+def only(*names):
+    return pytest.mark.parametrize(
+        "kit", [each for each in ALL if getattr(each, "values", [each])[0] in names], indirect=True
+    )
+
+
+async def end(db, verb):
+    await done(getattr(db, verb)() if hasattr(db, verb) else db.execute(verb))
+
+
+async def books(kit, place):
+    """Return the sum that was credited, and the sum that was published."""
+    await place.until_idle(WAIT_S)
+    return kit.bank.balance() - 1_000, sum(message.json() for message in place.messages("out"))
+
+
+def client(kit, place):
+    place.create_topic("out")
+    return kit.client(place.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where)
+
+
+async def consume(kit, place, handle, count=1, **options):
+    """Handle messages with `handle(db, credit)`, where `credit` books an amount and publishes it."""
+    tally = client(kit, place)
+
+    async def credit(db, amount):
+        await done(kit.run(db, f"{ADD}{amount} WHERE id = 'it'"))
+        tally.publish(db, "out", amount)
+
+    async def handler(_message, db):
+        await handle(db, functools.partial(credit, db))
+
+    tally.consumer("in", group="bank", concurrency=1, retry=Retry(1), **options)(kit.as_handler(handler))
+    for number in range(count):
+        await done(tally.publish("in", number))
+    async with Running(tally, kit):
+        return await books(kit, place)
+
+
+async def test_a_commit_in_a_block_waits_for_its_end(kit, place):
+    async def transfer(commit, error=None):
+        async with entered(tally.transaction(db)) as tx:
+            await done(kit.run(db, ADD + "1"))
+            await done(commit())
+            tx.publish("out", 1)
+            await done(commit())
+            adapters.raise_if(error)
+
+    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+        commits = [lambda: kit.run(db, "/* done */ commit;"), lambda: end(db, "commit")]
+        if isinstance(db, psycopg2.extensions.connection):
+            with pytest.raises(ConfigurationError, match=r"commit\(\).* was not run"):
+                await transfer(commits.pop())
+        for commit in commits:
+            await transfer(commit)
+            with pytest.raises(KeyError):
+                await transfer(commit, KeyError())
+        assert await books(kit, place) == (len(commits), len(commits))
+        # Afterwards the connection is the program's own again.
+        await done(kit.run(db, ADD + "10"))
+        await done(commits[0]())
+        assert kit.bank.balance() == 1_010 + len(commits)
+
+
+@pytest.mark.parametrize("group_commit", [0, 10])
+async def test_a_handler_keeps_what_it_commits_and_loses_what_it_rolls_back(kit, place, group_commit):
+    async def handle(db, credit):
+        await credit(1)
+        with contextlib.suppress(Exception):
+            await done(kit.run(db, DUPLICATE))
+        await end(db, "rollback")
+        await credit(2)
+        await end(db, "commit")
+        await credit(4)
+        await end(db, "rollback")
+        for amount, error in ((8, None), (16, KeyError())):
+            with contextlib.suppress(KeyError):
+                async with entered(db if hasattr(db, "commit") else db.transaction()):
+                    await credit(amount)
+                    adapters.raise_if(error)
+        await end(db, "commit")
+        await done(getattr(db, "ensure_closed", db.close)())
+
+    assert await consume(kit, place, handle, 3, group_commit=group_commit) == (30, 30)
+    assert kit.bank.ask("SELECT count(*) FROM tallymq_inbox") == [(3,)]
+
+
+async def test_a_handler_that_fails_after_its_commit_leaves_nothing(kit, place):
+    async def handle(db, credit):
+        await credit(1)
+        await end(db, "commit")
+        raise KeyError(1213)
+
+    assert await consume(kit, place, handle, 2, group_commit=10) == (0, 0)
+    assert (kit.bank.ask("SELECT * FROM tallymq_inbox"), len(place.dead_letters("in", "bank"))) == ([], 2)
+
+
+@only("sqlite3")
+async def test_a_handlers_own_error_is_not_taken_for_a_deadlock(kit, place):
+    calls = []
+
+    async def handle(db, _credit):
+        calls.append(db)
+        raise KeyError(1213)
+
+    await consume(kit, place, handle)
+    assert len(calls) == 1
+
+
+@only("psycopg", "psycopg2", "asyncpg", "sqlalchemy-session-psycopg")
+async def test_a_deadlock_that_a_handler_rolls_back_and_swallows_is_retried(kit, place):
+    failures = ["DO $$BEGIN RAISE deadlock_detected; END$$"] * 3
+
+    async def handle(db, credit):
+        try:
+            await credit(1)
+            await done(kit.run(db, failures.pop() if failures else "SELECT 1"))
+        except Exception:  # noqa: BLE001 - the slip
+            await end(db, "rollback")
+
+    assert await consume(kit, place, handle) == (1, 1)
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Account(Base):
+    __tablename__ = "account"
+    id: Mapped[str] = mapped_column(primary_key=True)
+    balance: Mapped[int]
+
+
+@only("sqlalchemy-session-pysqlite", "sqlalchemy-asyncsession-asyncpg", "sqlalchemy-session-pymysql")
+async def test_a_handlers_session_goes_on_after_a_failed_flush(kit, place):
+    async def handle(db, credit):
+        for amount in (1, 2):
+            db.add(Account(id="it", balance=0))
+            with pytest.raises(sqlalchemy.exc.IntegrityError):
+                await done(db.commit())
+            await done(db.rollback())
+            async with entered(db.begin()):
+                await credit(amount)
+
+    assert await consume(kit, place, handle, 2) == (6, 6)
+
+
+@only("sqlalchemy-session-pysqlite", "sqlalchemy-session-psycopg2")
+async def test_commits_beneath_a_session_commit_nothing_early(kit, place):
+    async def handle(db, credit):
+        await credit(1)
+        db.connection().commit()
+        db.connection().connection.commit()
+        db.get_transaction().commit()
+
+    assert await consume(kit, place, handle) == (0, 0)
+    assert "transaction object" in place.dead_letters("in", "bank")[0].reason
+
+
+@only("sqlite3", "aiosqlite")
+async def test_a_script_commits_nothing_early(kit, place):
+    async def handle(db, credit):
+        await credit(1)
+        await done(db.executescript(f"{ADD}2; {ADD}4;"))
+        assert kit.bank.balance() == 1_000
+
+    assert await consume(kit, place, handle) == (7, 1)
+
+
+@only("psycopg2")
+async def test_a_handler_may_pass_its_connection_to_the_drivers_c_functions(kit, place):
+    async def handle(db, credit):
+        await credit(1)
+        assert psycopg2.sql.Identifier("it").as_string(db) == '"it"'
+
+    assert await consume(kit, place, handle) == (1, 1)
+
+
+@only("psycopg2")
+async def test_postgresql_refuses_a_commit_that_the_guard_cannot_see(kit, place):
+    with client(kit, place) as tally, contextlib.closing(kit.connect()) as db, db.cursor() as earlier:
+        with pytest.raises(psycopg2.Error, match="left to TallyMQ"), tally.transaction(db) as tx:  # noqa: PT012
+            tx.publish("out", 1)
+            earlier.execute(f"{ADD}1; COMMIT")
+        assert await books(kit, place) == (0, 0)
+
+
+@only("pymysql")
+async def test_a_procedure_that_commits_is_reported_and_never_runs_in_a_group(kit, place):
+    kit.bank.ask("CREATE OR REPLACE PROCEDURE finish() COMMIT")
+    claimed = []
+
+    async def handle(db, credit):
+        await credit(1)
+        kit.run(db, "CALL finish()")
+        claimed.append(len(kit.bank.ask("SELECT * FROM tallymq_inbox")))
+
+    assert (await consume(kit, place, handle, 3, group_commit=10), claimed) == ((3, 3), [1, 2, 3])
+    with Tally(place.url, group="bank", checker=kit.where) as tally, kit.connect() as db:
+        with pytest.raises(ConfigurationError, match="may have committed") as raised, tally.transaction(db) as tx:  # noqa: PT012
+            tx.publish("out", 1)
+            kit.run(db, "CALL finish()")
+        assert not raised.value.definite
+
+
+@only("sqlite3", "psycopg", "sqlalchemy-session-pymysql")
+async def test_the_code_of_a_saga_may_commit_and_roll_back(kit, place):
+    tally = client(kit, place)
+    steps = [Step("first", group="bank", compensate="undo"), Step("second", group="bank", compensate="undo")]
+    saga = tally.saga("transfer", steps)
+
+    def book(amount, error, _message, db):
+        db.rollback()
+        kit.run(db, f"{ADD}{amount}")
+        db.commit()
+        adapters.raise_if(error)
+
+    for topic, amount, error in (("first", 1, None), ("second", 10, Decline("closed")), ("undo", 100, None)):
+        tally.consumer(topic, group="bank", concurrency=1)(functools.partial(book, amount, error))
+    saga.on_failed(functools.partial(book, 1_000, None))
+    async with Running(tally, kit), kit.open() as db:
+        with tally.transaction(db) as tx:
+            saga.start(tx, {})
+        assert await books(kit, place) == (1_101, 0)
+    assert kit.bank.ask("SELECT state FROM tallymq_saga") == [("failed",)]
+
+
+@only("sqlalchemy-asyncsession-aiosqlite")
+async def test_a_bound_session_does_not_commit_without_a_saga_that_was_not_awaited(kit, place):
+    async with Running(client(kit, place), kit) as tally, kit.sessions() as session:
+        saga = tally.saga("transfer", [Step("credits", group="other")])
+        await kit.run(session, ADD + "1")
+        saga.start(session, {}).close()
+        with pytest.raises(ConfigurationError, match="not awaited"):
+            await session.commit()
+    assert kit.bank.balance() == 1_000
+
+
+@only("sqlite3", "aiosqlite")
+async def test_each_immediate_publish_in_a_transaction_warns_once_unless_it_is_meant(kit, place, caplog, monkeypatch):
+    monkeypatch.setattr("tallymq._runtime.immediate._warned", set())
+    tally = client(kit, place)
+
+    async def handle(_message, _db):
+        await done(tally.publish("out", 1))
+
+    tally.consumer("in", group="bank")(kit.as_handler(handle))
+    async with Running(tally, kit), kit.open() as db:
+        for _again in range(2):
+            async with entered(tally.transaction(db)):
+                await done(tally.publish("in", 0))
+                await done(tally.publish("in", 0, immediate=True))
+                with pytest.raises(TypeError, match="immediate"):
+                    tally.publish(db, "in", 0, immediate=True)
+            await done(tally.publish("in", 0))
+        assert await books(kit, place) == (0, 6)
+    warned = [each.args for each in caplog.records if "immediate=True" in each.message]
+    assert [(file, topic) for file, _line, topic in warned] == [(__file__, "in"), (__file__, "out")]
+
+
+@pytest.mark.usefixtures("without_collector")
+@only("psycopg2", "pymysql")
+def test_a_block_does_not_keep_a_dropped_connection_open(kit, place):
+    with client(kit, place) as tally:
+        db = kit.connect()
+        with tally.transaction(db):
+            kit.run(db, "COMMIT")
+        reference = weakref.ref(db)
+        del db
+        assert reference() is None
+
+
+def test_a_driver_version_that_the_patches_do_not_fit_is_refused(monkeypatch):
+    monkeypatch.setattr("psycopg.__version__", "4.0.0.dev1")
+    with pytest.raises(ConfigurationError, match=r"psycopg 4\.0\.0\.dev1.*below 4\.0"):
+        patches.require("psycopg")
+    monkeypatch.delattr("aiosqlite.Connection._execute")
+    with pytest.raises(ConfigurationError, match="lacks aiosqlite:Connection"):
+        patches.require("aiosqlite")
