@@ -58,17 +58,17 @@ async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(ki
     async with Running(tally, kit):
         await place.until_idle(WAIT_S)
     assert [letter.message.json() for letter in place.dead_letters("transfers", "bank-b")] == [2]
-    assert (kit.bank.balance(), caplog.text.count("group_commit is off")) == (1_005, 1)
+    assert (kit.bank.balance(), caplog.text.count("group_commit is off")) == (1_005, 0)
 
 
-@pytest.mark.parametrize("kit", adapters.SQLITE, indirect=True)
+@pytest.mark.parametrize("kit", ["sqlalchemy-session-pysqlite"], indirect=True)
 async def test_a_handler_that_commits_and_then_fails_loses_no_other_message(kit, place, caplog):  # noqa: F811 - a fixture
     place.create_topic("transfers", 1)
     tally = kit.client(place.url, inbox=kit.sessions or kit.where)
 
     async def credit(message, db):
         await done(kit.run(db, ADD + str(message.json())))
-        await done(db.commit())
+        db.connection().connection.driver_connection.commit()  # Out of the guard's sight.
         raise_if(KeyError() if message.json() == 1 else None)
 
     for amount in (1, 2, 4):

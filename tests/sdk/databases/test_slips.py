@@ -48,9 +48,9 @@ async def books(kit, place):
     return kit.bank.balance() - 1_000, sum(message.json() for message in place.messages("out"))
 
 
-def client(kit, place):
+def client(kit, place, **options):
     place.create_topic("out")
-    return kit.client(place.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where)
+    return kit.client(place.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where, **options)
 
 
 async def consume(kit, place, handle, count=1, **options):

@@ -1,0 +1,59 @@
+"""Every driver works under OpenTelemetry's instrumentation, which wraps connections and adds comments to statements."""
+
+import contextlib
+import pkgutil
+
+import pytest
+
+from tests.sdk import adapters
+from tests.sdk.adapters import ADD, done, entered
+from tests.sdk.databases.test_adapters import Running, bank_of
+from tests.sdk.databases.test_slips import ALL, MORE, books, client, consume, end
+from tests.support.traces import recorded
+
+pytestmark = pytest.mark.long
+
+LIBRARIES = ("SQLite3", "Psycopg", "Psycopg2", "AsyncPG", "PyMySQL", "SQLAlchemy")
+OPTIONS = {"enable_commenter": True, "enable_attribute_commenter": True, "capture_parameters": True}
+
+
+@contextlib.contextmanager
+def instrumented(library, options):
+    instrumentor = pkgutil.resolve_name(f"opentelemetry.instrumentation.{library.lower()}:{library}Instrumentor")()
+    instrumentor.instrument(skip_dep_check=True, **options)
+    try:
+        yield
+    finally:
+        instrumentor.uninstrument()
+
+
+@pytest.mark.parametrize("options", [{}, OPTIONS], ids=["plain", "options"])
+@pytest.mark.parametrize("name", ALL)
+async def test_blocks_and_handlers_work_and_stay_traced(name, options, request, tmp_path, place):
+    bank = bank_of(request, tmp_path, MORE.get(name, name))
+
+    async def handle(db, credit):
+        await credit(1)
+        await end(db, "commit")
+        await credit(2)
+        await end(db, "rollback")
+
+    async with contextlib.AsyncExitStack() as stack:
+        traces = stack.enter_context(recorded())
+        for library in ["MySQLClient"] if name == "mysqlclient" else LIBRARIES:
+            stack.enter_context(instrumented(library, options))
+        kit = await adapters.make(name, bank)
+        stack.push_async_callback(kit.close)
+        assert await consume(kit, place, handle) == (1, 1)
+        # OpenTelemetry has nothing for aiomysql, and does not see what aiosqlite runs without a cursor.
+        assert "aio" in name or any(span.name.startswith("UPDATE") for span in traces.finished())
+        for mode in ("half", "outbox"):
+            async with Running(client(kit, place, mode=mode), kit) as tally, kit.open() as db:
+                async with entered(tally.transaction(db)) as tx:
+                    tx.publish("out", 10)
+                    for sql in (ADD + "10", "COMMIT", "SAVEPOINT mine", ADD + "100"):
+                        await done(kit.run(db, sql))
+                    tx.publish("out", 100)
+                    await done(kit.run(db, "ROLLBACK TO SAVEPOINT mine"))
+                await books(kit, place)
+        assert await books(kit, place) == (21, 21)
