@@ -30,6 +30,11 @@ class Checkpoints:
         """Whether there is a checkpoint to go back to."""
         return bool(self.name)
 
+    @property
+    def has_unflushed(self) -> bool:
+        """Whether an ORM holds changes that it has not written."""
+        return False
+
     def next_statement(self) -> str:
         """Return the statement that sets a new checkpoint. The caller runs it."""
         self.name, self.is_innermost = f"{PREFIX}{next(_numbers)}", True

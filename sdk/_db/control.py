@@ -115,16 +115,14 @@ def _control(dialect: str, match: re.Match[str], *, is_alone: bool) -> Control:
     return Control(kind, name.lower() if name else match[kind.name].upper(), is_alone)
 
 
-def refuse_endings(controls: list[Control]) -> None:
-    """Raise ConfigurationError if one of these statements would end the transaction."""
-    for control in controls:
-        if control.kind in ENDINGS:
-            raise early_end(control.name)
+def ending_in(controls: list[Control]) -> str:
+    """Return the first words of a statement that would end the transaction, or "" if there is none."""
+    return next((each.name for each in controls if each.kind in ENDINGS), "")
 
 
 def early_end(what: str) -> ConfigurationError:
     """Return the error for a statement or a call that is refused because it would end the transaction."""
     return ConfigurationError(
-        f"{what} would end the database transaction ahead of its messages, so it was not run.",
+        f"{what} would end the database transaction early, so it was not run, and nothing commits.",
         hint="Remove it, or move it out of the transaction.",
     )

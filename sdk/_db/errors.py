@@ -34,6 +34,12 @@ def is_transient(error: BaseException) -> bool:
     return not codes(error).isdisjoint(_CONFLICTS | _TIMEOUTS)
 
 
+def is_violation(error: BaseException) -> bool:
+    """Tell whether a statement violated a constraint."""
+    is_named = any(each.__name__ == "IntegrityError" for each in type(error).__mro__)
+    return is_named or str(sqlstate(error)).startswith("23")
+
+
 def is_conflict(error: BaseException) -> bool:
     """Tell whether the database aborted the transaction because of a concurrent one, so that a retry may succeed.
 

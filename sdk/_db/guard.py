@@ -11,6 +11,8 @@ back pays for no savepoint.
 from __future__ import annotations
 
 import functools
+import re
+import sys
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -21,13 +23,15 @@ from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.checkpoints import PREFIX, Checkpoints
-from tallymq._db.control import ENDINGS, Control, Kind, controls_in, early_end, refuse_endings
+from tallymq._db.control import ENDINGS, Control, Kind, controls_in, early_end
 from tallymq._db.intercept import Overrides, unwrapped
 from tallymq._db.savepoints import Savepoints, Stop
 from tallymq._db.steps import Statement
 from tallymq._db.undone import ended_unseen, undone
 
 Run = Callable[[Flow[Any]], Any]
+
+_QUERY = re.compile(r"\s*(?:SELECT|SHOW)\b", re.IGNORECASE)
 
 _guards: dict[int, Guard] = {}
 """By the id() of the connection, because not every connection can be hashed."""
@@ -75,19 +79,28 @@ def guard_of(connection: object) -> Guard | None:
     return _guards.get(id(unwrapped(connection)))
 
 
-def is_guarding() -> bool:
-    """Return whether the calling code runs inside a guarded transaction."""
-    return any(map(_is_active, _current.get()))
+def current_guards() -> list[Guard]:
+    """Return the guards of the transactions that the calling code runs in."""
+    return [guard for each in _current.get() if (guard := each()) and _guards.get(guard._key) is guard]
 
 
-def _is_active(reference: weakref.ref[Guard]) -> bool:
-    return (guard := reference()) is not None and _guards.get(guard._key) is guard
+def call_for_effect(db: object, call: Callable[[], object]) -> Flow[Any]:
+    """Call code of a saga. It cannot roll back what the client wrote before it, nor count as done without its work."""
+    guard = guard_of(db)
+    return (yield call()) if guard is None else (yield from guard.call(call, needs_effect=True))
 
 
-def before_application(db: object) -> Flow[None]:
-    """Put the client's own statements so far beyond the reach of a rollback by the code that is called next."""
-    if (guard := guard_of(db)) is not None:
-        yield from guard.begin_call()
+@dataclass(slots=True)
+class _Stretch:
+    """What the application has done since its last commit or rollback. It only ever makes a transaction fail."""
+
+    follows_rollback: bool = False
+    cause: BaseException | None = None
+    """The error that the rollback answered."""
+    error: BaseException | None = None
+    has_statements: bool = False
+    has_changes: bool = False
+    has_messages: bool = False
 
 
 class Guard:
@@ -110,15 +123,17 @@ class Guard:
         """Whether all of the transaction was rolled back, with what the client wrote at its start."""
         self.is_broken = False
         """Whether work is lost that the application counts on. The transaction must not commit."""
-        self.lacked_checkpoint = False
-        """Whether it was the application that rolled all back. `expects_rollbacks` would have prevented that."""
+        self._lacked_checkpoint = False
         self.has_refused_procedure = False
+        self.has_given_up = False
+        """Whether a call has returned although it had rolled back for a reason that calls for another attempt."""
         self.swallowed: BaseException | None = None
-        """A deadlock or timeout that the application rolled back, without committing anything afterwards."""
-        self._transient: BaseException | None = None
+        """That reason."""
+        self._refused = ""
+        self._stretch = _Stretch()
+        self._has_messages_elsewhere = False
         self._has_committed = self._is_restarting = False
         self.messages = messages
-        self._committed_messages = 0
         self._expects_rollbacks = expects_rollbacks
         self._allows_procedures = allows_procedures
         self._key = id(unwrapped(connection))
@@ -129,25 +144,44 @@ class Guard:
         self.db = self._hooks.db
         _guards[self._key] = self
         # Never reset: a framework may leave the block in another context.
-        _current.set((*filter(_is_active, _current.get()), weakref.ref(self)))
+        _current.set(tuple(map(weakref.ref, (*current_guards(), self))))
 
     # For the owner of the transaction
 
     def add(self, message: object) -> None:
         """Queue a message."""
+        self._stretch.has_messages = True
         if self._counter is not None:
             if (kept := self._counter.add()) is None:
                 return
             del self.messages[kept:]
         self.messages.append(message)
 
-    def begin_call(self) -> Flow[None]:
-        """See `before_application`."""
+    def note_message(self) -> None:
+        """Record a message that a bound session or Django keeps for the commit."""
+        self._has_messages_elsewhere = self._stretch.has_messages = True
+
+    def call(self, function: Callable[[], object], *, needs_effect: bool = False) -> Flow[Any]:
+        """Call a handler or a task, whose rollbacks go back no further than this."""
         self._has_committed = False
         if self._expects_rollbacks:
             yield from self._checkpoints.set()
         elif self._checkpoints.is_set:
             yield from self._checkpoints.release()
+        self._stretch = _Stretch()
+        result = yield function()
+        last = self._stretch
+        has_effect = self._has_committed or last.has_statements or last.has_messages
+        # A constraint violation is the usual way to find that there is nothing to do.
+        is_failure = needs_effect or (last.cause is not None and not errors.is_violation(last.cause))
+        if last.follows_rollback and is_failure and not has_effect and not self._checkpoints.has_unflushed:
+            self.has_given_up, self.swallowed = True, last.cause
+        return result
+
+    @property
+    def needs_repeat(self) -> bool:
+        """Whether a call has rolled all back, and would have succeeded with `expects_rollbacks`."""
+        return self._lacked_checkpoint and not self._expects_rollbacks and not self.has_given_up
 
     def stop(self) -> None:
         """Remove the hooks: the application's part of the transaction is over."""
@@ -158,7 +192,7 @@ class Guard:
         finally:
             self._hooks.stop()
             # They refer to the guard, and such a cycle would keep a dropped connection open.
-            del self._hooks, self._checkpoints
+            del self._hooks
 
     def settle(self) -> Flow[None]:
         """After `stop`, make the list of messages final. Raise if the transaction must not commit."""
@@ -166,6 +200,7 @@ class Guard:
             raise self._ended()
         if self._counter is not None:
             del self.messages[self._counter.finish() :]
+        yield from self._checkpoints.release()
         if self._has_committed and self.dialect == "postgresql":
             # After an error that the application caught, COMMIT would roll back silently.
             yield self.execute(Statement("SELECT 1"))
@@ -176,6 +211,8 @@ class Guard:
         return is_open
 
     def _ended(self) -> Exception:
+        if self._refused:
+            return early_end(self._refused)
         return ended_unseen() if self._may_have_committed else undone()
 
     # For the connection's methods
@@ -207,13 +244,13 @@ class Guard:
 
     def rollback(self) -> Flow[None]:
         """Go back to the last checkpoint. A failure is raised later, so that it hides no error of the application."""
+        self._note_own_rollback()
         try:
             if self._checkpoints.is_set:
-                self.swallowed = self._transient
                 yield from self._checkpoints.restore()
             else:
                 self.note_rollback()
-                self.lacked_checkpoint = self._is_restarting = True
+                self._lacked_checkpoint = self._is_restarting = True
                 yield from self._checkpoints.restart()
         except BaseException as error:
             self.is_broken = True
@@ -222,14 +259,37 @@ class Guard:
         finally:
             self._is_restarting = False
 
+    def _note_own_rollback(self) -> None:
+        undone_part = self._stretch
+        cause = sys.exception() or undone_part.error or (None if undone_part.has_statements else undone_part.cause)
+        self._stretch = _Stretch(follows_rollback=True, cause=cause)
+        for error in filter(None, (cause, undone_part.error)):
+            if errors.is_transient(error):
+                self.has_given_up, self.swallowed = True, error
+        if self._has_committed and undone_part.has_messages and cause is None:
+            # Messages without changes of their own are about the work before the commit, which stays.
+            self.is_broken |= not (undone_part.has_changes or self._checkpoints.has_unflushed)
+
     def _close(self) -> Flow[None]:
-        """Drop what followed the last commit, as closing would, but no message in silence."""
-        self.is_broken |= len(self.messages) > self._committed_messages
+        """Drop what followed the last commit, as closing would, but no change or message in silence."""
+        stretch = self._stretch
+        drops_work = stretch.has_changes or stretch.has_messages or self._checkpoints.has_unflushed
         yield from self.rollback()
+        self.is_broken |= drops_work
 
     def _note_commit(self) -> None:
-        self._has_committed, self._committed_messages = True, len(self.messages)
-        self._transient = self.swallowed = None
+        self._has_committed, self._stretch = True, _Stretch()
+
+    def note_statement(self, *, may_change: bool) -> None:
+        """Record an ordinary statement."""
+        self._stretch.has_statements = True
+        self._stretch.has_changes |= may_change
+
+    def refuse(self, what: str) -> Exception:
+        """Return the error for an early end. A program that catches it may repeat its work, so nothing may commit."""
+        self.is_broken = True
+        self._refused = self._refused or what
+        return early_end(what)
 
     def note_ignored_commit(self) -> None:
         """Record a commit that could set no checkpoint. A rollback would now undo more than the application means."""
@@ -274,29 +334,33 @@ class Guard:
         if not is_cleanup and (self.is_broken or not self._is_open()):
             self.is_broken = True
             raise self._ended()
+        if not controls or not controls[0].is_alone or controls[0].kind is Kind.PROCEDURE:
+            self.note_statement(may_change=not _QUERY.match(_start_of(sql)))
         if not controls:
             return sql, controls
         if controls[0].is_alone and controls[0].kind in ENDINGS - {Kind.IMPLICIT_COMMIT}:
             replacement = self._replacement(controls[0].kind)
             return replacement, controls_in(self.dialect, replacement)
-        refuse_endings(controls)
         for control in controls:
+            if control.kind in ENDINGS:
+                raise self.refuse(control.name)
             if control.kind is not Kind.PROCEDURE:
                 self.note_savepoint(control.name)
             elif not self._allows_procedures:
-                self.is_broken = self.has_refused_procedure = True
-                raise early_end("A stored procedure that commits")
+                self.has_refused_procedure = True
+                raise self.refuse("A stored procedure that commits")
         return sql, controls
 
     def _replacement(self, kind: Kind) -> str:
         if kind is not Kind.ROLLBACK:
             self._note_commit()
             return self._checkpoints.next_statement()
+        self._note_own_rollback()
         if self._checkpoints.name:
-            self.swallowed = self._transient
             return f"ROLLBACK TO SAVEPOINT {self._checkpoints.name}"
         self.note_rollback()
-        self.lacked_checkpoint = True
+        self._lacked_checkpoint = True
+        self.is_broken |= self._has_messages_elsewhere
         if self.dialect != "sqlite":
             return "ROLLBACK AND CHAIN"
         self.is_broken = True
@@ -304,5 +368,8 @@ class Guard:
 
     def note_error(self, error: BaseException) -> None:
         """Record the driver's error for a statement."""
-        if errors.is_transient(error):
-            self._transient = error
+        self._stretch.error = error
+
+
+def _start_of(sql: object) -> str:
+    return sql[:64].decode(errors="replace") if isinstance(sql, bytes) else str(sql)

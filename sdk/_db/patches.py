@@ -1,25 +1,28 @@
-"""Every use of a driver's private API in transactions, and the two patches that apply to the whole process.
+"""Every use of a driver's private API in transactions, and the patches that apply to the whole process.
 
 An adapter calls `require` when it is imported, so a version that these do not fit is refused before any transaction.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import pkgutil
 import re
 import sys
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
-from tallymq._db.guard import Guard, guard_of
-from tallymq._db.intercept import Overrides
+from tallymq._db.guard import Guard, current_guards, guard_of
+from tallymq._db.intercept import Overrides, unwrapped
 from tallymq.exceptions import ConfigurationError
 
 _NEEDS = {
+    "aiomysql": ((0, 1), (1, 0), ["aiomysql:Cursor._show_warnings", "aiomysql:Cursor._escape_args"]),
     "aiosqlite": ((0, 17), (1, 0), ["aiosqlite:Connection._execute", "aiosqlite:Connection._conn"]),
     "asyncpg": ((0, 27), (1, 0), ["asyncpg.pool:PoolConnectionProxy._con"]),
     "psycopg": ((3, 1), (4, 0), ["psycopg:Connection._exec_command", "psycopg:Connection.wait"]),
+    "psycopg2": ((2, 9), (3, 0), ["psycopg2.sql:ext.quote_ident"]),
     "sqlalchemy": (
         (2, 0),
         (3, 0),
@@ -128,7 +131,41 @@ def _psycopg_text(context: object, query: Any) -> object:
     return sys.modules["psycopg.sql"].as_string(query, context) if hasattr(query, "interpolations") else query
 
 
+# psycopg2
+
+PSYCOPG2_REFUSAL = " cannot be used during a two-phase transaction"
+
+
+def patch_psycopg2(package: Any) -> None:
+    """Tell the guard of a refused commit() or rollback(), which leaves no other trace. Let quoting take a proxy."""
+    plain_init = package.ProgrammingError.__init__
+
+    def init(error: Exception, *arguments: object, **named: object) -> None:
+        plain_init(error, *arguments, **named)
+        method, is_refusal, _rest = str(error).partition(PSYCOPG2_REFUSAL)
+        for guard in current_guards() if is_refusal else ():
+            if isinstance(guard.db, package.extensions.connection):
+                guard.refuse(f"{method}() or the end of `with connection:`")
+
+    def unwrapping(plain: Callable[..., object]) -> Callable[..., object]:
+        return functools.wraps(plain)(lambda *arguments, **named: plain(*map(unwrapped, arguments), **named))
+
+    package.ProgrammingError.__init__ = init
+    package.extensions.quote_ident = unwrapping(package.extensions.quote_ident)
+    package.sql.Literal.as_string = unwrapping(package.sql.Literal.as_string)
+
+
 # SQLAlchemy
+
+
+@contextlib.contextmanager
+def sqlalchemy_after_commit(session: Any, listener: Callable[[Any], None]) -> Iterator[None]:
+    """Make this a session's only `after_commit` listener during the block."""
+    others, session.dispatch.after_commit = session.dispatch.after_commit, listener
+    try:
+        yield
+    finally:
+        session.dispatch.after_commit = others
 
 
 def patch_sqlalchemy_errors(context_class: Any, note: Callable[[Any, BaseException], None]) -> None:

@@ -59,7 +59,7 @@ def undone() -> Undone:
     """Return the error for a transaction that is known to have been rolled back."""
     return Undone(
         "The database transaction ended before its block: the database undid it with an error that was caught, or the "
-        "program rolled it back. No message was sent.",
+        "program rolled back or closed the connection. No message was sent.",
         hint="Let errors such as a deadlock leave the block, then retry it. Use a savepoint to undo only a part.",
     )
 

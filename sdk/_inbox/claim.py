@@ -21,8 +21,7 @@ class RolledBack(Exception):
 
     def __init__(self, what: str) -> None:
         super().__init__(
-            f"The handler returned, but {what}. Let the database's errors out of the handler, or put what may fail "
-            "into a savepoint."
+            f"The handler returned, but {what}. Let errors out of the handler, or put what may fail into a savepoint."
         )
 
 
@@ -70,18 +69,18 @@ class InboxClaim:
 
         COMMIT does not report that, so the message would be acknowledged without its effect.
         """
-        if guard is not None and guard.swallowed is not None:
-            raise RolledBack("it had rolled back after a deadlock or a timeout") from guard.swallowed
+        if guard is not None and guard.has_given_up:
+            raise RolledBack("it had rolled its work back") from guard.swallowed
         try:
-            is_lost = guard is not None and (guard.is_broken or guard.is_rolled_back)
+            is_lost = guard is not None and guard.is_rolled_back
+            if guard is not None and not is_lost:
+                yield from guard.settle()
             if is_lost or not (yield from execute(adapter, connection, self._is_held(adapter.dialect, name))):
                 raise RolledBack("its transaction was rolled back, by a statement or with an error that it caught")
         except Exception as error:
             if _IN_FAILED_TRANSACTION in errors.codes(error):
                 raise RolledBack("its transaction can only roll back, after an error that it caught") from error
             raise
-        if guard is not None:
-            yield from guard.settle()
 
     def _is_held(self, dialect: str, name: str) -> Generator[Statement, Rows, bool]:
         if dialect == "postgresql":

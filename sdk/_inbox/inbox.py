@@ -11,6 +11,7 @@ import logging
 import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from typing import Any, Protocol
 
 from tallymq._base import flows
@@ -172,10 +173,9 @@ class Inbox:
                 for number, call in enumerate(calls):
                     if number:
                         yield adapter.flush(connection, expire=True)
-                    yield from guard.begin_call()
                     self._progress = (self._claim, number + 1)
-                    yield call(db)
-                    if guard.is_rolled_back or guard.is_broken or guard.swallowed:
+                    yield from guard.call(partial(call, db))
+                    if guard.is_rolled_back or guard.is_broken or guard.has_given_up:
                         break
         except Exception as error:
             if rejects_proxy(db, error):
@@ -193,7 +193,7 @@ class Inbox:
     def _adapt_to(self, guard: Guard) -> None:
         if guard.has_refused_procedure:
             raise EndedByHandler
-        if guard.lacked_checkpoint and not self._expects_rollbacks:
+        if guard.needs_repeat:
             self._expects_rollbacks = True
             raise _Repeat
 

@@ -26,6 +26,7 @@ from tallymq._db.drivers.sqlalchemy_events import (
     has_changes,
     note_changes,
     note_markers,
+    note_message,
     too_late,
 )
 from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
@@ -345,8 +346,9 @@ def add(
     pending = pending_of(owner, session)
     if pending.is_collected and _is_ending(pending.root) and not sqlalchemy_is_flushing(session):
         raise ConfigurationError("The session is committing already; publish before commit().")
+    begun = [root.connection for root in session.info.get(_ENGINES, {}).values() if root is not None]
+    note_message([*begun, session.bind])
     if not pending.stops:
-        begun = (root.connection for root in session.info.get(_ENGINES, {}).values() if root is not None)
         own = [connection for connection in begun if _is_for_markers(session, connection)]
         pending.stops.append(follow(pending.savepoints, session, *own))
     pending.messages.append(_Published(tracing.created(outgoing), timeout_s))

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections.abc import Callable
 
-from tallymq._db.guard import is_guarding
+from tallymq._db.guard import current_guards
 
 log = logging.getLogger("tallymq")
 
 CALL_SITES_MAX = 1_000
 
+in_transaction: list[Callable[[], object]] = [current_guards]
+"""The tests for whether the caller is in a block. The Django app adds its own."""
 _warned: set[tuple[str, int]] = set()
 
 
 def warn_in_transaction(topic: str) -> None:
     """Warn once about the line that has called publish(), if it runs in a block or in a handler with a `db`."""
-    if not is_guarding():
+    if not any(test() for test in in_transaction):
         return
     caller = sys._getframe(2)
     site = (caller.f_code.co_filename, caller.f_lineno)

@@ -154,7 +154,7 @@ def require_checkers_database(work: Work) -> Flow[None]:
 def require_awaited(unawaited_starts: int) -> None:
     """Raise ConfigurationError if a commit would keep the work of a saga that has not started."""
     if unawaited_starts:
-        raise ConfigurationError("A saga's start() was not awaited, so the transaction cannot commit.")
+        raise ConfigurationError("A saga's start() was not awaited or has failed, so the transaction cannot commit.")
 
 
 @tracing.flow("store")

@@ -108,11 +108,10 @@ class InboxTask(Task):  # type: ignore[misc]
         expects_rollbacks = self._rolls_back or not hasattr(db, "flush")
         guard = Guard(adapter_of(db), db, [], expects_rollbacks=expects_rollbacks)
         try:
-            flows.run(guard.begin_call())
-            outcome = _outcome_of(call)
+            outcome = flows.run(guard.call(partial(_outcome_of, call)))
         finally:
             guard.stop()
-        if guard.lacked_checkpoint and not expects_rollbacks:
+        if guard.needs_repeat:
             raise _NeedsSavepoint
         return outcome, guard
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from tallymq._db.control import controls_in, refuse_endings
+from tallymq._db.control import controls_in, early_end, ending_in
 from tallymq._db.guard import guard_of
 from tallymq._db.savepoints import Savepoints
 from tallymq.databases.schema import DIALECTS
@@ -31,6 +31,8 @@ class Watcher:
         self._savepoints = Savepoints(lambda: len(connection.run_on_commit), self._withdraw)
         self.refuses_endings = False
         """True inside our outermost `atomic()`, whose messages are stored only at its end."""
+        self.refused = ""
+        """A statement that was refused in that block, which must then not commit."""
 
     @classmethod
     def of(cls, connection: BaseDatabaseWrapper) -> Watcher:
@@ -48,8 +50,9 @@ class Watcher:
         """Run a statement."""
         if (guard := guard_of(self._connection)) is not None:
             return guard.checked(self._follow, sql, execute, *others)
-        if self.refuses_endings:
-            refuse_endings(controls_in(self._connection.vendor, sql))
+        if self.refuses_endings and (ending := ending_in(controls_in(self._connection.vendor, sql))):
+            self.refused = ending
+            raise early_end(ending)
         return self._follow(sql, execute, *others)
 
     def _follow(self, sql: str, execute: Callable[..., object], *others: object) -> object:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
+from django.conf import settings
 from django.db import connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -25,9 +26,11 @@ from tallymq._base import tracing
 from tallymq._base.records import Outgoing, outgoing
 from tallymq._db import status, steps
 from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.control import early_end
+from tallymq._db.guard import guard_of
 from tallymq._db.undone import undone
 from tallymq._produce.claims import Claim
-from tallymq._runtime import sending
+from tallymq._runtime import immediate, sending
 from tallymq._runtime.sending import Work
 from tallymq.django.client import alias, tally
 from tallymq.django.savepoints import Watcher, Withdrawable
@@ -158,6 +161,11 @@ def is_inside(connection: BaseDatabaseWrapper) -> bool:
     return bool(_blocks(connection))
 
 
+immediate.in_transaction.append(
+    lambda: settings.configured and any(map(is_inside, connections.all(initialized_only=True)))
+)
+
+
 class Atomic(ContextDecorator):
     """Django's Atomic for one alias, with messages. It holds no state, so it is reentrant and thread-safe."""
 
@@ -185,7 +193,11 @@ class Atomic(ContextDecorator):
         connection = connections[self._using]
         block = _blocks(connection).pop()
         if block.outermost:
-            Watcher.of(connection).refuses_endings = False
+            watcher = Watcher.of(connection)
+            refused, watcher.refused, watcher.refuses_endings = watcher.refused, "", False
+            if refused and kind is None:
+                block.inner.__exit__(ConfigurationError, None, None)
+                raise early_end(refused)
         commits = block.outermost and kind is None
         if commits and not connection.needs_rollback and not connection.closed_in_transaction:
             queued = [each for _savepoints, each, *_ in connection.run_on_commit if isinstance(each, _Queued)]
@@ -298,6 +310,8 @@ def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float 
     if is_undone(connection):
         raise undone()
     sent = tracing.created(sent)
+    if guard := guard_of(connection):
+        guard.note_message()
     Watcher.of(connection)
     blocks = _blocks(connection)
     if blocks and blocks[0].outermost:

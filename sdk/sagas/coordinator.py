@@ -18,7 +18,7 @@ from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, outgoing, readable
 from tallymq._consume.interceptor import Failed
 from tallymq._db import steps as sql
-from tallymq._db.guard import before_application
+from tallymq._db.guard import call_for_effect
 from tallymq._db.status import GROUP_ENDING
 from tallymq.exceptions import ConfigurationError, SagaExists
 from tallymq.proto import messaging_pb2
@@ -178,8 +178,7 @@ class Coordinator:
         else:
             progress.note(now_ms, f"saga {progress.state}", progress.reason)
             if callback := self.callbacks.get(progress.state):
-                yield from before_application(db)
-                yield call(callback, _result(saga, message), db)
+                yield from call_for_effect(db, lambda: call(callback, _result(saga, message), db))
         yield from run_sql(db, lambda _dialect: store.update(progress, now_ms))
 
     def concerns(self, _message: Message) -> bool:

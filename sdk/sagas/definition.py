@@ -8,7 +8,7 @@ from typing import Any, TypedDict, TypeVar, Unpack
 
 from tallymq._base import flows
 from tallymq._base.callables import check_function, finish, is_async, name_of, reject_generator, wraps_async
-from tallymq.exceptions import ConfigurationError
+from tallymq.exceptions import ConfigurationError, SagaExists
 from tallymq.sagas.coordinator import Coordinator, SagaResult
 from tallymq.sagas.progress import DONE, FAILED
 from tallymq.types import Body, Message, MessageOptions, Retry
@@ -181,8 +181,14 @@ class AsyncSaga(BaseSaga):
         awaited = client._expect_await(client._connection_of(tx))
 
         async def start() -> str:
+            # Only at the end: it may run in a task that nothing waits for.
+            try:
+                started = await flows.run_async(flow)
+            except SagaExists:
+                awaited()
+                raise
             awaited()
-            return await flows.run_async(flow)
+            return started
 
         return start()
 

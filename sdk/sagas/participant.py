@@ -12,7 +12,7 @@ from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.interceptor import Failed
-from tallymq._db.guard import before_application
+from tallymq._db.guard import call_for_effect
 from tallymq.exceptions import ConfigurationError
 from tallymq.sagas import barrier
 from tallymq.sagas.client import Client, run_sql
@@ -67,8 +67,7 @@ class Participant:
             else:
                 stopped.append((message, command))
         if passed:
-            yield from before_application(db)
-            returned = yield handle([message for message, _command in passed])
+            returned = yield from call_for_effect(db, partial(handle, [message for message, _command in passed]))
             for (message, command), result in zip(passed, self._results(returned, len(passed)), strict=True):
                 if command is not None:
                     yield from self._answer(db, message, command, result)

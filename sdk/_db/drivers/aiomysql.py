@@ -8,11 +8,14 @@ from typing import Any
 import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
 from pymysql.converters import escape_item
 
+from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers import mysql
 from tallymq._db.drivers.pymysql import PyMySqlAdapter
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement, with_style
+
+patches.require("aiomysql")
 
 
 class _QuietCursor(aiomysql.Cursor):  # type: ignore[misc]  # aiomysql ships no types

@@ -8,7 +8,7 @@ from typing import Any
 from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import Kind, controls_in, early_end
+from tallymq._db.control import Kind, controls_in
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.intercept import intercept
 from tallymq._db.steps import Rows, Statement, with_style
@@ -32,7 +32,7 @@ def hook(connection: Any, guard: Guard, close: str = "close") -> Hooks:
 
     def autocommit(plain: Callable[[object], object], value: object) -> object:
         if value and not connection.get_autocommit():
-            raise early_end("autocommit(True)")
+            raise guard.refuse("autocommit(True)")
         return plain(value)
 
     overrides = dict(guard.overrides())

@@ -15,7 +15,7 @@ from psycopg2 import extensions
 from psycopg2.extensions import connection as Connection  # noqa: N812 - it is a class
 from psycopg2.sql import Composable
 
-from tallymq._db import errors
+from tallymq._db import errors, patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.control import early_end
 from tallymq._db.guard import Guard, Hooks, guard_of
@@ -23,6 +23,9 @@ from tallymq._db.intercept import intercept, unwrapped
 from tallymq._db.steps import Rows, Statement, number, with_style
 from tallymq._db.undone import ended_unseen, forbid_commit
 from tallymq.exceptions import ConfigurationError
+
+patches.require("psycopg2")
+patches.patch_psycopg2(psycopg2)
 
 _NOT_OPEN = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN)
 _XID = extensions.Xid(0, "tallymq", "")
@@ -110,7 +113,7 @@ class Psycopg2Adapter(Adapter):
 
     def explain(self, error: BaseException) -> BaseException:
         """Reword psycopg2's refusal. If the program rolled back because of an error, that error is the one to raise."""
-        method, found, _rest = str(error).partition(" cannot be used during a two-phase transaction")
+        method, found, _rest = str(error).partition(patches.PSYCOPG2_REFUSAL)
         if not found or not isinstance(error, psycopg2.ProgrammingError):
             return error
         if method == "rollback" and error.__context__ is not None:

@@ -18,7 +18,7 @@ from sqlalchemy.engine.default import DefaultExecutionContext
 from sqlalchemy.orm import Session, SessionTransaction
 
 from tallymq._db import patches
-from tallymq._db.control import Control, Kind, controls_in, early_end, refuse_endings
+from tallymq._db.control import Control, Kind, controls_in, early_end, ending_in
 from tallymq._db.guard import Guard
 from tallymq._db.savepoints import Savepoints, Stop
 from tallymq._db.undone import has_undone
@@ -84,6 +84,12 @@ def report_to(guard: Guard, connection: Connection) -> Stop:
     return lambda: _guards.pop(connection)
 
 
+def note_message(connections: list[Any]) -> None:
+    """Tell the guards of these connections that a bound session keeps a message."""
+    for guard in filter(None, map(_guards.get, connections)):
+        guard.note_message()
+
+
 def listen(connection: Connection) -> None:
     """Add the listeners to a connection, once."""
     if connection not in _followed:
@@ -109,8 +115,9 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
         return statement, parameters
     if guard := _guards.get(connection):
         statement, controls = guard.check(statement)
-    elif (controls := _controls(connection, statement)) and _has_waiting(connection):
-        refuse_endings(controls)
+    elif (ending := ending_in(controls := _controls(connection, statement))) and _has_waiting(connection):
+        _undone.update(filter(None, [connection.get_transaction()]))
+        raise early_end(ending)
     if is_unbegun and controls and controls[0].kind in {Kind.SAVEPOINT, Kind.ROLLBACK}:
         # Outside of a transaction, releasing the savepoint would commit.
         cursor.execute("BEGIN")
@@ -125,8 +132,7 @@ def _executed(connection: Connection, _cursor: object, statement: str, *_others:
 def _before_commit(connection: Connection) -> None:
     with rolled_back(connection):
         if guard := _guards.get(connection):
-            guard.is_broken = True
-            raise early_end("commit() of SQLAlchemy's transaction object")
+            raise guard.refuse("commit() of SQLAlchemy's transaction object")
         if _has_waiting(connection):
             raise too_late()
 
@@ -207,6 +213,12 @@ def has_changes(transaction: RootTransaction | None) -> bool:
 def is_undone(connection: Connection) -> bool:
     """Return whether the database has rolled back the open transaction, with an error."""
     return connection.get_transaction() in _undone
+
+
+def release_quietly(nested: SessionTransaction) -> None:
+    """Release a savepoint, unknown to the application's `after_commit` listeners: nothing has committed yet."""
+    with patches.sqlalchemy_after_commit(nested.session, _committed):
+        nested.commit()
 
 
 def _followers(session: Session, transaction: SessionTransaction) -> set[Savepoints]:

@@ -15,7 +15,7 @@ from sqlalchemy.util import await_only, greenlet_spawn
 from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db.checkpoints import Checkpoints
-from tallymq._db.drivers.sqlalchemy_events import follow, is_undone, report_to
+from tallymq._db.drivers.sqlalchemy_events import follow, is_undone, release_quietly, report_to
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.intercept import intercept
 from tallymq._db.savepoints import Stop
@@ -125,6 +125,10 @@ class _SessionCheckpoints(Checkpoints):
     def is_set(self) -> bool:
         return self._nested is not None or bool(self.name)
 
+    @property
+    def has_unflushed(self) -> bool:
+        return bool(self._session.new or self._session.dirty or self._session.deleted)
+
     def next_statement(self) -> str:
         self._nested = None
         return super().next_statement()
@@ -142,7 +146,7 @@ class _SessionCheckpoints(Checkpoints):
 
     def release(self) -> Flow[None]:
         if self._nested is not None and self._nested is self._session.get_nested_transaction():
-            yield self._guarded.call(self._nested.commit)
+            yield self._guarded.call(release_quietly, self._nested)
         self.forget()
 
     def forget(self) -> None:

@@ -11,12 +11,14 @@ import sqlite3
 from collections.abc import Callable
 from typing import Any
 
+from tallymq._base.flows import Flow
 from tallymq._db.checkpoints import Checkpoints
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.intercept import intercept, unwrapped
 from tallymq._db.steps import Statement, number
 
 _LEGACY_TRANSACTION_CONTROL = -1
+_CHANGES = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
 _COUNT_ROW = "messages"
 
 
@@ -85,6 +87,8 @@ class Authorizer:
                 return sqlite3.SQLITE_DENY
             self._guard.note_savepoint(name)
             self._counter.begin()
+        elif action in _CHANGES and self._guard is not None and verb != "tallymq_txn":
+            self._guard.note_statement(may_change=True)
         return sqlite3.SQLITE_OK
 
     def _authorize_ending(self, verb: str) -> int:
@@ -99,7 +103,7 @@ class Authorizer:
 
 
 class _Checkpoints(Checkpoints):
-    """Has the authorizer see each statement at least once after a checkpoint."""
+    """Has the authorizer see each statement at least once after a commit or a rollback."""
 
     def __init__(self, guard: Guard, drop_cache: Callable[[], None]) -> None:
         super().__init__(guard.dialect, guard.execute)
@@ -108,6 +112,14 @@ class _Checkpoints(Checkpoints):
     def next_statement(self) -> str:
         self._drop_cache()
         return super().next_statement()
+
+    def restore(self) -> Flow[None]:
+        self._drop_cache()
+        return super().restore()
+
+    def restart(self) -> Flow[None]:
+        self._drop_cache()
+        return super().restart()
 
 
 class _Counter:

@@ -120,6 +120,9 @@ async def test_senders(kit, place, mode, seeds):  # noqa: F811 - a fixture
                     await Program(seed, kit, db, tx.publish, tx.savepoint).run()
             if kit.sessions is not None:
                 with contextlib.suppress(Exception, SimulatedCrash):
+                    async with entered(kit.sessions()) as db, entered(tally.transaction(db)) as tx:
+                        await Program(seed + 2_000, kit, db, functools.partial(tally.publish, db), tx.savepoint).run()
+                with contextlib.suppress(Exception, SimulatedCrash):
                     async with entered(kit.sessions()) as db:
                         publish = functools.partial(tally.publish, db)
                         await Program(seed + 1_000, kit, db, publish, db.begin_nested, owns_transaction=True).run()

@@ -1,5 +1,6 @@
 """Code that commits, rolls back or closes by itself, in blocks and in handlers, on every driver."""
 
+import asyncio
 import contextlib
 import functools
 import weakref
@@ -205,9 +206,98 @@ async def test_a_script_commits_nothing_early(kit, place):
 async def test_a_handler_may_pass_its_connection_to_the_drivers_c_functions(kit, place):
     async def handle(db, credit):
         await credit(1)
-        assert psycopg2.sql.Identifier("it").as_string(db) == '"it"'
+        with contextlib.suppress(TypeError):
+            texts.append((psycopg2.sql.Identifier("it") + psycopg2.sql.Literal(1)).as_string(db))
+        psycopg2.extensions.register_type(psycopg2.extensions.UNICODE, db)
 
-    assert await consume(kit, place, handle) == (1, 1)
+    texts = []
+    assert (await consume(kit, place, handle), texts) == ((1, 1), ['"it"1'] * 2)
+
+
+@only("psycopg2", "psycopg")
+async def test_a_program_that_catches_the_refusal_of_its_commit_cannot_repeat_its_work(kit, place):
+    with client(kit, place) as tally, contextlib.closing(kit.connect()) as db, db.cursor() as cursor:
+        with pytest.raises(ConfigurationError, match="was not run"), tally.transaction(db) as tx:  # noqa: PT012
+            for _attempt in range(3):
+                with contextlib.suppress(Exception):
+                    cursor.execute(ADD + "1")
+                    db.commit()
+                    cursor.execute("SELECT 1; COMMIT")
+            tx.publish("out", 1)
+        assert await books(kit, place) == (0, 0)
+
+
+@only("aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
+@pytest.mark.parametrize(
+    "script",
+    [
+        "debit publish ROLLBACK",
+        "debit commit publish rollback",
+        "debit commit publish close",
+        "publish commit debit close",
+    ],
+)
+async def test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message(kit, place, script):
+    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+        steps = {"debit": lambda: kit.run(db, ADD + "1"), "publish": lambda: tally.publish(db, "out", 1)}
+        steps["ROLLBACK"] = lambda: kit.run(db, "ROLLBACK")
+        with pytest.raises(ConfigurationError, match="ended before its block"):  # noqa: PT012
+            async with tally.transaction(db):
+                for step in script.split():
+                    await (steps.get(step) or getattr(db, step))()
+        assert await books(kit, place) == (0, 0)
+
+
+@only("sqlite3", "sqlalchemy-asyncsession-aiosqlite")
+@pytest.mark.parametrize(("sql", "failures"), [(DUPLICATE, 0), ("SELECT * FROM absent", 2)])
+async def test_a_handler_that_rolls_back_and_swallows_an_error_fails_unless_it_is_a_violation(
+    kit, place, sql, failures
+):
+    async def handle(db, credit):
+        try:
+            await credit(1)
+            await done(kit.run(db, sql))
+        except Exception:  # noqa: BLE001 - the slip
+            await done(db.rollback())
+
+    assert (await consume(kit, place, handle, 2), len(place.dead_letters("in", "bank"))) == ((0, 0), failures)
+
+
+@only("sqlite3")
+async def test_a_step_that_rolls_its_work_back_is_not_done(kit, place):
+    tally = client(kit, place)
+    saga = tally.saga("transfer", [Step("first", group="bank")])
+    saga.on_failed(lambda _saga, db: db.execute(ADD + "1"))
+    tally.consumer("first", group="bank", retry=Retry(1))(lambda _message, db: db.rollback())
+    async with Running(tally, kit), kit.open() as db:
+        with tally.transaction(db) as tx:
+            saga.start(tx, {})
+        assert await books(kit, place) == (1, 0)
+
+
+@only("aiosqlite")
+async def test_a_block_does_not_commit_while_a_saga_is_starting_in_another_task(kit, place):
+    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+        saga = tally.saga("transfer", [Step("credits", group="other")])
+        with pytest.raises(ConfigurationError, match="not awaited"):  # noqa: PT012
+            async with tally.transaction(db) as tx:
+                starting = asyncio.create_task(saga.start(tx, {}))
+                await kit.run(db, ADD + "1")
+        await asyncio.gather(starting, return_exceptions=True)
+    assert kit.bank.balance() == 1_000
+
+
+@only("sqlalchemy-session-pysqlite")
+async def test_after_commit_listeners_hear_only_of_the_real_commit(kit, place):
+    seen = []
+    sqlalchemy.event.listen(kit.sessions, "after_commit", lambda _session: seen.append(kit.bank.balance()))
+
+    async def handle(db, credit):
+        await credit(1)
+        db.commit()
+        db.commit()
+
+    assert (await consume(kit, place, handle), seen) == ((1, 1), [1_001])
 
 
 @only("psycopg2")
