@@ -46,7 +46,7 @@ _MYSQL_KINDS = r"""
         (?:CREATE(?:~OR~REPLACE)?+|DROP)(?!~(?:TEMPORARY|PREPARE)\b)
       | ALTER | RENAME | TRUNCATE | GRANT | REVOKE | LOCK | CHECK | OPTIMIZE | REPAIR | FLUSH | RESET | (?:UN)?INSTALL
       | ANALYZE(?:~(?:LOCAL|NO_WRITE_TO_BINLOG))?~TABLES? | (?:CACHE|LOAD)~INDEX | SET~PASSWORD
-      | SET(?=[^;'"]*?\bautocommit\s*:?=\s*'?(?:1|ON|TRUE)\b)
+      | SET(?=[^;'"]*?\bautocommit\s*:?=\s*+(?!'?(?:0|OFF|FALSE)\b))
     )"""
 
 
@@ -78,7 +78,8 @@ _SYNTAX = {
     ),
     "sqlite": _Syntax(_COMMENT, _QUOTED, "COMMIT | END", "(?P<BEGIN> BEGIN )"),
     "mysql": _Syntax(
-        r"/\*.*?\*/|(?:--(?=\s)|\#)[^\n]*+",
+        # The server runs what stands in /*! ... */.
+        r"/\*M?!\d*+|\*/|/\*.*?\*/|(?:--(?=\s)|\#)[^\n]*+",
         r"""'(?:[^'\\]++|\\.)*+' | "(?:[^"\\]++|\\.)*+" | `[^`]*+`""",
         "COMMIT",
         _MYSQL_KINDS,

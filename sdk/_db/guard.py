@@ -94,13 +94,15 @@ def call_for_effect(db: object, call: Callable[[], object]) -> Flow[Any]:
 class _Stretch:
     """What the application has done since its last commit or rollback. It only ever makes a transaction fail."""
 
-    follows_rollback: bool = False
+    follows_loss: bool = False
+    """Whether it began with a rollback that undid changes, or answered an error."""
     cause: BaseException | None = None
     """The error that the rollback answered."""
     error: BaseException | None = None
-    has_statements: bool = False
     has_changes: bool = False
     has_messages: bool = False
+    reports_earlier_work: bool = False
+    """Whether it has a message that is about the changes before the commit, as in "write, commit, publish"."""
 
 
 class Guard:
@@ -129,10 +131,13 @@ class Guard:
         """Whether a call has returned although it had rolled back for a reason that calls for another attempt."""
         self.swallowed: BaseException | None = None
         """That reason."""
+        self.has_own_rollback = self.is_in_call = False
+        self._writes_first: bool | None = None
+        """Whether the application made a change before its first message. None until it has done either."""
         self._refused = ""
         self._stretch = _Stretch()
         self._has_messages_elsewhere = False
-        self._has_committed = self._is_restarting = False
+        self.has_committed = self.is_restarting = False
         self.messages = messages
         self._expects_rollbacks = expects_rollbacks
         self._allows_procedures = allows_procedures
@@ -150,7 +155,7 @@ class Guard:
 
     def add(self, message: object) -> None:
         """Queue a message."""
-        self._stretch.has_messages = True
+        self._note_publish()
         if self._counter is not None:
             if (kept := self._counter.add()) is None:
                 return
@@ -159,22 +164,30 @@ class Guard:
 
     def note_message(self) -> None:
         """Record a message that a bound session or Django keeps for the commit."""
-        self._has_messages_elsewhere = self._stretch.has_messages = True
+        self._has_messages_elsewhere = True
+        self._note_publish()
+
+    def _note_publish(self) -> None:
+        stretch = self._stretch
+        if not stretch.has_messages and not (stretch.has_changes or self._checkpoints.has_unflushed):
+            self._writes_first = bool(self._writes_first)
+            stretch.reports_earlier_work = self.has_committed and self._writes_first
+        stretch.has_messages = True
 
     def call(self, function: Callable[[], object], *, needs_effect: bool = False) -> Flow[Any]:
         """Call a handler or a task, whose rollbacks go back no further than this."""
-        self._has_committed = False
+        self.has_committed = False
         if self._expects_rollbacks:
             yield from self._checkpoints.set()
         elif self._checkpoints.is_set:
             yield from self._checkpoints.release()
-        self._stretch = _Stretch()
+        self._stretch, self._writes_first, self.is_in_call = _Stretch(), None, True
         result = yield function()
         last = self._stretch
-        has_effect = self._has_committed or last.has_statements or last.has_messages
+        has_effect = self.has_committed or last.has_changes or last.has_messages
         # A constraint violation is the usual way to find that there is nothing to do.
-        is_failure = needs_effect or (last.cause is not None and not errors.is_violation(last.cause))
-        if last.follows_rollback and is_failure and not has_effect and not self._checkpoints.has_unflushed:
+        is_failure = needs_effect or last.cause is None or not errors.is_violation(last.cause)
+        if last.follows_loss and is_failure and not has_effect and not self._checkpoints.has_unflushed:
             self.has_given_up, self.swallowed = True, last.cause
         return result
 
@@ -201,7 +214,7 @@ class Guard:
         if self._counter is not None:
             del self.messages[self._counter.finish() :]
         yield from self._checkpoints.release()
-        if self._has_committed and self.dialect == "postgresql":
+        if self.has_committed and self.dialect == "postgresql":
             # After an error that the application caught, COMMIT would roll back silently.
             yield self.execute(Statement("SELECT 1"))
 
@@ -230,7 +243,7 @@ class Guard:
         return {
             "commit": lambda _plain: run(self.commit()),
             "rollback": lambda _plain: run(self.rollback()),
-            "close": lambda plain, **named: run(self._close()) if self._has_committed else plain(**named),
+            "close": lambda plain, **named: run(self._close()) if self.has_committed else plain(**named),
             "__enter__": lambda _plain: self.db,
             "__exit__": leave,
             "__aenter__": enter_async,
@@ -250,25 +263,25 @@ class Guard:
                 yield from self._checkpoints.restore()
             else:
                 self.note_rollback()
-                self._lacked_checkpoint = self._is_restarting = True
+                self._lacked_checkpoint = self.is_restarting = True
                 yield from self._checkpoints.restart()
         except BaseException as error:
             self.is_broken = True
             if not isinstance(error, Exception):
                 raise
         finally:
-            self._is_restarting = False
+            self.is_restarting = False
 
     def _note_own_rollback(self) -> None:
         undone_part = self._stretch
-        cause = sys.exception() or undone_part.error or (None if undone_part.has_statements else undone_part.cause)
-        self._stretch = _Stretch(follows_rollback=True, cause=cause)
+        has_changes = undone_part.has_changes or self._checkpoints.has_unflushed
+        cause = sys.exception() or undone_part.error or (None if has_changes else undone_part.cause)
+        self._stretch = _Stretch(has_changes or undone_part.follows_loss or cause is not None, cause)
         for error in filter(None, (cause, undone_part.error)):
             if errors.is_transient(error):
                 self.has_given_up, self.swallowed = True, error
-        if self._has_committed and undone_part.has_messages and cause is None:
-            # Messages without changes of their own are about the work before the commit, which stays.
-            self.is_broken |= not (undone_part.has_changes or self._checkpoints.has_unflushed)
+        self.has_own_rollback = True
+        self.is_broken |= undone_part.reports_earlier_work
 
     def _close(self) -> Flow[None]:
         """Drop what followed the last commit, as closing would, but no change or message in silence."""
@@ -278,12 +291,13 @@ class Guard:
         self.is_broken |= drops_work
 
     def _note_commit(self) -> None:
-        self._has_committed, self._stretch = True, _Stretch()
+        self.has_committed, self._stretch = True, _Stretch()
 
-    def note_statement(self, *, may_change: bool) -> None:
-        """Record an ordinary statement."""
-        self._stretch.has_statements = True
-        self._stretch.has_changes |= may_change
+    def note_change(self) -> None:
+        """Record a statement other than a query."""
+        self._stretch.has_changes = True
+        if self._writes_first is None:
+            self._writes_first = True
 
     def refuse(self, what: str) -> Exception:
         """Return the error for an early end. A program that catches it may repeat its work, so nothing may commit."""
@@ -299,7 +313,7 @@ class Guard:
     def note_rollback(self) -> None:
         """Record that all of the transaction was rolled back."""
         self.is_rolled_back = True
-        self.is_broken |= self._has_committed
+        self.is_broken |= self.has_committed
 
     def note_savepoint(self, name: str) -> None:
         """Record that a statement sets, releases or rolls back a savepoint."""
@@ -327,15 +341,16 @@ class Guard:
 
     def check(self, sql: Any) -> tuple[Any, list[Control]]:
         """Return the text to send for a statement, and its controls. Raises ConfigurationError."""
-        if self._is_restarting:
+        if self.is_restarting:
             return sql, []
         controls = controls_in(self.dialect, sql)
         is_cleanup = bool(controls) and controls[0].kind in {Kind.ROLLBACK, Kind.ROLLBACK_TO, Kind.RELEASE}
         if not is_cleanup and (self.is_broken or not self._is_open()):
             self.is_broken = True
             raise self._ended()
-        if not controls or not controls[0].is_alone or controls[0].kind is Kind.PROCEDURE:
-            self.note_statement(may_change=not _QUERY.match(_start_of(sql)))
+        is_work = not controls or not controls[0].is_alone or controls[0].kind is Kind.PROCEDURE
+        if is_work and not _QUERY.match(_start_of(sql)):
+            self.note_change()
         if not controls:
             return sql, controls
         if controls[0].is_alone and controls[0].kind in ENDINGS - {Kind.IMPLICIT_COMMIT}:

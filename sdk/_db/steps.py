@@ -68,6 +68,8 @@ def number(value: object) -> int:
 class ReadOnlyServer(Exception):
     """The MySQL server has read_only on. Its arguments are a number and a text, like those of a driver's error."""
 
+    sqlstate = "25006"
+
 
 def begin(dialect: str) -> Generator[Statement, Rows, None]:
     """Begin one of the client's own transactions, with a short lock timeout. Raises ReadOnlyServer."""

@@ -70,7 +70,7 @@ class InboxClaim:
         COMMIT does not report that, so the message would be acknowledged without its effect.
         """
         if guard is not None and guard.has_given_up:
-            raise RolledBack("it had rolled its work back") from guard.swallowed
+            raise RolledBack("its transaction was rolled back by its own call") from guard.swallowed
         try:
             is_lost = guard is not None and guard.is_rolled_back
             if guard is not None and not is_lost:
@@ -79,7 +79,9 @@ class InboxClaim:
                 raise RolledBack("its transaction was rolled back, by a statement or with an error that it caught")
         except Exception as error:
             if _IN_FAILED_TRANSACTION in errors.codes(error):
-                raise RolledBack("its transaction can only roll back, after an error that it caught") from error
+                raise RolledBack(
+                    "its transaction can only roll back, after an error that the handler caught"
+                ) from error
             raise
 
     def _is_held(self, dialect: str, name: str) -> Generator[Statement, Rows, bool]:

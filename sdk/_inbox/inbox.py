@@ -144,6 +144,9 @@ class Inbox:
             if has_cursor := len(calls) > 1 and adapter.dialect == "postgresql":
                 yield adapter.execute(connection, steps.Statement(forbid_commit(_GROUP_CURSOR)))
             guard = yield from self._call(adapter, connection, calls)
+            if guard.has_own_rollback and len(calls) < len(messages):
+                # It may have been meant for one message of the batch, and has undone others.
+                raise SplitBatch
             # The rows were inserted together, so one stands for all.
             yield from self._claim.confirm(adapter, connection, messages[0].inbox_id, guard)
             if has_cursor:

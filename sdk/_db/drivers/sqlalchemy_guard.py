@@ -30,7 +30,7 @@ class Guarded:
         self._guard = guard
         self._is_async = db is not target
         self._overrides = dict(guard.overrides(_run_in_greenlet if self._is_async else None))
-        self._stops = [intercept(target, {**self._overrides, "begin": self._begin})[1]]
+        self._stops = [intercept(target, {**self._overrides, "begin": self._begin, "close": self._close})[1]]
         if self._is_async:
             of_async = {name: each for name, each in guard.overrides().items() if name.startswith("__a")}
             self._stops.append(intercept(db, of_async)[1])
@@ -77,6 +77,12 @@ class Guarded:
             return plain(nested=True)
         return _Begun(self._target) if self._target.in_transaction() else plain()
 
+    def _close(self, plain: Callable[[], object]) -> object:
+        if self._guard.is_in_call and not self._guard.has_committed:
+            # After scoped_session.remove(), the handler would commit in a new session, on every attempt.
+            raise self._guard.refuse("close() or remove()")
+        return self._overrides["close"](plain)
+
     def _stop(self) -> None:
         _stop_all(self._connection_stops)
         _stop_all(self._stops)
@@ -95,8 +101,20 @@ class _Begun:
     """What begin() returns inside a guarded transaction: it runs from one checkpoint to the next."""
 
     def __init__(self, target: Connection | Session) -> None:
-        self.commit, self.rollback = target.commit, target.rollback
-        self.commit()
+        self._target = target
+        self.is_active = True
+        target.commit()
+
+    def commit(self) -> None:
+        self._target.commit()
+        self.is_active = False
+
+    def rollback(self) -> None:
+        if self.is_active:
+            self.is_active = False
+            self._target.rollback()
+
+    close = rollback
 
     def __enter__(self) -> Self:
         return self

@@ -53,7 +53,7 @@ class Authorizer:
         # If SQLite rolls back by itself, the next change must begin a transaction instead of committing at once.
         self._configure("IMMEDIATE", None if self._settings[1] is None else _LEGACY_TRANSACTION_CONTROL)
         self._install()
-        self._db, self._stop_intercepting = intercept(connection, guard.overrides())
+        self._db, self._stop_intercepting = intercept(connection, {**guard.overrides(), "execute": guard.checked})
 
     def hooks(self, guard: Guard) -> Hooks:
         """Return what the guard needs."""
@@ -88,11 +88,15 @@ class Authorizer:
             self._guard.note_savepoint(name)
             self._counter.begin()
         elif action in _CHANGES and self._guard is not None and verb != "tallymq_txn":
-            self._guard.note_statement(may_change=True)
+            self._guard.note_change()
         return sqlite3.SQLITE_OK
 
     def _authorize_ending(self, verb: str) -> int:
-        if verb == "ROLLBACK" or not self._connection.in_transaction:
+        guard = self._guard if self._guard and not self._guard.is_restarting else None
+        if guard and verb == "ROLLBACK" and (guard.is_in_call or self._connection.isolation_level is None):
+            # It cannot commit any more, and outside of a transaction its next statements might.
+            guard.is_broken = True
+        elif verb == "ROLLBACK" or not self._connection.in_transaction:
             if self._guard is not None:
                 self._guard.note_rollback()
             if verb != "COMMIT":
@@ -119,7 +123,8 @@ class _Checkpoints(Checkpoints):
 
     def restart(self) -> Flow[None]:
         self._drop_cache()
-        return super().restart()
+        yield from super().restart()
+        self._drop_cache()
 
 
 class _Counter:

@@ -130,7 +130,8 @@ def test_rolled_back_work_sends_nothing_if_a_users_listener_raises(
             adapters.on_session(connection, TAKE)
             with pytest.raises(LookupError):
                 adapters.on_session(connection, UNDOES)
-            adapters.on_session(connection, AFTER)
+            with pytest.raises(LookupError):
+                adapters.on_session(connection, AFTER)
             tx.publish("transfers", 100)
 
     with pytest.raises(ConfigurationError, match="the database undid it"):

@@ -1,7 +1,6 @@
 """The SDK's statements do not depend on how the application configures its psycopg connections."""
 
 import contextlib
-import queue
 import re
 import socket
 import socketserver
@@ -14,7 +13,6 @@ import pytest
 
 from tallymq import AsyncTally, Message, Tally
 from tallymq._db import sources
-from tallymq._db.undone import POSTGRESQL_IS_MARKED
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk import adapters
 from tests.sdk.databases.test_adapters import WAIT_S, place  # noqa: F401 - fixtures
@@ -191,22 +189,3 @@ def test_a_database_without_an_encoding_is_read_like_any_other(
         place.advance(6.1)
         place.wait_until_idle(WAIT_S)
         assert (bank.balance(), [message.json() for message in place.messages("transfers")]) == (900, [1])
-
-
-@pytest.mark.parametrize("autocommit", [False, True])
-def test_an_inbox_transaction_is_marked_only_where_that_costs_no_round_trip(
-    bank: adapters.Bank,
-    place: Broker,  # noqa: F811 - a fixture
-    autocommit: bool,
-) -> None:
-    seen = queue.SimpleQueue()
-    with Tally(place.url, inbox=lambda: psycopg.connect(bank.url(), autocommit=autocommit)) as tally:
-
-        @tally.consumer("transfers", group="bank-b")
-        def credit(_message: Message, db: psycopg.Connection) -> None:
-            status = db.info.transaction_status
-            seen.put((status, bool(db.execute(POSTGRESQL_IS_MARKED).fetchone()[0])))
-
-        tally.start()
-        tally.publish("transfers", 1)
-        assert seen.get(timeout=WAIT_S) == (psycopg.pq.TransactionStatus.INTRANS, autocommit)

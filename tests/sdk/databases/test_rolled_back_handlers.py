@@ -182,13 +182,13 @@ async def test_another_consumers_claim_does_not_stand_for_one_that_was_rolled_ba
 
     def handler(_message: Message, db: sqlite3.Connection) -> None:
         db.set_authorizer(None)  # Leave the detection to the inbox row.
-        db.execute("ROLLBACK")
+        db.cursor().execute("ROLLBACK")
         # Simulate a lease that was lost meanwhile.
         with contextlib.closing(sqlite.connect()) as other, other:
             claim = InboxClaim("bank-b")
             claim.time_ms += 1_000
             drive(SqliteAdapter(), other, claim.insert("sqlite", [(message.id, message)]))
-        db.execute("BEGIN")
+        db.cursor().execute("BEGIN")
 
     worker = Worker(
         ConsumerSpec("transfers", "bank-b", handler, None, 1, None, 30_000, True, source_of(sqlite.url())), 0
@@ -264,5 +264,5 @@ def test_django_acknowledges_nothing_that_was_rolled_back_or_not_committed(postg
     command = [sys.executable, "-c", DJANGO, str(postgres.port)]
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[3])}
     ran = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False, env=environment)
-    assert ran.stdout.split() == ["True", "RolledBack", "True", "ConfigurationError"], ran.stderr
-    assert (bank.balance(), bank.ask("SELECT count(*) FROM tallymq_inbox")) == (1_001, [(2,)])
+    assert ran.stdout.split() == ["True", "RolledBack", "RolledBack", "ConfigurationError"], ran.stderr
+    assert (bank.balance(), bank.ask("SELECT count(*) FROM tallymq_inbox")) == (1_001, [(1,)])

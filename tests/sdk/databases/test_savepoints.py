@@ -52,6 +52,7 @@ def test_statements_move_the_end_of_the_list(script, kept):
         ("sqlite", "CREATE TRIGGER a AFTER INSERT ON t BEGIN SELECT 1; END; COMMIT", ["COMMIT"]),
         ("mysql", "# tidy up\nTRUNCATE t; start transaction", ["IMPLICIT_COMMIT", "BEGIN"]),
         ("mysql", "CREATE OR REPLACE TEMPORARY TABLE t (a int); DROP TEMPORARY TABLE t; SET autocommit = 0", []),
+        ("mysql", "/*!40000 ALTER TABLE t DISABLE KEYS */; SET autocommit = @old", ["IMPLICIT_COMMIT"] * 2),
         ("mysql", b"SET @@session.autocommit=1; CALL f('\xff')", ["IMPLICIT_COMMIT", "PROCEDURE"]),
     ],
 )

@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 import functools
+import sqlite3
 import weakref
 
 import psycopg2.sql
 import pytest
 import sqlalchemy
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session
 
 from tallymq import ConfigurationError, Decline, Retry, Step, Tally
 from tallymq._db import patches
@@ -232,7 +233,7 @@ async def test_a_program_that_catches_the_refusal_of_its_commit_cannot_repeat_it
     "script",
     [
         "debit publish ROLLBACK",
-        "debit commit publish rollback",
+        "debit commit publish debit rollback",
         "debit commit publish close",
         "publish commit debit close",
     ],
@@ -264,11 +265,56 @@ async def test_a_handler_that_rolls_back_and_swallows_an_error_fails_unless_it_i
 
 
 @only("sqlite3")
+async def test_a_rollback_in_a_batch_undoes_no_other_message(kit, place):
+    tally = client(kit, place)
+
+    @tally.consumer("in", group="bank", batch=10, concurrency=1)
+    def credit(messages, db):
+        for message in messages:
+            db.rollback()
+            db.execute(ADD + message.text())
+
+    for amount in (1, 2, 4):
+        tally.publish("in", amount, key="it")
+    async with Running(tally, kit):
+        assert await books(kit, place) == (7, 0)
+
+
+@only("sqlite3")
+@pytest.mark.parametrize(("on_cursor", "credited"), [(False, 2), (True, 0)])
+async def test_manual_transactions_of_sqlite3_commit_nothing_by_themselves(kit, place, on_cursor, credited):
+    async def handle(db, credit):
+        db.isolation_level = None
+        for sql in ("BEGIN", ADD + "1", "ROLLBACK"):
+            (db.cursor() if on_cursor else db).execute(sql)
+        await credit(2)
+
+    assert await consume(kit, place, handle) == (credited, credited)
+
+
+@only("sqlalchemy-session-pysqlite")
+async def test_a_handler_cannot_replace_its_scoped_session(kit, place):
+    kit.sessions = scoped_session(kit.sessions)
+
+    async def handle(_db, _credit):
+        kit.sessions.remove()
+        kit.run(kit.sessions, ADD + "1")
+        kit.sessions.commit()
+
+    assert await consume(kit, place, handle) == (0, 0)
+
+
+@only("sqlite3")
 async def test_a_step_that_rolls_its_work_back_is_not_done(kit, place):
     tally = client(kit, place)
     saga = tally.saga("transfer", [Step("first", group="bank")])
     saga.on_failed(lambda _saga, db: db.execute(ADD + "1"))
-    tally.consumer("first", group="bank", retry=Retry(1))(lambda _message, db: db.rollback())
+
+    @tally.consumer("first", group="bank", retry=Retry(1))
+    def credit(_message, db):
+        with contextlib.suppress(sqlite3.IntegrityError), db:
+            db.execute(DUPLICATE)
+
     async with Running(tally, kit), kit.open() as db:
         with tally.transaction(db) as tx:
             saga.start(tx, {})

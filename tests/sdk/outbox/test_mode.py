@@ -62,7 +62,7 @@ def test_a_blocks_messages_are_one_statement_and_savepoints_and_handlers_work(pl
         tally.start()
         assert sorted(bodies(place)) == [0, 2]
     assert tx.delivery_path is DeliveryPath.OUTBOX
-    assert sum(each.startswith("INSERT") for each in statements) == 1
+    assert sum(each.startswith("INSERT INTO tallymq_outbox") for each in statements) == 1
 
 
 @pytest.mark.parametrize("size", [10, 400_000])

@@ -63,7 +63,7 @@ async def awaiting(kit: Kit, tally: Any, goes_on: bool) -> None:
 @pytest.mark.parametrize("goes_on", [True, False])
 async def test_a_manual_rollback_sends_nothing(kit: Kit, place: Broker, goes_on: bool) -> None:  # noqa: F811 - fixtures
     async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:
-        with pytest.raises(ConfigurationError, match="ended before its block"):
+        with pytest.raises(ConfigurationError, match=r"ended before its block|rollback\(\).* was not run"):
             await (awaiting(kit, tally, goes_on) if kit.is_async else asyncio.to_thread(blocking, kit, tally, goes_on))
         assert kit.bank.ask("SELECT balance FROM account WHERE id = 'it'") == [(1_000,)]
         assert kit.bank.ask("SELECT * FROM tallymq_txn") == []
