@@ -11,8 +11,6 @@ back pays for no savepoint.
 from __future__ import annotations
 
 import functools
-import re
-import sys
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -21,17 +19,15 @@ from typing import Any, Protocol
 
 from tallymq._base import flows
 from tallymq._base.flows import Flow
-from tallymq._db import errors
 from tallymq._db.checkpoints import PREFIX, Checkpoints
 from tallymq._db.control import ENDINGS, Control, Kind, controls_in, early_end
+from tallymq._db.history import History
 from tallymq._db.intercept import Overrides, unwrapped
 from tallymq._db.savepoints import Savepoints, Stop
 from tallymq._db.steps import Statement
 from tallymq._db.undone import ended_unseen, undone
 
 Run = Callable[[Flow[Any]], Any]
-
-_QUERY = re.compile(r"\s*(?:SELECT|SHOW)\b", re.IGNORECASE)
 
 _guards: dict[int, Guard] = {}
 """By the id() of the connection, because not every connection can be hashed."""
@@ -90,21 +86,6 @@ def call_for_effect(db: object, call: Callable[[], object]) -> Flow[Any]:
     return (yield call()) if guard is None else (yield from guard.call(call, needs_effect=True))
 
 
-@dataclass(slots=True)
-class _Stretch:
-    """What the application has done since its last commit or rollback. It only ever makes a transaction fail."""
-
-    follows_loss: bool = False
-    """Whether it began with a rollback that undid changes, or answered an error."""
-    cause: BaseException | None = None
-    """The error that the rollback answered."""
-    error: BaseException | None = None
-    has_changes: bool = False
-    has_messages: bool = False
-    reports_earlier_work: bool = False
-    """Whether it has a message that is about the changes before the commit, as in "write, commit, publish"."""
-
-
 class Guard:
     """Guards an open transaction until `stop`, and withdraws from `messages` what a savepoint takes back."""
 
@@ -125,19 +106,11 @@ class Guard:
         """Whether all of the transaction was rolled back, with what the client wrote at its start."""
         self.is_broken = False
         """Whether work is lost that the application counts on. The transaction must not commit."""
-        self._lacked_checkpoint = False
-        self.has_refused_procedure = False
         self.has_given_up = False
-        """Whether a call has returned although it had rolled back for a reason that calls for another attempt."""
-        self.swallowed: BaseException | None = None
-        """That reason."""
-        self.has_own_rollback = self.is_in_call = False
-        self._writes_first: bool | None = None
-        """Whether the application made a change before its first message. None until it has done either."""
+        """Whether a call has returned although it needs another attempt."""
+        self.has_refused_procedure = self.is_in_call = self.is_restarting = False
+        self._lacked_checkpoint = self._has_messages_elsewhere = self._may_have_committed = False
         self._refused = ""
-        self._stretch = _Stretch()
-        self._has_messages_elsewhere = False
-        self.has_committed = self.is_restarting = False
         self.messages = messages
         self._expects_rollbacks = expects_rollbacks
         self._allows_procedures = allows_procedures
@@ -145,7 +118,7 @@ class Guard:
         self._hooks = adapter.hook(connection, self)
         self._checkpoints = self._hooks.checkpoints or Checkpoints(self.dialect, self.execute)
         self._counter = self._hooks.counter
-        self._may_have_committed = False
+        self.history = History(self._checkpoints)
         self.db = self._hooks.db
         _guards[self._key] = self
         # Never reset: a framework may leave the block in another context.
@@ -155,7 +128,7 @@ class Guard:
 
     def add(self, message: object) -> None:
         """Queue a message."""
-        self._note_publish()
+        self.history.published()
         if self._counter is not None:
             if (kept := self._counter.add()) is None:
                 return
@@ -165,30 +138,17 @@ class Guard:
     def note_message(self) -> None:
         """Record a message that a bound session or Django keeps for the commit."""
         self._has_messages_elsewhere = True
-        self._note_publish()
-
-    def _note_publish(self) -> None:
-        stretch = self._stretch
-        if not stretch.has_messages and not (stretch.has_changes or self._checkpoints.has_unflushed):
-            self._writes_first = bool(self._writes_first)
-            stretch.reports_earlier_work = self.has_committed and self._writes_first
-        stretch.has_messages = True
+        self.history.published()
 
     def call(self, function: Callable[[], object], *, needs_effect: bool = False) -> Flow[Any]:
         """Call a handler or a task, whose rollbacks go back no further than this."""
-        self.has_committed = False
         if self._expects_rollbacks:
             yield from self._checkpoints.set()
         elif self._checkpoints.is_set:
             yield from self._checkpoints.release()
-        self._stretch, self._writes_first, self.is_in_call = _Stretch(), None, True
+        self.history, self.is_in_call = History(self._checkpoints), True
         result = yield function()
-        last = self._stretch
-        has_effect = self.has_committed or last.has_changes or last.has_messages
-        # A constraint violation is the usual way to find that there is nothing to do.
-        is_failure = needs_effect or last.cause is None or not errors.is_violation(last.cause)
-        if last.follows_loss and is_failure and not has_effect and not self._checkpoints.has_unflushed:
-            self.has_given_up, self.swallowed = True, last.cause
+        self.has_given_up |= self.history.has_given_up(needs_effect=needs_effect)
         return result
 
     @property
@@ -214,7 +174,7 @@ class Guard:
         if self._counter is not None:
             del self.messages[self._counter.finish() :]
         yield from self._checkpoints.release()
-        if self.has_committed and self.dialect == "postgresql":
+        if self.history.has_committed and self.dialect == "postgresql":
             # After an error that the application caught, COMMIT would roll back silently.
             yield self.execute(Statement("SELECT 1"))
 
@@ -243,7 +203,7 @@ class Guard:
         return {
             "commit": lambda _plain: run(self.commit()),
             "rollback": lambda _plain: run(self.rollback()),
-            "close": lambda plain, **named: run(self._close()) if self.has_committed else plain(**named),
+            "close": lambda plain, **named: run(self._close()) if self.history.has_committed else plain(**named),
             "__enter__": lambda _plain: self.db,
             "__exit__": leave,
             "__aenter__": enter_async,
@@ -253,7 +213,7 @@ class Guard:
     def commit(self) -> Flow[None]:
         """Set a checkpoint."""
         yield from self._checkpoints.set()
-        self._note_commit()
+        self.history.committed()
 
     def rollback(self) -> Flow[None]:
         """Go back to the last checkpoint. A failure is raised later, so that it hides no error of the application."""
@@ -273,31 +233,14 @@ class Guard:
             self.is_restarting = False
 
     def _note_own_rollback(self) -> None:
-        undone_part = self._stretch
-        has_changes = undone_part.has_changes or self._checkpoints.has_unflushed
-        cause = sys.exception() or undone_part.error or (None if has_changes else undone_part.cause)
-        self._stretch = _Stretch(has_changes or undone_part.follows_loss or cause is not None, cause)
-        for error in filter(None, (cause, undone_part.error)):
-            if errors.is_transient(error):
-                self.has_given_up, self.swallowed = True, error
-        self.has_own_rollback = True
-        self.is_broken |= undone_part.reports_earlier_work
+        self.is_broken |= self.history.reports_earlier_work
+        self.history.rolls_back()
 
     def _close(self) -> Flow[None]:
         """Drop what followed the last commit, as closing would, but no change or message in silence."""
-        stretch = self._stretch
-        drops_work = stretch.has_changes or stretch.has_messages or self._checkpoints.has_unflushed
+        drops_work = self.history.has_uncommitted_work
         yield from self.rollback()
         self.is_broken |= drops_work
-
-    def _note_commit(self) -> None:
-        self.has_committed, self._stretch = True, _Stretch()
-
-    def note_change(self) -> None:
-        """Record a statement other than a query."""
-        self._stretch.has_changes = True
-        if self._writes_first is None:
-            self._writes_first = True
 
     def refuse(self, what: str) -> Exception:
         """Return the error for an early end. A program that catches it may repeat its work, so nothing may commit."""
@@ -307,13 +250,13 @@ class Guard:
 
     def note_ignored_commit(self) -> None:
         """Record a commit that could set no checkpoint. A rollback would now undo more than the application means."""
-        self._note_commit()
+        self.history.committed()
         self._checkpoints.forget()
 
     def note_rollback(self) -> None:
         """Record that all of the transaction was rolled back."""
         self.is_rolled_back = True
-        self.is_broken |= self.has_committed
+        self.is_broken |= self.history.has_committed
 
     def note_savepoint(self, name: str) -> None:
         """Record that a statement sets, releases or rolls back a savepoint."""
@@ -329,7 +272,7 @@ class Guard:
             result = yield send(sql)
         except Exception as error:
             self.savepoints.failed(controls)
-            self.note_error(error)
+            self.history.failed(error)
             raise
         if controls and self._counter is None:
             self.savepoints.executed(controls)
@@ -348,9 +291,8 @@ class Guard:
         if not is_cleanup and (self.is_broken or not self._is_open()):
             self.is_broken = True
             raise self._ended()
-        is_work = not controls or not controls[0].is_alone or controls[0].kind is Kind.PROCEDURE
-        if is_work and not _QUERY.match(_start_of(sql)):
-            self.note_change()
+        if not controls or not controls[0].is_alone or controls[0].kind is Kind.PROCEDURE:
+            self.history.ran(sql)
         if not controls:
             return sql, controls
         if controls[0].is_alone and controls[0].kind in ENDINGS - {Kind.IMPLICIT_COMMIT}:
@@ -368,7 +310,7 @@ class Guard:
 
     def _replacement(self, kind: Kind) -> str:
         if kind is not Kind.ROLLBACK:
-            self._note_commit()
+            self.history.committed()
             return self._checkpoints.next_statement()
         self._note_own_rollback()
         if self._checkpoints.name:
@@ -380,11 +322,3 @@ class Guard:
             return "ROLLBACK AND CHAIN"
         self.is_broken = True
         return "ROLLBACK"
-
-    def note_error(self, error: BaseException) -> None:
-        """Record the driver's error for a statement."""
-        self._stretch.error = error
-
-
-def _start_of(sql: object) -> str:
-    return sql[:64].decode(errors="replace") if isinstance(sql, bytes) else str(sql)

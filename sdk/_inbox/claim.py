@@ -70,7 +70,7 @@ class InboxClaim:
         COMMIT does not report that, so the message would be acknowledged without its effect.
         """
         if guard is not None and guard.has_given_up:
-            raise RolledBack("its transaction was rolled back by its own call") from guard.swallowed
+            raise RolledBack("its transaction was rolled back by its own call") from guard.history.cause
         try:
             is_lost = guard is not None and guard.is_rolled_back
             if guard is not None and not is_lost:

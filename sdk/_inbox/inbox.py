@@ -144,7 +144,7 @@ class Inbox:
             if has_cursor := len(calls) > 1 and adapter.dialect == "postgresql":
                 yield adapter.execute(connection, steps.Statement(forbid_commit(_GROUP_CURSOR)))
             guard = yield from self._call(adapter, connection, calls)
-            if guard.has_own_rollback and len(calls) < len(messages):
+            if guard.history.has_rolled_back and len(calls) < len(messages):
                 # It may have been meant for one message of the batch, and has undone others.
                 raise SplitBatch
             # The rows were inserted together, so one stands for all.

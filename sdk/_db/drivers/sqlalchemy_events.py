@@ -153,7 +153,7 @@ def _note_undone(context: DefaultExecutionContext, error: BaseException) -> None
     for savepoints in _followed.get(connection, ()):
         savepoints.failed(_controls(connection, getattr(context, "statement", None)))
     if guard := _guards.get(connection):
-        guard.note_error(error)
+        guard.history.failed(error)
     transaction = connection.get_transaction()
     if connection.dialect.name == "postgresql" and transaction in _marked:
         event.listen(connection, "commit", _require_alive)

@@ -78,7 +78,7 @@ class Guarded:
         return _Begun(self._target) if self._target.in_transaction() else plain()
 
     def _close(self, plain: Callable[[], object]) -> object:
-        if self._guard.is_in_call and not self._guard.has_committed:
+        if self._guard.is_in_call and not self._guard.history.has_committed:
             # After scoped_session.remove(), the handler would commit in a new session, on every attempt.
             raise self._guard.refuse("close() or remove()")
         return self._overrides["close"](plain)

@@ -88,7 +88,7 @@ class Authorizer:
             self._guard.note_savepoint(name)
             self._counter.begin()
         elif action in _CHANGES and self._guard is not None and verb != "tallymq_txn":
-            self._guard.note_change()
+            self._guard.history.changed()
         return sqlite3.SQLITE_OK
 
     def _authorize_ending(self, verb: str) -> int:

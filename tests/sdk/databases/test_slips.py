@@ -255,6 +255,7 @@ async def test_a_handler_that_rolls_back_and_swallows_an_error_fails_unless_it_i
     kit, place, sql, failures
 ):
     async def handle(db, credit):
+        await done(db.commit())
         try:
             await credit(1)
             await done(kit.run(db, sql))
