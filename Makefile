@@ -6,8 +6,8 @@ MAKEFLAGS += --no-builtin-rules
 .DEFAULT_GOAL := help
 
 PYTHON ?= python3
-PYTHON312 ?= python3.12
-# Needs Python 3.12, so only build/python312 has it. constraints.txt pins the Django of .venv.
+PYTHON314 ?= python3.14
+# Needs Python 3.12 or newer, so only build/python314 has it. constraints.txt pins the Django of .venv.
 DJANGO_LATEST := 6.1.4
 BIN := .venv/bin
 # Tests mostly wait, so several worker processes share a core. TEST_PROCESSES=n overrides their number.
@@ -27,12 +27,12 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
-	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python312 clean FORCE soak long-tests \
+	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
-	soak-chaos soak-product static-checks conventions
+	soak-chaos soak-product static-checks conventions long-python314 soak-python314
 
 help: ## List the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
 		printf '  make %-14s %s\n' "$$name" "$$what"; done
 
 # The development install has one link per source file, so it is rebuilt when a file is added or removed.
@@ -57,7 +57,7 @@ INSTALL := PYTHONSAFEPATH= $(BIN)/pip install -qq --use-pep517 --constraint cons
 .venv/installed: pyproject.toml constraints.txt build/sources.txt | .venv/bin/pip
 	@echo "Installing TallyMQ and its development tools into .venv (once; a minute or two)"
 	@$(INSTALL) '.[dev]' --no-compile  # Compiled when used: most of the tools' files never are.
-	@for link in $(wildcard build/python312/lib/*/site-packages/tallymq.pth); do \
+	@for link in $(wildcard build/python314/lib/*/site-packages/__editable__.tallymq-*.pth); do \
 		cp .venv/lib/*/site-packages/__editable__.tallymq-*.pth $$link; done
 	@touch $@
 
@@ -78,13 +78,20 @@ setup: .venv/installed ## Make .venv with TallyMQ and the development tools
 mysqlclient: .venv/installed ## Add mysqlclient to .venv for its tests (needs a C compiler and libmariadb-dev)
 	@PYTHONSAFEPATH= $(BIN)/pip install -qq --constraint constraints.txt mysqlclient
 
-# The environment imports TallyMQ from the development install's links. Their folder is named after the version, so
-# each install updates the path. Run this again after a change to the client's dependencies.
-python312: .venv/installed ## Create build/python312 for the tests that need Python 3.12 or newer (PYTHON312=path)
-	@$(PYTHON312) -m venv --clear --without-pip build/python312
-	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.support.environments build/python312 --constraint constraints.txt \
-		--extras aiosqlite,memory,sqlalchemy
-	@$(BIN)/pip --python build/python312/bin/python install -qq 'Django==$(DJANGO_LATEST)'
+# What tests/sdk imports, without the other development tools.
+SDK_EXTRAS := server,aiomysql,aiosqlite,asyncpg,celery,django-tasks,otel,psycopg,psycopg2,pymysql,sqlalchemy
+SDK_TEST_TOOLS := grpcio-status hypothesis opentelemetry-sdk psutil psycopg-pool pydantic pytest pytest-asyncio \
+	pytest-xdist standardwebhooks
+SDK_SOAK_TOOLS := gevent gunicorn ipykernel mypy mysqlclient nbclient
+INSTALL314 := PYTHONSAFEPATH= $(BIN)/pip --python build/python314/bin/python install -qq --no-compile \
+	--constraint build/python314/constraints.txt
+
+# The environment shares the development install's links. Their folder is named after the version, so each install
+# into .venv updates the path. Run this again after a change to the dependencies.
+python314: .venv/installed ## Create build/python314 for the tests on Python 3.14 (PYTHON314=path)
+	@$(PYTHON314) -m venv --clear --without-pip build/python314
+	@sed 's/^Django==.*/Django==$(DJANGO_LATEST)/' constraints.txt > build/python314/constraints.txt
+	@$(INSTALL314) --config-settings editable_mode=strict --editable '.[$(SDK_EXTRAS)]' $(SDK_TEST_TOOLS)
 
 demo: $(or $(wildcard .venv/installed),.venv/runs) ## Transfers between two SQLite banks on one node, with kill -9
 	@PYTHONPATH='$(CURDIR)/examples/bank' $(BIN)/python examples/bank/demo.py
@@ -136,11 +143,19 @@ long: .venv/installed ## The other tests of CI: real clusters, databases and fau
 ifdef ARGS
 	@$(PYTEST) -m 'long and not soak' -rA $(ARGS)
 else
-	@$(call run_parts,long,tests faults simulator)
+	@$(call run_parts,long,tests python314 faults simulator)
 endif
 
 long-tests: .venv/installed
 	@$(IN_MEMORY) $(PYTEST) -m 'long and not soak and not alone' --durations 12 $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+
+# Like a test with a `needs_...` mark, a part is skipped without its environment, except in CI.
+PYTEST314 := build/python314/bin/python -m pytest
+NEEDS314 = [ -e build/python314/bin/python ] || { echo 'Skipped: needs `make python314`'; exit $${TALLYMQ_NO_SKIPS:-0}; }
+
+long-python314: .venv/installed
+	@$(NEEDS314); $(IN_MEMORY) $(PYTEST314) -m 'not long and not soak' $(filter tests/sdk/%,$(QUICK_FILES)) \
+		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 long-faults: .venv/installed
 	@$(PYTEST) -m 'long and not soak and alone' -rA tests/cluster
@@ -148,15 +163,19 @@ long-faults: .venv/installed
 long-simulator:
 	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0 --seeds $(SIMULATED_SEEDS)'
 
-soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests faults mutants fuzz simulator chaos product")
+soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product")
 ifdef ARGS
 	@$(PYTEST) -m soak -rA $(ARGS)
 else
-	@$(call run_parts,soak,$(or $(PARTS),tests faults mutants fuzz simulator chaos product))
+	@$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product))
 endif
 
 soak-tests: .venv/installed
 	@$(PYTEST) -m 'soak and not alone' --durations 12 $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+
+soak-python314: .venv/installed
+	@$(NEEDS314); $(INSTALL314) $(SDK_SOAK_TOOLS); \
+	$(PYTEST314) tests/sdk $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 soak-faults: .venv/installed
 	@$(PYTEST) -m 'soak and alone' -rA tests/cluster

@@ -26,8 +26,8 @@ from tests.support.real_root import root_is_missing
 # Debian keeps servers out of the PATH of ordinary users.
 SERVER_FOLDERS = ("/usr/sbin", "/usr/local/go/bin")
 ROOT = Path(__file__).resolve().parents[1]
-# Created by `make python312`, with the client, SQLAlchemy, the latest Django and aiosqlite installed.
-PYTHON312 = ROOT / "build" / "python312" / "bin" / "python"
+# Created by `make python314`, with what tests/sdk needs and the latest Django.
+PYTHON314 = ROOT / "build" / "python314" / "bin" / "python"
 RELEASES = ("f879a525", "8beba8fb")
 FIRST_RELEASE, LATEST_RELEASE = RELEASES[0], RELEASES[-1]
 SKIPPED_BY_MARK = pytest.StashKey[bool]()
@@ -117,7 +117,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_curl": lambda: missing_program("curl") or missing_program("jq"),
     "needs_promtool": lambda: missing_program("promtool"),
     "needs_mysqlclient": lambda: None if importlib.util.find_spec("MySQLdb") else "needs `make mysqlclient`",
-    "needs_python312": lambda: None if PYTHON312.exists() else "needs `make python312`",
+    "needs_python314": lambda: None if PYTHON314.exists() else "needs `make python314`",
     "needs_release": missing_release,
     "needs_root": root_is_missing,
     "needs_fork": missing_fork,

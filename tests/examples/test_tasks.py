@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import PYTHON312, ROOT
+from tests.conftest import PYTHON314, ROOT
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.needs_python312]
+pytestmark = [pytest.mark.long, pytest.mark.needs_python314]
 RUN_S = 120
 FAULTS = """
 import os, signal
@@ -50,7 +50,7 @@ def test_a_task_takes_effect_once_although_the_web_process_and_the_worker_are_ki
     (project / "shop" / "faults.py").write_text(FAULTS)
     with (project / "project" / "settings.py").open("a") as settings:
         settings.write('TASKS["default"]["OPTIONS"]["LEASE_S"] = TALLYMQ["CHECK_AFTER_S"] = 1\n')
-    manage = [PYTHON312, "manage.py"]
+    manage = [PYTHON314, "manage.py"]
 
     def ask(sql: str) -> list[tuple]:
         with closing(sqlite3.connect(project / "shop.db", timeout=30)) as connection:

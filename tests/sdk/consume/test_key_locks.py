@@ -93,7 +93,8 @@ def test_a_paused_consumer_is_fenced_in_memory_too(place: Broker, bank: Bank, is
                 assert go_on.wait(60)
             return super().execute(sql, *parameters)
 
-    late = Tally(place.url, inbox=lambda: sqlite3.connect(path, 30, 0, None, False, Stopping))
+    options = {"timeout": 30, "isolation_level": None, "check_same_thread": False, "factory": Stopping}
+    late = Tally(place.url, inbox=lambda: sqlite3.connect(path, **options))
 
     @late.consumer(TOPIC, group="bank-b", concurrency=1)
     def set_balance(message: Message, db: sqlite3.Connection) -> None:

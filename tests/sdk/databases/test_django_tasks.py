@@ -236,8 +236,9 @@ def test_a_task_that_cannot_be_enqueued_leaves_nothing(shop: Shop) -> None:
 )
 def test_the_system_check_reports_a_bad_option(shop: Shop, options: dict) -> None:
     with backend(**options):
-        (error,) = checks.run_checks()
-    assert error.msg.startswith("settings.TASKS['default']: ")
+        # Under Django 6, its own framework and django-tasks both run the check.
+        (message,) = {error.msg for error in checks.run_checks()}
+    assert message.startswith("settings.TASKS['default']: ")
 
 
 def test_the_worker_rejects_an_unknown_queue_and_the_migration_is_complete(shop: Shop) -> None:

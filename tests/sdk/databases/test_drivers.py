@@ -22,7 +22,7 @@ from tallymq._base.threads import DaemonThreads
 from tallymq._db import sources
 from tallymq._db.checker import Checker
 from tallymq._db.sources import source_of
-from tests.conftest import PYTHON312
+from tests.conftest import PYTHON314
 from tests.sdk import adapters
 from tests.sdk.adapters import SUBTRACT, on_cursor
 from tests.support.servers import MariaDb, PgBouncer
@@ -245,7 +245,7 @@ print(json.dumps(connection.in_transaction))
 """
 
 
-@pytest.mark.needs_python312
+@pytest.mark.needs_python314
 @pytest.mark.long
 def test_sqlite_with_autocommit_off_is_still_in_a_transaction_after_it_rolled_back_by_itself(path):
-    assert run_program(PYTHON312, SQLITE_ROLLS_BACK, path) is True
+    assert run_program(PYTHON314, SQLITE_ROLLS_BACK, path) is True

@@ -266,15 +266,15 @@ def rows(name, dialect, make, variants, **common):
         yield f"{name}-{label}", Setup(dialect, partial(make, **arguments), **common | fields)
 
 
-PYTHON312 = {"needs": ("python312",)}
+PYTHON314 = {"needs": ("python314",)}
 MYSQLCLIENT = {"needs": ("mysqlclient",)}
 STRICT = {"isolation": SERIALIZABLE}
 SQLITE = {
     "default": {},
     "manual": {"isolation_level": None},
     "dict-rows": {"row_factory": dict_row, "text_factory": bytes, "isolation_level": "EXCLUSIVE"},
-    "autocommit-on": {"autocommit": True, "row_factory": sqlite3.Row, **PYTHON312},
-    "autocommit-off": {"autocommit": False, **PYTHON312},
+    "autocommit-on": {"autocommit": True, "row_factory": sqlite3.Row, **PYTHON314},
+    "autocommit-off": {"autocommit": False, **PYTHON314},
 }
 PSYCOPG = {
     "dict-rows": {"rows": "dict_row", "cursor": "RawCursor"},
@@ -304,12 +304,12 @@ AUTOCOMMIT = {"autocommit": {"isolation_level": "AUTOCOMMIT", "sessions": True, 
 ENGINE_SQLITE = {
     **AUTOCOMMIT,
     "named-parameters": {"paramstyle": "named"},
-    "autocommit-off": {"connect_args": {"autocommit": False}, "sessions": True, **PYTHON312},
+    "autocommit-off": {"connect_args": {"autocommit": False}, "sessions": True, **PYTHON314},
     "autocommit-on": {
         "connect_args": {"autocommit": True},
         "sessions": True,
         "refused": "autocommit=True",
-        **PYTHON312,
+        **PYTHON314,
     },
 }
 ENGINE_PYSQLITE = {
@@ -322,7 +322,7 @@ ENGINE_MYSQL = {**AUTOCOMMIT, "serializable": {"isolation_level": "SERIALIZABLE"
 CORE = {"core": {}}
 DJANGO_SQLITE = {
     "immediate": {"transaction_mode": "IMMEDIATE", "timeout": 30},
-    "autocommit-on": {"autocommit": True, "refused": "autocommit", **PYTHON312},
+    "autocommit-on": {"autocommit": True, "refused": "autocommit", **PYTHON314},
 }
 DJANGO_POSTGRESQL = {"serializable": {"isolation_level": "SERIALIZABLE", "max_age": 60, **STRICT}}
 DJANGO_PSYCOPG = {**DJANGO_POSTGRESQL, "pool": {"pool": {"min_size": 1}, "server_side_binding": True}}

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.conftest import PYTHON312, ROOT
+from tests.conftest import PYTHON314, ROOT
 from tests.sdk import adapters
 from tests.sdk.matrix.program import BINARY
 from tests.sdk.matrix.setups import SETUPS
@@ -34,7 +34,7 @@ def observe():
 
     def run(name, bank):
         setup = SETUPS[name]
-        python = str(PYTHON312) if "python312" in setup.needs else sys.executable
+        python = str(PYTHON314) if "python314" in setup.needs else sys.executable
         command = (python, "-m", "tests.sdk.matrix.program", *setup.hidden)
         if command not in processes or processes[command].poll() is not None:
             options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
