@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import sys
 from collections.abc import Callable
 
 from tallymq.exceptions import ConfigurationError
@@ -25,6 +26,27 @@ def function_of(target: Callable[..., object]) -> Callable[..., object]:
 def name_of(target: Callable[..., object]) -> str:
     """Return a name for error messages."""
     return getattr(target, "__name__", None) or function_of(target).__qualname__
+
+
+def read_signature(target: Callable[..., object]) -> inspect.Signature:
+    """Return a signature, even if its annotations name what only a type checker imports.
+
+    From Python 3.14 on, reading a signature evaluates its annotations. Those that fail become forward references.
+    """
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(target, annotation_format=Format.FORWARDREF)
+    return inspect.signature(target)
+
+
+def accepts(target: Callable[..., object], argument_count: int) -> bool:
+    """Return whether `target` is known to take this many positional arguments."""
+    try:
+        read_signature(target).bind(*[None] * argument_count)
+    except (TypeError, ValueError):
+        return False
+    return True
 
 
 def is_async(target: Callable[..., object]) -> bool:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from tallymq._base.callables import function_of, name_of
+from tallymq._base.callables import function_of, name_of, read_signature
 from tallymq._decoding import check_target
 from tallymq.exceptions import ConfigurationError, DecodeError
 from tallymq.types import HalfMessage, Message, Reject
@@ -58,7 +58,7 @@ def signature_of(handler: Callable[..., object], *, batch: bool, decode: bool | 
     """Return how to call a handler; `decode` is as in `Tally.consumer`. Raises ConfigurationError."""
     if not isinstance(decode, bool | None):
         raise ConfigurationError(f"decode is True, False or None, not {decode!r}.")
-    parameters = list(inspect.signature(handler).parameters.values())
+    parameters = list(read_signature(handler).parameters.values())
     needed = [each for each in parameters if each.default is each.empty and each.kind is not each.VAR_POSITIONAL]
     function, is_decorated = _annotated_function(handler)
     annotations = _annotations(function, needed)
@@ -92,12 +92,25 @@ def warn_if_not_decoded(handler: Callable[..., object], signature: Signature) ->
 def _warning(annotation: object) -> str:
     if _is_model(annotation) or _is_model(_item_of(annotation)):
         return "it has a decorator. Pass decode=True for a model, or decode=False if the decorator decodes it"
-    if isinstance(annotation, str) and "Message" not in annotation and "Any" not in annotation:
+    text = _unresolved(annotation)
+    if text and "Message" not in text and "Any" not in text:
         return (
-            f"its annotation {annotation} cannot be evaluated. To get a model, define or import it before the handler, "
+            f"its annotation {text} cannot be evaluated. To get a model, define or import it before the handler, "
             "outside TYPE_CHECKING"
         )
     return ""
+
+
+def _unresolved(annotation: object) -> str:
+    """Return the text of the first part of an annotation that could not be evaluated, or "" if there is none."""
+    if isinstance(annotation, typing.ForwardRef):
+        return annotation.__forward_arg__
+    if isinstance(annotation, str):
+        return annotation
+    origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin is typing.Annotated:
+        return _unresolved(parts[0])
+    return "" if origin is typing.Literal else next(filter(None, map(_unresolved, parts)), "")
 
 
 def _model_of(handler: Callable[..., object], annotation: object, *, batch: bool) -> object:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import inspect
 import os
 import sys
 import traceback
@@ -12,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 
+from tallymq._base.callables import accepts
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 
@@ -29,7 +29,7 @@ def load(target: str) -> object:
     found = _follow(module, name or DEFAULT_NAME)
     if _is_client(found):
         return found
-    if not callable(found) or not _takes_no_arguments(found):
+    if not callable(found) or not accepts(found, 0):
         raise _usage(
             f"{name or DEFAULT_NAME} in {module.__name__} is {describe(found)}, not a Tally, an AsyncTally or a "
             "function without arguments that returns one.",
@@ -130,11 +130,3 @@ def _suggestion(module: ModuleType) -> str:
     # Not isinstance(), which would evaluate lazy proxies such as Django's settings.
     names = [f"{module.__name__}:{name}" for name, value in vars(module).items() if _is_client(value)]
     return f"Did you mean {' or '.join(names)}?" if names else "Name a client at the module's top level, or a factory."
-
-
-def _takes_no_arguments(function: object) -> bool:
-    try:
-        inspect.signature(function).bind()  # type: ignore[arg-type]  # the caller has checked that it is callable
-    except (TypeError, ValueError):
-        return False
-    return True

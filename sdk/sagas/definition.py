@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypedDict, TypeVar, Unpack
 
 from tallymq._base import flows
-from tallymq._base.callables import check_function, finish, is_async, name_of, reject_generator, wraps_async
+from tallymq._base.callables import accepts, check_function, finish, is_async, name_of, reject_generator, wraps_async
 from tallymq.exceptions import ConfigurationError, SagaExists
 from tallymq.sagas.coordinator import Coordinator, SagaResult
 from tallymq.sagas.progress import DONE, FAILED
@@ -95,10 +95,8 @@ class BaseSaga:
             raise ConfigurationError(
                 f"The callback {name_of(callback)} is of the wrong kind.", hint=f"Write it with {kind}."
             )
-        try:
-            inspect.signature(callback).bind(None, None)
-        except TypeError:
-            raise ConfigurationError(f"The callback {name_of(callback)} must take (saga, db).") from None
+        if not accepts(callback, 2):
+            raise ConfigurationError(f"The callback {name_of(callback)} must take (saga, db).")
         self._coordinator.callbacks[state] = callback
         return callback
 

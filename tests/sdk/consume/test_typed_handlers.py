@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import functools
 import sqlite3
+import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import pydantic
@@ -15,6 +17,7 @@ import pytest
 import tallymq
 from tallymq import AsyncTally, ConfigurationError, Tally
 from tallymq._consume.signature import signature_of
+from tests.conftest import PYTHON314
 from tests.sdk.conftest import balance
 
 if TYPE_CHECKING:
@@ -193,3 +196,11 @@ async def test_an_async_handler_takes_a_union_of_pydantic_models(place):
         await tally.publish("t", {"kind": "closed"})
         await place.until_idle()
     assert seen == [Closed(kind="closed")]
+
+
+@pytest.mark.long
+@pytest.mark.needs_python314
+def test_lazy_annotations_may_name_what_only_a_type_checker_imports(tmp_path):
+    command = [PYTHON314, "-Pm", "pytest", f"--basetemp={tmp_path}", Path(__file__).with_name("lazy_annotations.py")]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
