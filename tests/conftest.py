@@ -28,7 +28,7 @@ SERVER_FOLDERS = ("/usr/sbin", "/usr/local/go/bin")
 ROOT = Path(__file__).resolve().parents[1]
 # Created by `make python314`, with what tests/sdk needs and the latest Django.
 PYTHON314 = ROOT / "build" / "python314" / "bin" / "python"
-RELEASES = ("f879a525", "8beba8fb")
+RELEASES = ("f879a525", "8beba8fb", "bcb76b45")
 FIRST_RELEASE, LATEST_RELEASE = RELEASES[0], RELEASES[-1]
 SKIPPED_BY_MARK = pytest.StashKey[bool]()
 SAMPLE_SEED = os.environ.get("SAMPLE_SEED", "0")

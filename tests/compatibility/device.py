@@ -56,8 +56,8 @@ class Device:
         self._client.subscribe(pattern, qos=2)
         self._reply()
 
-    def publish(self, topic: str, payload: str, *, retain: bool = False) -> None:
-        self._client.publish(topic, payload, qos=2, retain=retain)
+    def publish(self, topic: str, payload: str, *, retain: bool = False, qos: int = 2) -> None:
+        self._client.publish(topic, payload, qos=qos, retain=retain)
         self._reply()
 
     def receive(self, count: int) -> list[str]:

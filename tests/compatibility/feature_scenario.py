@@ -4,10 +4,12 @@ FILE is JSON with the servers' addresses, and gets the access keys and what comm
 pending comes due after PENDING_S.
 """
 
+import asyncio
 import json
 import sys
 from pathlib import Path
 
+from tests.compatibility import remoting
 from tests.compatibility.cli import Cli
 from tests.compatibility.device import Device
 from tests.compatibility.http_client import Api
@@ -19,7 +21,7 @@ ENDPOINT_PORT, SOURCE_PORT = 19_001, 19_002
 SOURCE = f"{HOST}:{SOURCE_PORT}"
 
 
-def lasting_output(administrator: Cli, tenant: str) -> dict:
+def _lasting_output(administrator: Cli, tenant: str) -> dict:
     """Return what commands print about things that neither time nor messages change."""
     lines = (
         f"tenant show {tenant}",
@@ -27,13 +29,17 @@ def lasting_output(administrator: Cli, tenant: str) -> dict:
         f"user show {tenant}/reader",
         f"audit list --changes --user {tenant}/app",
         f"topic show {tenant}/jobs",
+        f"user show {tenant}/suspended",
+        f"user show {tenant}/device",
+        "user defaults",
+        "tenant defaults",
     )
     return {line: administrator.run(line) for line in lines}
 
 
 def _users(administrator: Cli, tenant: str) -> dict:
     run = administrator.run
-    run(f"tenant create {tenant} --max-topics 4 --max-rate 1000")
+    run(f"tenant create {tenant} --max-topics 4 --max-rate 1000 --max-groups 20")
     keys = {"app": run(f"user create {tenant}/app --signing")["access_key"]}
     run(f"acl grant {tenant}/app --role admin --tenant {tenant}")
     run(f"acl grant {tenant}/app --role producer --topic {tenant}/hooked --producer-group {tenant}/shop")
@@ -43,6 +49,27 @@ def _users(administrator: Cli, tenant: str) -> dict:
     run(f"acl grant {tenant}/reader --role consumer --topic {tenant}/jobs --group {tenant}/workers")
     run(f"user quota {tenant}/reader --max-connections 3")
     return keys
+
+
+def _access_rules(administrator: Cli, tenant: str) -> dict:
+    run = administrator.run
+    run("user defaults --max-in-doubt 50")
+    run("tenant defaults --max-connections 500")
+    options = {"suspended": "", "expired": f"--expires-after {PENDING_S}s", "device": "--expires-after 1d"}
+    keys = {name: run(f"user create {tenant}/{name} {option}")["access_key"] for name, option in options.items()}
+    run(f"user suspend {tenant}/suspended")
+    run(f"acl grant {tenant}/device --role producer --mqtt-topic", "home/${client_id}/#")
+    return keys
+
+
+def _remoting(administrator: Cli, port: int, name: str) -> str:
+    key = administrator.run(f"user create {name} --signing")["access_key"]
+    administrator.run(f"topic create {name} --queues 1")
+    administrator.run(f"group create {name} --keep-dead-letters 1d")
+    administrator.run(f"acl grant {name} --role producer --topic {name} --producer-group {name}")
+    administrator.run(f"acl grant {name} --role consumer --topic {name} --group {name}")
+    asyncio.run(remoting.leave_work(port, key, name, PENDING_S))
+    return key
 
 
 def _jobs(app: Cli, api: Api, tenant: str) -> None:
@@ -96,13 +123,14 @@ def main(tenant: str, file: Path) -> None:
         if name not in notes:
             notes[name] = Cli(server).run("auth enable")["access_key"]
     administrator = Cli(given["grpc"], notes["administrator"])
-    keys = _users(administrator, tenant)
+    keys = _users(administrator, tenant) | _access_rules(administrator, tenant)
+    keys["remoting"] = _remoting(administrator, given["remoting"], f"{tenant}-remoting")
     app, api = Cli(given["grpc"], keys["app"]), Api(given["http"], keys["app"])
     _jobs(app, api, tenant)
     _devices(app, given["mqtt"], tenant)
     _webhooks(app, api, tenant, file.with_name("webhook.secret"))
     _mirror(administrator, Cli(SOURCE, notes["source administrator"]), tenant, file.with_name("mirror.key"))
-    notes[tenant] = {"keys": keys, "output": lasting_output(administrator, tenant)}
+    notes[tenant] = {"keys": keys, "output": _lasting_output(administrator, tenant)}
     file.write_text(json.dumps(given))
 
 

@@ -16,13 +16,14 @@ from tests.support.receiver import SECRET
 SOURCE_SETTINGS = archives.SETTINGS | {"cluster": "source", "shards": 1}
 
 
-def turn_on_features(node: Node, environment: Mapping[str, str]) -> str:
-    """Give a node the settings that the features need, and return its MQTT address."""
-    secrets, mqtt = node.folder / "secrets.key", f"127.0.0.1:{free_port()}"
+def turn_on_features(node: Node, environment: Mapping[str, str]) -> tuple[str, int]:
+    """Give a node the settings that the features need, and return its MQTT address and its remoting port."""
+    secrets, mqtt, remoting = node.folder / "secrets.key", f"127.0.0.1:{free_port()}", free_port()
     secrets.write_text("k" * 32)
     settings = {"SECRETS_KEY": secrets, "LISTEN_MQTT": mqtt, "WEBHOOK_TARGETS": f"{HOST}:{ENDPOINT_PORT}"}
+    settings["LISTEN_ROCKETMQ_REMOTING"] = f"127.0.0.1:{remoting}"
     node.environment = {**environment, **{f"TALLYMQ_{name}": str(value) for name, value in settings.items()}}
-    return mqtt
+    return mqtt, remoting
 
 
 def create_source(folder: Path, environment: Mapping[str, str]) -> Cluster:
@@ -41,7 +42,8 @@ def record(code: dict[str, str], scratch: Path, output: Path) -> None:
     ):
         (node,), file = cluster.nodes, scratch / "scenario.json"
         addresses = {"grpc": node.client_address, "http": f"{node.host}:{node.metrics_port}"}
-        file.write_text(json.dumps(addresses | {"mqtt": turn_on_features(node, environment), "notes": {}}))
+        addresses["mqtt"], addresses["remoting"] = turn_on_features(node, environment)
+        file.write_text(json.dumps(addresses | {"notes": {}}))
         (scratch / "webhook.secret").write_text(SECRET)
         source.nodes[0].wrapper = archives.ANONYMOUS
         source.nodes[0].start()

@@ -11,10 +11,14 @@ from tallymq.txn.model.commands import CountUsage
 from tallymq.txn.model.types import Put
 from tallymq.txn.queries.quotas import is_counted
 
+# Given by name, because the servers that import this file need neither framework.
+TASK_OPTIONS = {"celery": "tallymq.celery.options:Options", "django tasks": "tallymq.django.tasks.options:Options"}
+
 __all__ = [
     "CLI_ROOT",
     "DJANGO_SETTINGS",
     "SETTINGS",
+    "TASK_OPTIONS",
     "CountUsage",
     "Exit",
     "Put",

@@ -1,10 +1,12 @@
 """Uses the forwarded calls of every feature through each node and gateway, whatever versions they run."""
 
+import asyncio
 import contextlib
 import itertools
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from tests.compatibility import remoting
 from tests.compatibility.cli import Cli
 from tests.compatibility.device import Device
 from tests.compatibility.endpoint import Endpoint
@@ -16,11 +18,11 @@ from tests.support.receiver import SECRET
 from tests.support.waiting import wait_for
 
 
-def listen_for_mqtt(server: Node) -> str:
-    """Add an MQTT port to a server's configuration and return its address."""
-    address, file = f"127.0.0.1:{free_port()}", server.folder / "node.toml"
-    file.write_text(f'listen_mqtt = "{address}"\n{file.read_text()}')
-    return address
+def listen(server: Node, protocol: str) -> int:
+    """Add a port for a protocol to a server's configuration, and return it."""
+    port, file = free_port(), server.folder / "node.toml"
+    file.write_text(f'listen_{protocol} = "127.0.0.1:{port}"\n{file.read_text()}')
+    return port
 
 
 class MixedFeatures:
@@ -29,13 +31,15 @@ class MixedFeatures:
     Create it before the nodes start.
     """
 
-    def __init__(self, cluster: Cluster, versions: Mapping[str, Mapping[str, str]]) -> None:
+    def __init__(self, cluster: Cluster, versions: Mapping[str, Mapping[str, str]], *, has_remoting: bool) -> None:
         self._nodes, self._endpoints = cluster.nodes, {name: Endpoint() for name in versions}
         self.gateways = []
         for name, code in versions.items():
             self.gateways.append(create_gateway(cluster, name, {"webhook_targets": self._endpoints[name].address}))
             self.gateways[-1].environment = code
-        self._mqtt = {server.name: listen_for_mqtt(server) for server in (*self._nodes, *self.gateways)}
+        servers = (*self._nodes, *self.gateways)
+        self._mqtt = {server.name: f"127.0.0.1:{listen(server, 'mqtt')}" for server in servers}
+        self._remoting = [listen(server, "rocketmq_remoting") for server in servers if has_remoting]
         self._labels = (f"visit-{number}" for number in itertools.count())
         self._published: list[str] = []
         self._key = ""
@@ -72,6 +76,7 @@ class MixedFeatures:
         for gateway in self.gateways:
             _use_native_api(Cli(gateway.client_address, self._key), next(self._labels))
             self._wait_for_webhook(self._endpoints[gateway.name])
+        asyncio.run(self._use_remoting())
 
     def reject_new_access_rules(self) -> None:
         """While a node would ignore them, no server accepts a suspension, an expiry or a grant on MQTT topics."""
@@ -109,6 +114,17 @@ class MixedFeatures:
             assert phone.receive(1) == [f'"{label}"']
             phone.subscribe("home/#")
             assert phone.receive(1) == [f'"{label}"'], "the retained message"
+
+    async def _use_remoting(self) -> None:
+        """Hand a group and a transaction from each server to the next."""
+
+        async def hand_over(port: int, following: int) -> None:
+            name = next(self._labels)
+            self._api(self._nodes[0], self._key).call(f"PUT topics/{name}", {"queue_count": 1})
+            await remoting.leave_work(port, "", name, check_after_s=1)
+            assert await remoting.finish_work(following, "", name, 2) == {b"unread": 0, b"in doubt": 0}
+
+        await asyncio.gather(*map(hand_over, self._remoting, self._remoting[1:] + self._remoting[:1]))
 
     def _wait_for_webhook(self, endpoint: Endpoint) -> None:
         wait_for("the webhook", lambda: {event["data"] for event in endpoint.events("/")} == set(self._published))

@@ -4,7 +4,7 @@ import argparse
 import tempfile
 from pathlib import Path
 
-from tests.compatibility import directories, features, tables
+from tests.compatibility import directories, features, tables, tasks, workflows
 from tests.compatibility.releases import RECORDINGS, export, run_python
 
 
@@ -18,6 +18,8 @@ PARTS = {
     "directories": directories.record,
     "tables": tables.record,
     "features": features.record,
+    "workflows": workflows.record,
+    "tasks": tasks.record,
 }
 
 

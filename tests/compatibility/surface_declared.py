@@ -19,16 +19,19 @@ from tests.proto import fingerprint
 MODULES = {
     "tallymq": "",
     "tallymq.admin": "",
+    "tallymq.celery": "",
+    "tallymq.celery.sqlalchemy": "Sessions",
     "tallymq.cli": "",
     "tallymq.databases.schema": "statements",
     "tallymq.django": "",
     "tallymq.exceptions": "AlreadyCommitted AlreadyDecided AlreadyRolledBack ClosedError ConfigurationError "
     "DecodeError ForkedHandleError HandleExpired MemoryFull OutcomeUnknown Refused SimulatedCrash StaleAttempt "
-    "TallyError Unavailable UnknownTopic",
+    "FilterConflict IllegalFilter SagaExists TallyError Unavailable UnknownTopic",
     "tallymq.types": "Body Decision DeliveryPath Duration Encoder HalfMessage Headers Message MessageOptions Receipt "
-    "Reject Retry RetryLater SubscribeOptions Time Tls Way",
+    "Decline Reject Retry RetryLater SubscribeOptions Time Tls Way",
     "tallymq.tracing": "",
     "tallymq.memory": "",
+    "tallymq.sagas": "",
 }
 # Further import paths. Only their existence is recorded.
 ALIASES = {
@@ -46,12 +49,14 @@ ALIASES = {
 # Only the client creates these, so their constructors are internal. So are those in tallymq.admin.
 NOT_CONSTRUCTED = {
     "AsyncHalf", "AsyncReceivedMessage", "AsyncReceiver", "AsyncTransaction", "Half", "ReceivedMessage", "Receiver",
-    "Sent", "Transaction",
+    "AsyncSaga", "DjangoSaga", "Saga", "Sent", "Transaction",
 }  # fmt: skip
 # The instance attributes of these hold internal objects and are not documented.
 OPAQUE = {"AsyncTally", "Tally"}
 # Called only by the client's own modules, despite their names.
 HOOKS = {"channels", "forked"}
+# The same for single classes: only Celery and its transport use these members.
+CLASS_HOOKS = {"InboxTask": {"Request"}, "Sessions": {"client", "in_transaction", "publish", "transaction"}}
 PROTOCOL_METHODS = {
     "__enter__", "__exit__", "__aenter__", "__aexit__", "__call__", "__iter__", "__aiter__", "__next__", "__anext__",
     "__len__",
@@ -64,7 +69,7 @@ def declared() -> dict:
         f"protobuf {name}": fact for file in fingerprint.PUBLIC for name, fact in fingerprint.of_file(file).items()
     }
     found |= {f"exit code {code.name}": code.value for code in internals.Exit}
-    return found | _python() | _django() | command(internals.CLI_ROOT, "cli tallymq") | _settings()
+    return found | _python() | _django() | _tasks() | command(internals.CLI_ROOT, "cli tallymq") | _settings()
 
 
 def _python() -> dict:
@@ -105,10 +110,11 @@ def _class(key: str, kind: type) -> dict:
         found |= {f"{key}.{name} value": getattr(kind, name) for name in EXCEPTION_FACTS if hasattr(kind, name)}
     if kind.__name__ not in NOT_CONSTRUCTED and not key.startswith("python tallymq.admin."):
         found[f"{key}()"] = {"calls": [signature(kind.__init__, bound=True)]}
+    hooks = HOOKS | CLASS_HOOKS.get(kind.__name__, set())
     ours = [base for base in reversed(kind.__mro__) if base.__module__.partition(".")[0] in ("tallymq", "tests")]
     for base in ours:
         for name in sorted({*vars(base), *(() if kind.__name__ in OPAQUE else _instance_attributes(base))}):
-            if name in HOOKS or (name.startswith("_") and name not in PROTOCOL_METHODS):
+            if name in hooks or (name.startswith("_") and name not in PROTOCOL_METHODS):
                 continue
             member = getattr(kind, name, None)
             if inspect.isfunction(member) or inspect.ismethod(member):
@@ -133,11 +139,24 @@ def _django() -> dict:
     migrations = importlib.import_module("tallymq.django.migrations")
     worker = importlib.import_module("tallymq.django.management.commands.tallymq_worker").Command()
     usage = worker.create_parser("manage.py", "tallymq_worker").format_usage()
-    return {
+    saga = typing.get_type_hints(importlib.import_module("tallymq.django").saga)["return"]
+    return python_object("django saga", saga) | {
         "django settings": {"at_least": sorted(internals.DJANGO_SETTINGS)},
         "django migrations": {"at_least": sorted(each.name for each in pkgutil.iter_modules(migrations.__path__))},
-        "django tallymq_worker options": {"at_least": [name for name in ("--group", "--topic") if name in usage]},
+        "django tallymq_worker options": {
+            "at_least": [name for name in ("--group", "--queue", "--topic") if name in usage]
+        },
     }
+
+
+def _tasks() -> dict:
+    migrations = importlib.import_module("tallymq.django.tasks.migrations")
+    names = sorted(each.name for each in pkgutil.iter_modules(migrations.__path__))
+    found = {"django tasks migrations": {"at_least": names}}
+    for what, path in internals.TASK_OPTIONS.items():
+        fields = dataclasses.fields(pkgutil.resolve_name(path))
+        found |= {f"{what} option {each.name} default": each.default for each in fields}
+    return found
 
 
 def command(node: click.Command, key: str) -> dict:

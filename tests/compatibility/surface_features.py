@@ -7,7 +7,9 @@ from pathlib import Path
 from tallymq import Tally
 from tests.compatibility import surface_peers
 from tests.compatibility.cli import succeeds
+from tests.compatibility.device import Device
 from tests.compatibility.endpoint import Endpoint
+from tests.compatibility.surface_databases import database_commands
 from tests.compatibility.surface_http import http_api
 from tests.compatibility.surface_observed import NotingCli, json_shape, metrics, read
 from tests.support.gateways import create_gateway
@@ -19,7 +21,7 @@ from tests.support.waiting import wait_for
 SETTINGS = {"cluster": "site", "shards": 2, "segment_bytes": 1 << 20, "ballast_bytes": 0, "free_bytes_min": 0}
 # Only `show` is repeated until a webhook or a mirror has started.
 PASSING_STATE = re.compile(r"(output `(webhook|mirror) (?!show)|reply `GET webhooks).*state values$")
-FEATURE_WORDS = ("mirror", "webhook", "tenant", "quota", "mqtt", "gateway", "audit")
+FEATURE_WORDS = ("mirror", "webhook", "tenant", "quota", "mqtt", "remoting", "gateway", "audit")
 # Samples of these appear only some time after their cause.
 LATE_METRICS = ("mirror_lag_messages", "webhook_up", "webhook_requests_total", "tenant_usage", "tenant_quota")
 
@@ -30,7 +32,8 @@ def features(folder: Path, source: str) -> dict:
     (folder / "secrets").write_text("k" * 32)
     with Endpoint() as endpoint:
         settings = SETTINGS | {"secrets_key": folder / "secrets", "webhook_targets": endpoint.address}
-        cluster = Cluster.create(folder, 1, settings | {"listen_mqtt": f"127.0.0.1:{free_port()}"})
+        settings |= {name: f"127.0.0.1:{free_port()}" for name in ("listen_mqtt", "listen_rocketmq_remoting")}
+        cluster = Cluster.create(folder, 1, settings)
         node, gateway = cluster.nodes[0], create_gateway(cluster)
         with Cluster([node, gateway]):
             for server in (node, gateway):
@@ -48,6 +51,8 @@ def features(folder: Path, source: str) -> dict:
             found |= http_api(node.metrics_port)
             _backups(cli, folder / "backups")
             found |= _status(cli, node, gateway)
+            found |= database_commands(cli, folder)
+            _devices(cli, settings["listen_mqtt"])
             _users(cli, node)
     found |= cli.found | surface_peers.peer_calls(folder / "calls")
     return {name: fact for name, fact in found.items() if not PASSING_STATE.match(name)}
@@ -76,6 +81,7 @@ def _topics_and_groups(cli: NotingCli) -> None:
     cli.note("message consume jobs --group workers --count 2")
     cli.note("message consume jobs --broadcast --start-at earliest --count 2")
     cli.note("group update workers --topic jobs --max-rate 100 --tags t")
+    cli.note("group update workers --keep-dead-letters 30d")
     cli.note("group pause workers")
     cli.note("group reset workers jobs --to earliest --dry-run")
     cli.note("group reset workers jobs --to earliest --yes")
@@ -104,6 +110,8 @@ def _tenants(cli: NotingCli) -> None:
     for line in ("tenant list", "tenant show acme", "tenant usage acme", "tenant create idle"):
         cli.note(line)
     cli.note("tenant delete idle --yes")
+    cli.note("tenant defaults --max-groups 100")
+    cli.note("user defaults --max-connections 100")
 
 
 def _webhooks(cli: NotingCli, endpoint: Endpoint, folder: Path) -> dict:
@@ -147,6 +155,23 @@ def _status(cli: NotingCli, node: Node, gateway: Node) -> dict:
     cli.note("webhook delete hook --yes")
     cli.note("mirror delete copy --yes")
     return found
+
+
+def _devices(cli: NotingCli, address: str) -> None:
+    key = cli.note("user create lamp --expires-after 1d")["access_key"]
+    cli.run("topic create home --queues 1")
+    cli.note("acl grant lamp --role producer --mqtt-topic home/#")
+    with Device(address, "lamp", key) as lamp:
+        lamp.publish("home/lamp", "on", retain=True)
+        (session,) = cli.note("mqtt sessions")
+        cli.note("connection list --client-id lamp")
+        cli.note("connection close --client-id lamp --yes")
+    cli.note("mqtt delete-session --yes", session["session_id"])
+    cli.note("mqtt retained home")
+    cli.note("mqtt delete-retained home home/lamp --yes")
+    cli.note("user suspend lamp")
+    cli.note("user resume lamp")
+    cli.run("user delete lamp --yes")
 
 
 def _users(cli: NotingCli, node: Node) -> None:

@@ -8,7 +8,8 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from sqlalchemy import Engine, NullPool, create_engine
+import pytest
+from sqlalchemy import Engine, NullPool, create_engine, text
 
 from tests.compatibility import archives
 from tests.compatibility.releases import run_python
@@ -17,6 +18,7 @@ from tests.support.servers import MariaDb, Postgres
 
 # "django" is an SQLite database whose tables Django's migrations created.
 DATABASES = ("sqlite", "django", "postgresql", "mariadb")
+NEEDS = {"postgresql": [pytest.mark.needs_postgres], "mariadb": [pytest.mark.needs_mariadb]}
 STEPS = ("send", "consume", "committed", "uncommitted")
 EVENTS_TABLE = "CREATE TABLE events (event VARCHAR(100) NOT NULL)"
 
@@ -40,6 +42,11 @@ def execute(engine: Engine, statements: list[str]) -> None:
         connection.commit()
 
 
+def column(engine: Engine, query: str) -> list:
+    with engine.connect() as connection:
+        return list(connection.execute(text(query)).scalars())
+
+
 def migrate(code: Mapping[str, str], name: str, engine: Engine) -> None:
     """Create or update the SDK's tables the way an operator does."""
     if name == "django":
@@ -50,7 +57,7 @@ def migrate(code: Mapping[str, str], name: str, engine: Engine) -> None:
         execute(engine, [each["sql"] for each in json.loads(printed)])
 
 
-def _dump(engine: Engine) -> list[str]:
+def dump(engine: Engine) -> list[str]:
     """Return statements that recreate the database."""
     url = engine.url
     if engine.name == "sqlite":
@@ -86,5 +93,5 @@ def record(code: dict[str, str], scratch: Path, output: Path) -> None:
         assert cluster.nodes[0].stop() == 0
         for name in DATABASES:
             run("outbox", name)
-        dumps = {name: _dump(engine) for name, engine in engines.items()}
+        dumps = {name: dump(engine) for name, engine in engines.items()}
     archives.pack(cluster, {}, dumps, output / "tables.tar.xz")

@@ -1,23 +1,24 @@
 """The optional features continue where a release left them, in its data directory and in its backup."""
 
+import asyncio
 import shutil
 from datetime import timedelta
 
 import pytest
 
-from tests.compatibility import archives, features
+from tests.compatibility import archives, features, remoting
 from tests.compatibility.cli import Cli
 from tests.compatibility.comparison import recorded_part
 from tests.compatibility.device import Device
 from tests.compatibility.directories import PHASES
 from tests.compatibility.endpoint import Endpoint
-from tests.compatibility.feature_scenario import ENDPOINT_PORT, HOST, SOURCE, lasting_output
+from tests.compatibility.feature_scenario import ENDPOINT_PORT, HOST, SOURCE
 from tests.compatibility.http_client import Api
-from tests.compatibility.releases import recording_id, recordings, run_python
+from tests.compatibility.releases import cases, recording_id, recordings, run_python
+from tests.conftest import LATEST_RELEASE
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
-ARCHIVES = recordings("features.tar.xz")
 
 
 def bodies(messages):
@@ -61,6 +62,22 @@ def check_mqtt(address, key):
         assert phone.receive(1) == ["new"]
 
 
+def check_access_rules(http, mqtt, keys):
+    statuses = [Api(http, keys[name]).send("GET topics/other")[0].status for name in ("suspended", "expired", "device")]
+    assert statuses == [401, 401, 403]
+    with Device(mqtt, "fan", keys["device"]) as fan:
+        fan.publish("home/fan/speed", "1")
+        with pytest.raises(AssertionError, match="Not authorized"):
+            fan.publish("home/lamp/state", "forged", qos=1)
+
+
+def check_remoting(administrator, port, key, name):
+    assert administrator.run(f"group show {name}")["dead_letters_kept_ms"] == 86_400_000
+    administrator.run(f"dead-letter redrive {name} {name} --yes")
+    retries = asyncio.run(remoting.finish_work(port, key, name, 4))
+    assert retries == {b"unread": 0, b"retried": 1, b"dead": 0, b"in doubt": 0}
+
+
 def check_webhooks(endpoint, tenant):
     """The endpoint verifies each signature, and commits the transaction that it is asked about."""
     wait_for("two events", lambda: len(endpoint.events(f"/{tenant}/messages")) >= 2)
@@ -80,7 +97,7 @@ def check_that_every_feature_continues(archive, tmp_path, *, from_backup):
     source = features.create_source(tmp_path, clock)
     cluster, notes = archives.unpack(archive, tmp_path)
     (node,) = cluster.nodes
-    mqtt, http = features.turn_on_features(node, clock), f"{node.host}:{node.metrics_port}"
+    (mqtt, remoting_port), http = features.turn_on_features(node, clock), f"{node.host}:{node.metrics_port}"
     administrator = Cli(node.client_address, notes["administrator"])
     administrator.run("backup verify", tmp_path / "backup")
     if from_backup:
@@ -94,23 +111,26 @@ def check_that_every_feature_continues(archive, tmp_path, *, from_backup):
         node.wait_ready()
         for tenant in PHASES:
             keys, output = notes[tenant]["keys"], notes[tenant]["output"]
-            assert recorded_part(lasting_output(administrator, tenant), output) == output
+            assert recorded_part({line: administrator.run(line) for line in output}, output) == output
             check_grants_and_quotas(http, keys, tenant)
             check_request_ids_priorities_and_group_options(Cli(node.client_address, keys["app"]), http, keys, tenant)
             check_mqtt(mqtt, keys["app"])
             check_webhooks(endpoint, tenant)
             check_mirror(Api(http, notes["administrator"]), Cli(SOURCE, notes["source administrator"]), tenant)
+            if "remoting" in keys:  # Recorded since 0.2.0.
+                check_access_rules(http, mqtt, keys)
+                check_remoting(administrator, remoting_port, keys["remoting"], f"{tenant}-remoting")
         # A new backup shares files with the recorded one.
         administrator.run("backup create", tmp_path / "backup")
         administrator.run("backup verify --all", tmp_path / "backup")
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=recording_id)
+@pytest.mark.parametrize("archive", cases("features.tar.xz", in_ci=LATEST_RELEASE))
 def test_an_hour_later_every_feature_continues(archive, tmp_path):
     check_that_every_feature_continues(archive, tmp_path, from_backup=False)
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("archive", ARCHIVES, ids=recording_id)
+@pytest.mark.parametrize("archive", recordings("features.tar.xz"), ids=recording_id)
 def test_after_restoring_the_backup_every_feature_continues(archive, tmp_path):
     check_that_every_feature_continues(archive, tmp_path, from_backup=True)

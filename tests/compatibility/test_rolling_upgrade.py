@@ -9,7 +9,7 @@ import pytest
 from tallymq.databases.schema import statements
 from tests.compatibility import traffic
 from tests.compatibility.mixed_features import MixedFeatures
-from tests.compatibility.releases import export, python_environment
+from tests.compatibility.releases import export, python_environment, soak_unless
 from tests.compatibility.wire import Wire
 from tests.conftest import LATEST_RELEASE, RELEASES
 from tests.support.nodes import Cluster
@@ -150,10 +150,13 @@ def test_a_rolling_upgrade_loses_nothing_and_delivers_nothing_rolled_back(releas
             switch(node, code)
 
 
-def test_messages_and_all_features_keep_working_during_an_upgrade_from_the_latest_release(tmp_path):
-    released = export(LATEST_RELEASE, tmp_path / "release")
+@pytest.mark.parametrize(
+    "release", [pytest.param(each, marks=soak_unless(each == LATEST_RELEASE)) for each in RELEASES[1:]]
+)
+def test_messages_and_all_features_keep_working_during_an_upgrade(release, tmp_path):
+    released, is_before_0_2 = export(release, tmp_path / "release"), release == "8beba8fb"
     with Cluster.create(tmp_path, 3, SETTINGS) as cluster:
-        features = MixedFeatures(cluster, {"released": released, "current": CURRENT})
+        features = MixedFeatures(cluster, {"released": released, "current": CURRENT}, has_remoting=not is_before_0_2)
         with under_load(cluster, released, tmp_path) as switch, features.running(tmp_path):
             leader_of_metadata, second, third = cluster.nodes
             # Each version serves the metadata to nodes and gateways of both versions.
@@ -161,7 +164,8 @@ def test_messages_and_all_features_keep_working_during_an_upgrade_from_the_lates
                 switch(node, CURRENT)
                 (tmp_path / traffic.PAUSE_FILE).touch()
                 features.use()
-                features.reject_new_access_rules()
+                if is_before_0_2:
+                    features.reject_new_access_rules()
                 (tmp_path / traffic.PAUSE_FILE).unlink()
             switch(third, CURRENT)
             features.suspend_everywhere()

@@ -1,16 +1,15 @@
 """The current SDK continues with the tables that a release created and filled."""
 
 import pytest
-from sqlalchemy import text
 
 from tallymq import Tally
 from tests.compatibility import application, archives, tables
 from tests.compatibility.releases import recordings, soak_unless
+from tests.compatibility.tables import NEEDS, column
 from tests.compatibility.wire import Wire
 from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
 
-NEEDS = {"postgresql": [pytest.mark.needs_postgres], "mariadb": [pytest.mark.needs_mariadb]}
 IN_CI = {(FIRST_RELEASE, "sqlite"), (LATEST_RELEASE, "postgresql")}
 CASES = [
     pytest.param(
@@ -33,11 +32,6 @@ def recording(request, tmp_path_factory):
     with cluster:
         archives.start(cluster)
         yield cluster, dumps
-
-
-def column(engine, query):
-    with engine.connect() as connection:
-        return list(connection.execute(text(query)).scalars())
 
 
 def is_drained(wire, name):

@@ -1,0 +1,71 @@
+"""The run-time surface of the commands that work on an application's database: sagas, the relay and the inbox."""
+
+import sqlite3
+import sys
+from contextlib import closing
+from pathlib import Path
+
+from tallymq import Decline, Step, Tally
+from tallymq.databases.schema import statements
+from tests.compatibility.surface_observed import NotingCli, metrics, read
+from tests.support.ports import free_port
+from tests.support.programs import listening
+from tests.support.waiting import wait_for
+
+
+def database_commands(cli: NotingCli, folder: Path) -> dict:
+    url = f"sqlite:///{folder / 'shop.db'}"
+    with closing(sqlite3.connect(folder / "shop.db", timeout=60, isolation_level=None)) as db:
+        for statement in ("PRAGMA journal_mode=WAL", *statements("sqlite")):
+            db.execute(statement)
+        _sagas(cli, db, url)
+        _inbox(cli, db, url)
+        db.execute("INSERT INTO tallymq_messages (topic, body) VALUES ('missing', 'lost')")
+    cli.note("relay status --limit 0", url)
+    found = _served(cli, folder, "saga metrics", url, lambda: None)
+    found |= _served(cli, folder, "relay run", url, lambda: cli.note("relay status", url, until=_has_rejected))
+    cli.note("relay retry", url)
+    return found
+
+
+def _has_rejected(code: int, status: dict) -> bool:
+    return code == 0 and bool(status["rejected_rows"])
+
+
+def _sagas(cli: NotingCli, db: sqlite3.Connection, url: str) -> None:
+    def decline(_message, _db):
+        raise Decline("closed")
+
+    for topic in ("reserve", "confirm", "store.order.replies"):
+        cli.run(f"topic create {topic} --queues 1")
+    with Tally(f"tally://{cli.server}", group="store", checker=url, inbox=url) as tally:
+        order = tally.saga("order", [Step("reserve", group="store", confirm="confirm")])
+        order.on_done(lambda _saga, _db: None)
+        order.on_failed(lambda _saga, _db: None)
+        tally.consumer("reserve", group="store")(lambda _message, _db: "reserved")
+        tally.consumer("confirm", group="store")(decline)
+        tally.start()
+        with tally.transaction(db) as tx:
+            order.start(tx, {}, id="one", key="k")
+        cli.note("saga list --state stuck", url, until=lambda code, sagas: code == 0 and sagas)
+    for line in ("saga show one", "saga show missing", "saga metrics", "saga retry one"):
+        cli.note(line, url)
+
+
+def _inbox(cli: NotingCli, db: sqlite3.Connection, url: str) -> None:
+    cli.note("inbox prune --keep 1d --dry-run", url)
+    db.execute("DELETE FROM tallymq_inbox WHERE topic = 'reserve'")
+    cli.note("reconcile store reserve --inbox", url)
+    cli.note("reconcile store reserve --repair --inbox", url)
+
+
+def _served(cli: NotingCli, folder: Path, line: str, url: str, meanwhile) -> dict:
+    """Describe the metrics of a command that keeps running."""
+    port = free_port()
+    options = ["--server", cli.server, "--listen-http", f"127.0.0.1:{port}"]
+    with listening([sys.executable, "-m", "tallymq.cli", *line.split(), url, *options], port, folder / "served.log"):
+        meanwhile()
+        # Samples of these appear with the first count.
+        counted = ("tallymq_sagas{", "tallymq_relay_backlog_rows{")
+        wait_for("a count", lambda: any(map(read(port, "/metrics").__contains__, counted)))
+        return metrics(f"`{line}` metric", read(port, "/metrics"))

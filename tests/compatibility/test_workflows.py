@@ -1,0 +1,104 @@
+"""The current SDK finishes the sagas and ships the rows that a release left, and respects what that has pruned."""
+
+import pytest
+
+from tests.compatibility import tables
+from tests.compatibility.deployment import restored
+from tests.compatibility.releases import export, recording_id, recordings, soak_unless
+from tests.compatibility.workflows import PROGRAM, REPLIES, STAGES, insert_row
+from tests.conftest import LATEST_RELEASE
+from tests.support.waiting import wait_for
+
+pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
+
+# The saga "uncommitted" has no effect: its starter died before the database committed.
+DONE = ("pruned", "done", "first-step", "second-step", "confirming", "replied", "committed", "new")
+FAILED = ("failed", "to-decline", "compensating", "stuck", "timing-out")
+EVENTS = [
+    *(f"{name}: {what}" for name in DONE for what in ("reserve", "charge", "confirm", "done with reserve and charge")),
+    *(f"{name}: {what}" for name in FAILED for what in ("reserve", "release", "failed")),
+    *("done: exists", "paid pruned", "paid done"),
+]
+
+
+def database_of(archive):
+    return archive.name.partition(".")[0]
+
+
+def case(archive, state):
+    name = f"{recording_id(archive)}-{state}"
+    marks = tables.NEEDS.get(database_of(archive), []) + soak_unless(name == f"{LATEST_RELEASE}-postgresql-unmigrated")
+    return pytest.param((archive, state), id=name, marks=marks)
+
+
+@pytest.fixture(
+    scope="module",
+    params=[case(path, state) for path in recordings("*.workflows.tar.xz") for state in ("unmigrated", "migrated")],
+)
+def shop(request, tmp_path_factory):
+    archive, state = request.param
+    with restored(archive, tmp_path_factory.mktemp("shop")) as deployment:
+        if state == "migrated":
+            tables.migrate({}, database_of(archive), deployment.engine)
+        yield deployment
+
+
+def finish_sagas(shop):
+    shop.run(PROGRAM, "start", "done", "new")
+    shop.cli.run("saga retry stuck", shop.database_url)
+    shop.wait_for_events(*EVENTS)
+    shop.cli.run("transaction list --in-doubt --group shop", until=lambda found: not found)
+    shop.wait_until_finished("store", "reserve")
+    shop.wait_until_finished("shop", REPLIES)
+    assert shop.events() == sorted(EVENTS)
+
+
+def messages(shop, topic):
+    found = shop.cli.run(f"message tail {topic}")
+    for each in found:
+        headers = {header["name"]: header["value"] for header in each["headers"]}
+        assert (each["key"], each["tag"], headers["name"]) == ("k", "t", "value")
+    return [each["body"] for each in found]
+
+
+def test_sagas_finish_and_a_replay_repeats_nothing_even_where_rows_were_pruned(shop):
+    with shop.running(PROGRAM, "starter"), shop.running(PROGRAM, "participant"):
+        finish_sagas(shop)
+        for topic, option, reason in (("payments", "", "inbox pruned"), ("reserve", "--reapply", "barrier pruned")):
+            shop.cli.run(f"group reset store {topic} --to earliest --yes {option}")
+            shop.wait_until_finished("store", topic)
+            (letter,) = shop.dead_letters("store", topic)
+            assert (letter["offset"], reason in letter["reason"]) == (0, True)
+        shop.wait_until_finished("shop", REPLIES)
+    assert shop.events() == sorted(EVENTS)
+    states = {each["id"]: each["state"] for each in shop.cli.run("saga list", shop.database_url)}
+    assert states == dict.fromkeys(DONE[1:], "done") | dict.fromkeys(FAILED, "failed")
+
+
+def test_outbox_and_relay_rows_enter_their_topics_once_and_in_order(shop):
+    rejected = shop.cli.run("relay status", shop.database_url)["rejected_rows"]
+    assert [each["refusal"] for each in rejected] == ["UNKNOWN_TOPIC"] * 2
+    shop.cli.run("topic create missing --queues 1")
+    for option in ("", "--group missing"):
+        assert shop.cli.run(f"relay retry {option}", shop.database_url)["retried"] == 1
+    with shop.running(PROGRAM, "ship", *STAGES, "missing"), shop.running("tallymq.cli", "relay", shop.database_url):
+        insert_row(shop, "rows", "new")
+        for topic in (*STAGES, "rows", "missing"):
+            shop.cli.run(f"message tail {topic}", until=lambda found: "new" in [each["body"] for each in found])
+        left = " UNION ALL ".join(f"SELECT 1 FROM tallymq_{name}" for name in ("messages", "rejected", "outbox"))
+        wait_for("empty tables", lambda: not shop.column(left), pause_s=0.2)
+    assert {stage: messages(shop, stage) for stage in STAGES} == {stage: ["first", "second", "new"] for stage in STAGES}
+    assert messages(shop, "rows") == ["sent", "moved", "waiting", "new"]
+    assert sorted(messages(shop, "missing")) == ["new", "rejected by the relay", "rejected in the outbox"]
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+@pytest.mark.parametrize("archive", recordings("sqlite.workflows.tar.xz"), ids=recording_id)
+@pytest.mark.parametrize(("released", "current"), [("starter", "participant"), ("participant", "starter")])
+def test_sagas_finish_on_migrated_tables_while_one_side_still_runs_the_release(archive, released, current, tmp_path):
+    code = export(archive.parent.name, tmp_path / "release")
+    with restored(archive, tmp_path) as shop:
+        tables.migrate({}, "sqlite", shop.engine)
+        with shop.running(PROGRAM, released, code=code), shop.running(PROGRAM, current):
+            finish_sagas(shop)

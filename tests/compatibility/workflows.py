@@ -1,0 +1,87 @@
+"""Records a pruned inbox, sagas in every state, and outbox and relay rows at every stage, on each database."""
+
+from datetime import timedelta
+from pathlib import Path
+
+from tests.compatibility import tables
+from tests.compatibility.deployment import Deployment, recorded
+from tests.compatibility.workflow_program import HELD, STEP_TOPICS
+from tests.support.waiting import wait_for
+
+PROGRAM = "tests.compatibility.workflow_program"
+DATABASES = ("sqlite", "postgresql", "mariadb")
+REPLIES = "shop.order.replies"
+# Producer groups and their topics, named after how far the relay got with their rows.
+STAGES = ("prepared", "marked", "shipped", "waiting")
+
+
+def record(code: dict[str, str], scratch: Path, output: Path) -> None:
+    for name in DATABASES:
+        with recorded(code, name, scratch / name, output / f"{name}.workflows.tar.xz") as shop:
+            tables.migrate(code, name, shop.engine)
+            with shop.earlier(timedelta(hours=1)):
+                for topic in (*STEP_TOPICS, REPLIES, "payments"):
+                    shop.cli.run(f"topic create {topic} --queues 1")
+                for topic in (*STAGES, "rows"):
+                    shop.cli.run(f"topic create {topic} --queues 1 --order key")
+                _complete(shop, "pruned")
+            shop.cluster.start()
+            _pruning(shop)
+            _sagas(shop)
+            _outbox_and_relay(shop)
+
+
+def insert_row(shop: Deployment, topic: str, body: str) -> None:
+    values = f"""'{topic}', 'k', '{body}', 't', '{{"name": "value"}}'"""
+    statement = f"INSERT INTO tallymq_messages (topic, message_key, body, tag, headers) VALUES ({values})"
+    shop.run(PROGRAM, "execute", statement)
+
+
+def _complete(shop: Deployment, name: str) -> None:
+    shop.cli.run(f"message publish payments {name}")
+    shop.run(PROGRAM, "start", name)
+    with shop.running(PROGRAM, "starter"), shop.running(PROGRAM, "participant"):
+        shop.wait_for_events(f"paid {name}", f"{name}: done with reserve and charge")
+        for topic in ("payments", *STEP_TOPICS):
+            shop.wait_until_finished("store", topic)
+        shop.wait_until_finished("shop", REPLIES)
+
+
+def _pruning(shop: Deployment) -> None:
+    _complete(shop, "done")
+    shop.run("tallymq.cli", "inbox", "prune", shop.database_url, "--keep", "30m")
+    assert [each["id"] for each in shop.cli.run("saga list", shop.database_url)] == ["done"]
+    assert shop.column("SELECT COUNT(*) FROM tallymq_inbox WHERE topic = 'payments'") == [1]
+
+
+def _sagas(shop: Deployment) -> None:
+    shop.run(PROGRAM, "start", "failed", "stuck", *(name for name, _ in HELD))
+    with shop.running(PROGRAM, "participant"):
+        with shop.running(PROGRAM, "starter"):
+            shop.wait_for_events("failed: failed")
+            shop.cli.run("saga list --state stuck", shop.database_url, until=bool)
+            shop.cli.run("group show store", until=lambda it: sum(q["waiting"] for q in it["queues"]) == len(HELD))
+        shop.run(PROGRAM, "start", "replied")
+        shop.wait_for_events("replied: reserve")
+        shop.cli.run("transaction list --in-doubt", until=lambda found: not found)
+    for name in ("committed", "uncommitted"):
+        shop.run(PROGRAM, "start", name)
+
+
+def _outbox_and_relay(shop: Deployment) -> None:
+    def rows(table: str) -> int:
+        return shop.column(f"SELECT COUNT(*) FROM tallymq_{table}")[0]
+
+    insert_row(shop, "rows", "sent")
+    insert_row(shop, "missing", "rejected by the relay")
+    with shop.running("tallymq.cli", "relay", shop.database_url):
+        wait_for("the relay", lambda: (rows("messages"), rows("outbox"), rows("rejected")) == (0, 0, 1))
+        shop.run(PROGRAM, "send", "missing", "missing", "rejected in the outbox")
+        for stage in STAGES[:-1]:
+            shop.run(PROGRAM, "send", stage, stage, "first", "second")
+        shop.cluster.nodes[0].kill()
+        insert_row(shop, "rows", "moved")
+        wait_for("the relay to move the row", lambda: not rows("messages"))
+    insert_row(shop, "rows", "waiting")
+    shop.run(PROGRAM, "send", "waiting", "waiting", "first", "second")
+    assert rows("outbox") == 2 * len(STAGES) + 2
