@@ -30,6 +30,6 @@ def test_a_releases_state_is_counted_exactly(archive, tmp_path):
             while not is_counted(shard.view):
                 shard.do(CountUsage(2))
             assert not wrong_usage(shard.view)
-            counters |= {key[:2] for key in shard.changed}
+            counters |= {key[:2] for key, _ in shard.view.range(b"A", b"\xff", 1 << 20)}
     assert keys.QUEUE_USAGE in counters
     assert (keys.SESSION_USAGE in counters) == ("features" in archive.name)
