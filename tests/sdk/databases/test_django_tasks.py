@@ -237,7 +237,7 @@ def test_a_task_that_cannot_be_enqueued_leaves_nothing(shop: Shop) -> None:
 def test_the_system_check_reports_a_bad_option(shop: Shop, options: dict) -> None:
     with backend(**options):
         # Under Django 6, its own framework and django-tasks both run the check.
-        (message,) = {error.msg for error in checks.run_checks()}
+        (message,) = {error.msg for error in checks.run_checks(databases=["default"])}
     assert message.startswith("settings.TASKS['default']: ")
 
 
