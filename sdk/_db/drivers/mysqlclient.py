@@ -20,7 +20,7 @@ class MysqlclientAdapter(BlockingMySqlAdapter):
 
     cursor_class = Cursor
 
-    def in_transaction(self, connection: Any) -> bool:  # noqa: ANN401 - untyped
+    def in_transaction(self, connection: Any) -> bool:
         """Ask the server, because the driver does not expose the protocol's status flags."""
         if "MariaDB" in connection.get_server_info():
             return bool(number(self.execute(connection, Statement("SELECT @@in_transaction")).rows[0][0]))
@@ -34,7 +34,7 @@ class MysqlclientAdapter(BlockingMySqlAdapter):
             return True
         return False
 
-    def begin(self, connection: Any) -> None:  # noqa: ANN401 - untyped
+    def begin(self, connection: Any) -> None:
         """Open a transaction, whatever autocommit is."""
         self.execute(connection, Statement("BEGIN"))
 

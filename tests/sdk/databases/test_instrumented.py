@@ -27,7 +27,7 @@ def instrumented(library, options):
         instrumentor.uninstrument()
 
 
-@pytest.mark.parametrize("options", [{}, OPTIONS], ids=["plain", "options"])
+@pytest.mark.parametrize("options", [pytest.param({}, marks=pytest.mark.soak), OPTIONS], ids=["plain", "options"])
 @pytest.mark.parametrize("name", ALL)
 async def test_blocks_and_handlers_work_and_stay_traced(name, options, request, tmp_path, place):
     bank = bank_of(request, tmp_path, MORE.get(name, name))

@@ -127,7 +127,7 @@ async def test_senders(kit, place, mode, seeds):  # noqa: F811 - a fixture
                         publish = functools.partial(tally.publish, db)
                         await Program(seed + 1_000, kit, db, publish, db.begin_nested, owns_transaction=True).run()
                         await done(db.commit())
-        await asyncio.to_thread(check_books, place, kit.bank.ask)
+        await asyncio.to_thread(lambda: check_books(place, kit.bank.ask))
 
 
 @pytest.mark.parametrize("seeds", SIZES)
@@ -143,7 +143,7 @@ async def test_handlers(kit, place, mode, group_commit, seeds):  # noqa: F811 - 
     for seed in seeds:
         await done(tally.publish("in", seed))
     async with Running(tally, kit):
-        await asyncio.to_thread(check_books, place, kit.bank.ask)
+        await asyncio.to_thread(lambda: check_books(place, kit.bank.ask))
     failed = {each.message.json() for each in place.dead_letters("in", "bank")}
     assert failed.isdisjoint(int(message.text().partition("-")[0]) for message in place.messages("out"))
     assert kit.bank.ask("SELECT count(*) FROM tallymq_inbox") == [(len(seeds) - len(failed),)]
