@@ -312,8 +312,8 @@ class Tally(Registry):
     ) -> Saga:
         """Declare a saga: steps that other services run one after another, and undo in reverse if one fails.
 
-        This registers a consumer of the topic `GROUP.NAME.replies`. Sagas advance while any client of the group that
-        has declared them is started. See docs/guides/sagas.md.
+        This registers a consumer of the topic `GROUP.NAME.replies`. Sagas advance while a client of the group that
+        has their callbacks is started. See docs/guides/sagas.md.
 
         Args:
             name: Up to 64 letters, digits, `-` and `_`.

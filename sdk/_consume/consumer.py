@@ -36,6 +36,8 @@ DELAY_MS_MAX = 86_400_000
 class Consumer:
     """Belongs to the engine's loop."""
 
+    streams = 1
+
     def __init__(self, engine: Engine, spec: ConsumerSpec, isolation: Isolation) -> None:
         self._engine = engine
         self._spec = spec

@@ -8,11 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq.types import Message
+
+if TYPE_CHECKING:
+    from tallymq._db.checker import Checker
+    from tallymq._produce.engine import Engine
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,8 +31,29 @@ class Failed(Message):
         return cls(**{each.name: getattr(message, each.name) for each in fields(Message)}, reason=reason)
 
 
+class Consuming(Protocol):
+    """A `Consumer`, or what starts and stops one."""
+
+    @property
+    def streams(self) -> int:
+        """The number of its subscriptions."""
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether it has asked for all the messages that it has room for."""
+
+    async def start(self, deadline: float) -> None:
+        """Begin to receive, by `deadline` (loop time)."""
+
+    async def close(self, timeout_s: float) -> None:
+        """Let handlers finish within `timeout_s`, and stop."""
+
+
 class Interceptor(Protocol):
     """One per consumer. Only `concerns` is called for the messages that it does not concern."""
+
+    def consumer(self, make: Callable[[], Consuming], engine: Engine, checker: Checker | None, /) -> Consuming:
+        """Return what the client starts and closes. `make` gives a new consumer."""
 
     def concerns(self, message: Message, /) -> bool:
         """Return whether the message is one of its own."""

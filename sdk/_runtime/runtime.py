@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Protocol, TypeVar
 
 from tallymq._base.callables import wraps_async
@@ -14,7 +15,7 @@ from tallymq._base.settings import SETTLE_S_MIN, Settings
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
 from tallymq._consume.handlers import ConsumerSpec, Worker
-from tallymq._consume.interceptor import Interceptor
+from tallymq._consume.interceptor import Consuming, Interceptor
 from tallymq._consume.isolation import Isolation
 from tallymq._consume.puller import Puller, PullSpec
 from tallymq._db.checker import HANGING_MAX, Checker
@@ -108,7 +109,7 @@ class Runtime:
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
         self._upkeep = Upkeep(self.engine)
-        self._started: dict[int, Consumer] = {}
+        self._started: dict[int, Consuming] = {}
         self._pullers: set[Puller] = set()
         self._has_claims = False
         self._closing: asyncio.Task[None] | None = None
@@ -154,8 +155,10 @@ class Runtime:
                 await self._probe_inbox(spec)
                 await self._upkeep.probe(spec.source)
                 sender = self._registry._sender(self, spec.source)
-                spec = replace(spec, sender=sender, interceptor=self._registry._interceptor(spec))
-                consumer = Consumer(self.engine, spec, self._isolation)
+                interceptor = self._registry._interceptor(spec)
+                spec = replace(spec, sender=sender, interceptor=interceptor)
+                make = partial(Consumer, self.engine, spec, self._isolation)
+                consumer = interceptor.consumer(make, self.engine, self._checker)
                 await consumer.start(deadline)
                 self._started[number] = consumer
                 if spec.source is not None and self._closing is None:
@@ -305,9 +308,8 @@ class Runtime:
 
     def _is_settled(self, streams: int) -> bool:
         """Return whether the client has no work in progress, given its number of listening streams. Thread-safe."""
-        expected = (
-            len(self._started) + (self._sessions is not None) + sum(not each.is_stopped for each in self._pullers)
-        )
+        expected = sum(each.streams for each in self._started.values()) + (self._sessions is not None)
+        expected += sum(not each.is_stopped for each in self._pullers)
         consuming = all(consumer.is_settled for consumer in self._started.values())
         consuming = consuming and all(puller.is_settled for puller in self._pullers)
         if self._relay is not None and not self._relay.is_settled:

@@ -121,6 +121,29 @@ def retry(run: Run, words: Sequence[str], stuck: bool, name: str, group: str) ->
     run.printer.one({"retried": count}, (Column("Retried", "retried"),))
 
 
+@saga.command(name="forget-callback", examples=("tallymq saga forget-callback on_done --group bank-a --name transfer",))
+@click.argument("callback", metavar="on_done|on_failed")
+@url_argument
+@click.option("--name", required=True, help="The saga's name.")
+@click.option("--group", required=True, help="The saga's producer group.")
+@pass_run
+def forget_callback(run: Run, callback: str, urls: Sequence[str], name: str, group: str) -> None:
+    """Let sagas end without a callback that no process has, and never run it for those that have ended.
+
+    A process that still has the callback registers it again.
+    """
+    from tallymq.sagas.pruning import callback_rows
+
+    # Not click.Choice, whose error would quote a misplaced URL with its password.
+    if callback not in {"on_done", "on_failed"}:
+        raise click.UsageError("The first argument is on_done or on_failed.")
+    rows, count = callback_rows(group, name, callback.removeprefix("on_")), 0
+    with _opened(urls) as database:
+        while deleted := database.ask(rows.delete_page):
+            count += deleted
+    run.printer.one({"deleted": count}, (Column("Deleted", "deleted"),))
+
+
 @saga.command(
     examples=(
         "tallymq saga metrics --listen-http 127.0.0.1:7075",

@@ -6,6 +6,9 @@ They are built on transactional messages, the inbox and delays, and the broker k
     protocol      the commands and replies between the starter and the participants
     progress      the state machine of one saga, without I/O
     coordinator   the starter's side: starts a saga, and advances it on each reply
+    replies       runs the consumer of the replies in the processes that have the callbacks
+    callbacks     the rows by which processes know of each other's callbacks
+    timers        finds a reply that its timer has overtaken
     store         its rows in `tallymq_saga`
     metrics       counts them for Prometheus
     participant   the participant's side: wraps the handler of a command, and replies

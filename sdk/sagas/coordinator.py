@@ -5,10 +5,11 @@ Every command has a timer: a delayed message to the reply topic. It times the st
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import re
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
@@ -16,17 +17,22 @@ from tallymq._base import tracing
 from tallymq._base.compression import plain_body
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, outgoing, readable
-from tallymq._consume.interceptor import Failed
+from tallymq._consume.interceptor import Consuming, Failed
 from tallymq._db import steps as sql
+from tallymq._db.checker import Checker
 from tallymq._db.guard import call_for_effect
 from tallymq._db.status import GROUP_ENDING
-from tallymq.exceptions import ConfigurationError, SagaExists
+from tallymq._produce.engine import Engine
+from tallymq.exceptions import ConfigurationError, SagaExists, TallyError
 from tallymq.proto import messaging_pb2
 from tallymq.sagas import store
+from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.client import Client, run_sql
-from tallymq.sagas.progress import STEPS_MAX, Progress, Step, wait_ms
+from tallymq.sagas.progress import FAILED, STEPS_MAX, Progress, Step, wait_ms
 from tallymq.sagas.protocol import PREFIX, Command, Outcome, Reply, reply_of, reply_topic, saga_key, trace_of
+from tallymq.sagas.replies import Replies
 from tallymq.sagas.store import StoredSaga
+from tallymq.sagas.timers import earlier_reply
 from tallymq.types import Body, Duration, Message, MessageOptions, Reject
 
 log = logging.getLogger("tallymq")
@@ -37,6 +43,9 @@ Send = Callable[[Outgoing], None]
 MESSAGE_BYTES_MAX = 1024 * 1024
 HEADERS_MAX, HEADER_BYTES_MAX = 100, 8 * 1024
 """The rest of a message's limits is left to the saga's own headers, which include the results."""
+HAND_OVER_MS_MIN, HAND_OVER_MS_MAX = 250, 60_000
+"""The bounds of the pause before a saga is offered again to a process that has its callback."""
+_WAITS = "it waits for a process that has on_"
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _ID = re.compile(r"[!-~]{1,255}")
 
@@ -104,6 +113,15 @@ class Coordinator:
         """By the final state."""
         self._steps = list(steps)
         self._stuck_after_ms = wait_ms("stuck_after", stuck_after)
+        self._rows = CallbackRows(self.group, name)
+        self._replies: Replies | None = None
+        self._has_warned = False
+
+    def add_callback(self, state: str, callback: Callable[..., object]) -> None:
+        """Set the callback of a final state, also after the client has started."""
+        self.callbacks[state] = callback
+        if self._replies is not None:
+            self._replies.wake()
 
     def _now_ms(self) -> int:
         broker = self.client().settings.broker
@@ -158,15 +176,27 @@ class Coordinator:
         """Apply a reply. `call(callback, result, db)` runs a callback. Raises Reject."""
         reply = reply_of(message)
         saga = yield from run_sql(db, lambda dialect: store.read(dialect, reply.saga_key, locking=True))
-        if saga is None or (saga.group, saga.name) != (self.group, self.name):
+        now_ms = self._now_ms()
+        if self._rows.is_request(reply):
+            is_due = yield from run_sql(db, lambda _dialect: self._rows.take(reply))
+            if not is_due or saga is None or saga.progress.step_ids[0] != reply.step:
+                return
+        elif saga is None or (saga.group, saga.name) != (self.group, self.name):
             if reply.outcome is Outcome.DEADLINE:
                 return
             raise Reject("The reply's saga is not in this database. It was pruned, or the database has lost it.")
-        progress, now_ms = saga.progress, self._now_ms()
-        if not progress.expects(reply):
+        elif not saga.progress.expects(reply):
             yield from _report_contradiction(saga, reply, message, db, now_ms)
             return
-        progress.apply(reply, now_ms)
+        else:
+            yield from self._apply(saga.progress, reply, message, now_ms)
+        yield from self._proceed(saga, message, db, call, now_ms)
+
+    def _proceed(
+        self, saga: StoredSaga, message: Message, db: object, call: Callable[..., object], now_ms: int
+    ) -> Flow[None]:
+        """Send the next command or run the callback, and store the saga."""
+        progress = saga.progress
         if isinstance(message, Failed) and not progress.stuck_reason:
             progress.stick(now_ms, f"the starter failed: {message.reason}")
         if progress.stuck_reason:
@@ -175,11 +205,65 @@ class Coordinator:
         elif progress.step is not None:
             for each in self._messages(saga, now_ms):
                 self.client()._publish_with(db, each, None)
-        else:
+        elif callback := self.callbacks.get(progress.state):
             progress.note(now_ms, f"saga {progress.state}", progress.reason)
-            if callback := self.callbacks.get(progress.state):
-                yield from call_for_effect(db, lambda: call(callback, _result(saga, message), db))
+            yield from call_for_effect(db, lambda: call(callback, _result(saga, message), db))
+        else:
+            yield from self._end_without_callback(progress, db, now_ms)
         yield from run_sql(db, lambda _dialect: store.update(progress, now_ms))
+
+    def _apply(self, progress: Progress, reply: Reply, message: Message, now_ms: int) -> Flow[None]:
+        """Apply an expected reply, or in place of a timer the reply that it has overtaken."""
+        if progress.step is None and progress.stuck_reason.startswith(_WAITS):
+            # A hand-over repeats, and would fill the timeline.
+            progress.stuck_reason = ""
+            return
+        if reply.outcome is Outcome.DEADLINE:
+            assert self._replies is not None
+            engine = self._replies.engine
+            try:
+                reply = (yield _on_loop(engine.loop, earlier_reply(engine, self.group, message, progress))) or reply
+            except TallyError:
+                if isinstance(message, Failed):
+                    return
+                raise
+        progress.apply(reply, now_ms)
+
+    def _end_without_callback(self, progress: Progress, db: object, now_ms: int) -> Flow[None]:
+        """End a saga whose callback this process lacks, unless another one has registered it."""
+        state = progress.state
+        registered = yield from run_sql(db, self._rows.registered)
+        if registered is not None and state in registered:
+            self._hand_over(progress, db, now_ms)
+            return
+        progress.note(now_ms, f"saga {state}", progress.reason)
+        if state != FAILED and (self.callbacks or registered):
+            # Many sagas have only a refund. An on_done that is added later must not run for their whole history.
+            return
+        if registered is not None:
+            yield from run_sql(db, lambda dialect: self._rows.skip(dialect, state, progress.step_ids[0], now_ms))
+        elif not self._has_warned:
+            self._has_warned = True
+            text = "Saga %s ends without on_%s. This process cannot read tallymq_barrier, so no other will run it"
+            log.warning(text, self.name, state)
+
+    def _hand_over(self, progress: Progress, db: object, now_ms: int) -> None:
+        """Keep the saga stuck, and retry it after a pause, when another process may get the message."""
+        progress.stuck_reason = _WAITS + progress.state
+        if progress.events[-1].detail != progress.stuck_reason:
+            progress.stick(now_ms, progress.stuck_reason)
+        progress.sequence += 1
+        pause_ms = min(HAND_OVER_MS_MAX, max(HAND_OVER_MS_MIN, (now_ms - progress.events[-1].time_ms) // 4))
+        retry = replace(progress.retry().to(self.reply_topic, {}), delivery_time_ms=now_ms + pause_ms)
+        self.client()._publish_with(db, retry, None)
+        if self._replies is not None and not self.callbacks:
+            self._replies.wake()
+
+    def consumer(self, make: Callable[[], Consuming], engine: Engine, checker: Checker | None) -> Consuming:
+        """See `Interceptor`."""
+        assert checker is not None
+        self._replies = Replies(engine, checker, make, self.reply_topic, self._rows, self.callbacks)
+        return self._replies
 
     def concerns(self, _message: Message) -> bool:
         """See `Interceptor`."""
@@ -197,6 +281,15 @@ class Coordinator:
 
     def report(self, _message: Message, _reason: str) -> None:
         """The saga's timer notices a reply that could not be recorded."""
+
+
+def _on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, object]) -> object:
+    """Return what a flow yields to run `work` on the loop: in a handler's thread its result, and else itself."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return asyncio.run_coroutine_threadsafe(work, loop).result()
+    return work
 
 
 def _report_contradiction(saga: StoredSaga, reply: Reply, message: Message, db: object, now_ms: int) -> Flow[None]:

@@ -97,7 +97,7 @@ class BaseSaga:
             )
         if not accepts(callback, 2):
             raise ConfigurationError(f"The callback {name_of(callback)} must take (saga, db).")
-        self._coordinator.callbacks[state] = callback
+        self._coordinator.add_callback(state, callback)
         return callback
 
     def _handle_reply(self, message: Message, db: object) -> Awaitable[None] | None:

@@ -11,7 +11,7 @@ from tallymq._base.encoding import encode_body
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._consume.handlers import ConsumerSpec
-from tallymq._consume.interceptor import Failed
+from tallymq._consume.interceptor import Consuming, Failed
 from tallymq._db.guard import call_for_effect
 from tallymq.exceptions import ConfigurationError
 from tallymq.sagas import barrier
@@ -40,6 +40,10 @@ class Participant:
         self._spec = spec
         self._group = spec.group.encode() or None
         self._topic = spec.topic.encode()
+
+    def consumer(self, make: Callable[[], Consuming], _engine: object, _checker: object) -> Consuming:
+        """Return the consumer itself."""
+        return make()
 
     def concerns(self, message: Message) -> bool:
         """Return whether this consumer must answer the message."""

@@ -230,7 +230,7 @@ class Progress:
             del self.events[EVENTS_MAX // 2]
 
     def dumps(self) -> str:
-        """Return the stored form. Stored sagas outlive a release, so only add fields, with defaults."""
+        """Return the stored form. Add no field: 0.2.0 shares the table in a deployment, and would fail on it."""
         fields = asdict(self)
         for step in fields["steps"]:
             step["timeout"] = step["timeout"] and f"{duration_ms('timeout', step['timeout'])}ms"

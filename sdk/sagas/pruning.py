@@ -13,6 +13,7 @@ from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
 from tallymq._inbox.sql.pruning import is_readable
 from tallymq.databases.schema import IDS_MAX, INSERT_OR_IGNORE
 from tallymq.sagas.barrier import watermark_id
+from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.progress import DONE, FAILED
 from tallymq.sagas.protocol import REPLIES_ENDING, first_step_id
 
@@ -25,6 +26,8 @@ class OldRows:
     key: str
     condition: str
     values: Sequence[object]
+    dependents: Sequence[OldRows] = ()
+    """Rows that go with these, at most one of each kind for each. They are not counted."""
 
     def _select(self, what: str, ending: str = "") -> Statement:
         return Statement(f"SELECT {what} FROM {self.table} WHERE {self.condition}{ending}", self.values)  # noqa: S608 - constants
@@ -42,6 +45,9 @@ class OldRows:
         keys = [text(row[0]) for row in (yield self._select(self.key, f" LIMIT {IDS_MAX}")).rows]
         if not keys:
             return 0
+        for each in self.dependents:
+            if (yield from is_readable(dialect, each.table)):
+                yield from each.delete_page(dialect)
         target = f"old FROM {self.table} AS old FORCE INDEX (PRIMARY)" if dialect == "mysql" else f"FROM {self.table}"
         marks = ", ".join("?" * len(keys))
         yield from begin(dialect)
@@ -58,7 +64,19 @@ def finished_sagas(group: str, topic: str, before_ms: int) -> OldRows | None:
         return None
     name = topic.removeprefix(f"{group}.").removesuffix(REPLIES_ENDING)
     condition = "state IN (?, ?) AND changed_ms < ? AND producer_group = ? AND saga_name = ?"
-    return OldRows("tallymq_saga", "saga_key", condition, [DONE, FAILED, before_ms, group, name])
+    rows = CallbackRows(group, name)
+    skipped = [_between(rows.skipped_key(state, 0), rows.skipped_key(state, before_ms)) for state in (DONE, FAILED)]
+    return OldRows("tallymq_saga", "saga_key", condition, [DONE, FAILED, before_ms, group, name], skipped)
+
+
+def callback_rows(group: str, name: str, state: str) -> OldRows:
+    """Return a callback's registration, and the rows of the sagas that skipped it."""
+    first = CallbackRows(group, name).prefix + state
+    return _between(first, first + "~")
+
+
+def _between(first: str, last: str) -> OldRows:
+    return OldRows("tallymq_barrier", "step_id", "step_id BETWEEN ? AND ?", [first, last])
 
 
 def barriers(group: str, topic: str, before_ms: int) -> OldRows:

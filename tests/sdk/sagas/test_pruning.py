@@ -53,6 +53,7 @@ def test_finished_sagas_and_old_barriers_go_and_a_replay_still_does_nothing(requ
         place.wait_until_idle(WAIT_S)
         assert prune(tally, place, bank.url(), dry_run=True) == prune(tally, place, bank.url()) == 4
         assert (bank.ask("SELECT saga_id FROM tallymq_saga"), bank.ask(BARRIERS)) == ([("running",)], [])
+        assert bank.ask("SELECT state FROM tallymq_barrier WHERE consumer_group = 'shop'") == []
         tally.admin.reset_group("stock", "a", to="earliest", reapply=True)
         place.wait_until_idle(WAIT_S)
     assert (bank.balance(), bank.ask(BARRIERS)) == (900, [])

@@ -1,0 +1,128 @@
+"""Runs the consumer of a saga's replies, unless this process has no callbacks and another one has."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Collection
+
+from tallymq._base.tasks import stop_tasks
+from tallymq._consume.interceptor import Consuming
+from tallymq._db.checker import Checker
+from tallymq._produce.engine import Engine
+from tallymq.sagas.callbacks import CallbackRows
+from tallymq.sagas.progress import DONE
+
+log = logging.getLogger("tallymq")
+
+POLL_S_MIN, POLL_S_MAX = 0.5, 30.0
+"""The interval between reads of the callbacks' rows doubles from the first to the second while nothing is to do."""
+REPEAT_S = 60.0
+"""How long a request for a skipped callback may take before it is sent again."""
+
+
+class Replies:
+    """Also registers this process's `callbacks`, and has the skipped ones run. Belongs to the engine's loop."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        database: Checker,
+        make: Callable[[], Consuming],
+        topic: str,
+        rows: CallbackRows,
+        callbacks: Collection[str],
+    ) -> None:
+        self.engine = engine
+        self._database = database
+        self._make = make
+        self._topic = topic
+        self._rows = rows
+        self._callbacks = callbacks
+        self._registered: set[str] | None = None
+        self._consumer: Consuming | None = None
+        self._leaving: asyncio.Task[None] | None = None
+        self._repeat_times: dict[str, float] = {}
+        self._wake = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def streams(self) -> int:
+        """See `Consuming`."""
+        return int(self._consumer is not None)
+
+    @property
+    def is_settled(self) -> bool:
+        """See `Consuming`."""
+        consumer = self._consumer
+        return consumer is None or consumer.is_settled
+
+    async def start(self, deadline: float) -> None:
+        """See `Consuming`."""
+        await self._poll()
+        await self._join_or_leave(deadline)
+        self._tasks.append(asyncio.create_task(self._run()))
+
+    def wake(self) -> None:
+        """Poll now: the callbacks of this or another process have changed. Thread-safe."""
+        with contextlib.suppress(RuntimeError):
+            self.engine.loop.call_soon_threadsafe(self._wake.set)
+
+    async def close(self, timeout_s: float) -> None:
+        """See `Consuming`."""
+        await stop_tasks(self._tasks)
+        if self._leaving is not None:
+            await self._leaving
+        if self._consumer is not None:
+            await self._consumer.close(timeout_s)
+
+    async def _run(self) -> None:
+        pause_s = POLL_S_MIN
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(pause_s):
+                    await self._wake.wait()
+            self._wake.clear()
+            pause_s = POLL_S_MIN if await self._poll() else min(POLL_S_MAX, 2 * pause_s)
+            try:
+                await self._join_or_leave(self.engine.loop.time() + self.engine.settings.timeout_s)
+            except Exception as error:  # noqa: BLE001 - it is tried again
+                log.warning("The consumer of %s cannot start now: %s", self._topic, error)
+
+    async def _poll(self) -> bool:
+        """Return whether it has requested callbacks."""
+        own = set(self._callbacks)
+        try:
+            self._registered = await self._database.run_in_time(lambda dialect: self._rows.register(dialect, own))
+            # Without an on_done anywhere, its requests only delete their rows.
+            return bool(own and self._registered) and await self._request(own | {DONE})
+        except Exception as error:  # noqa: BLE001 - any driver error is retried
+            log.warning("The callbacks of %s cannot be checked now: %s: %s", self._topic, type(error).__name__, error)
+            return False
+
+    async def _request(self, states: Collection[str]) -> bool:
+        skipped = await self._database.run_in_time(lambda _dialect: self._rows.skipped(states))
+        now, timeout_s = self.engine.loop.time(), self.engine.settings.timeout_s
+        times = {each.detail: self._repeat_times.get(each.detail, now) for each in skipped}
+        due = [each for each in skipped if times[each.detail] <= now]
+        await asyncio.gather(*(self.engine.publish(each.to(self._topic, {}), timeout_s) for each in due))
+        self._repeat_times = times | {each.detail: now + REPEAT_S for each in due}
+        return bool(due)
+
+    async def _join_or_leave(self, deadline: float) -> None:
+        is_wanted = bool(self._callbacks) or not self._registered
+        if is_wanted and self._consumer is None:
+            consumer = self._make()
+            await consumer.start(deadline)
+            self._consumer = consumer
+        elif not is_wanted and self._consumer is not None:
+            consumer, self._consumer = self._consumer, None
+            self._leaving = asyncio.create_task(consumer.close(self.engine.settings.shutdown_timeout_s))
+            await asyncio.shield(self._leaving)
+        if not is_wanted and not self._tasks:
+            log.warning(
+                "This process leaves %s to those that have the saga's callbacks. If none has them any more, run "
+                "`tallymq saga forget-callback`",
+                self._topic,
+            )

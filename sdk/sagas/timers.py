@@ -1,0 +1,64 @@
+"""Finds a reply that was stored before a timer fired, but is not handled yet.
+
+Replies are handled concurrently, and one whose callback raises is retried later. So a timer can overtake its reply.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from tallymq._consume.received import message_of
+from tallymq._produce.engine import Engine
+from tallymq._transport.channel import ADMIN
+from tallymq.exceptions import TallyError, Unavailable
+from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.refusals import Error
+from tallymq.sagas.progress import Progress
+from tallymq.sagas.protocol import Outcome, Reply, reply_of
+from tallymq.types import Message, Reject
+
+CALL_S = 5.0
+CLOCK_SKEW_MS = 600_000
+"""How far the starter's clock may be ahead of the service's."""
+PAGE_MIN, PAGE_MAX = 16, 1_000
+READ_MAX = 5_000
+"""The most messages that one search reads from a queue. The service filters by key, so it limits only keyless ones."""
+
+
+async def earlier_reply(engine: Engine, group: str, timer: Message, progress: Progress) -> Reply | None:
+    """Return an unacknowledged reply to the outstanding command that precedes its timer. Raises TallyError."""
+    found = await engine.call_any(ADMIN + "GetGroup", pb.GetGroupRequest(name=group), pb.GetGroupReply, CALL_S)
+    shards = await engine.routes.queue_shards(timer.topic, engine.loop.time() + CALL_S)
+    if not set(shards).isdisjoint(found.missing_shards):
+        raise Unavailable(f"A shard of {timer.topic} has no leader, and may hold the reply.")
+    watermarks = {each.queue: each.floor_offset for each in found.group.queues if each.topic == timer.topic}
+    since_ms = max(0, progress.events[0].time_ms - CLOCK_SKEW_MS)
+    # A participant in another language may reply without the key, and so to any queue.
+    for queue, key in [(timer.queue, progress.key), *((each, "") for each in range(len(shards)))]:
+        request = pb.FindMessagesRequest(
+            topic=timer.topic, queue=queue, key=key, offset=watermarks.get(queue, 0), since_time_ms=since_ms
+        )
+        try:
+            if reply := await _search(engine, request, timer, progress):
+                return reply
+        except TallyError as error:
+            if error.name != Error.UPGRADE_UNFINISHED.name:
+                raise
+    return None
+
+
+async def _search(engine: Engine, request: pb.FindMessagesRequest, timer: Message, progress: Progress) -> Reply | None:
+    end, read = timer.offset if request.queue == timer.queue else 1 << 63, 0
+    while request.offset < end and read < READ_MAX:
+        request.records_max = min(PAGE_MAX, PAGE_MIN + 4 * read)
+        page = await engine.call_any(ADMIN + "FindMessages", request, pb.FindMessagesReply, CALL_S)
+        for delivery in page.deliveries:
+            message = message_of(delivery, 0, delivery.records.records[0])
+            if message.offset >= end or message.visible_time > timer.visible_time:
+                return None
+            with contextlib.suppress(Reject):
+                reply = reply_of(message)
+                if reply.outcome not in {Outcome.DEADLINE, Outcome.RETRY} and progress.expects(reply):
+                    return reply
+        request.offset, end, read = page.next_offset, min(end, page.end_offset), read + len(page.deliveries)
+    return None

@@ -1,0 +1,140 @@
+"""A callback runs once although some processes lack it, and a reply that was stored in time beats its timer."""
+
+import contextlib
+
+import pytest
+
+from tallymq import Decline, Retry, Tally
+from tallymq.sagas import command_of
+from tests.cli.conftest import bare  # noqa: F401 - a fixture
+from tests.sdk.adapters import ADD, raise_if
+from tests.sdk.conftest import ask
+from tests.sdk.databases.test_adapters import ONE_EACH, bank_of
+from tests.sdk.sagas.conftest import HOUR_S, ONCE, REPLIES, WAIT_S, step
+
+
+def deploy(world, *callbacks, **options):
+    """Start another process of the starter, which from now on starts the sagas."""
+    world.shop = world.client("shop")
+    world.saga = world.shop.saga("order", [step("a")], concurrency=1, **options)
+    for what in callbacks:
+        getattr(world.saga, f"on_{what}")(lambda _saga, db, what=what: world.act(db, what))
+    world.shop.start()
+    world.settle()
+    return world.shop
+
+
+@pytest.fixture
+def declining(world):
+    world.errors = {"a": Decline()}
+    world.serve("a")
+    return world
+
+
+def test_a_process_without_callbacks_leaves_the_replies_to_a_worker_that_is_down(declining):
+    deploy(declining, "failed").close()
+    deploy(declining)
+    declining.start()
+    declining.settle(HOUR_S)
+    assert (declining.progress.state, declining.ends) == ("running", [])
+    deploy(declining, "failed")
+    assert (declining.progress.state, declining.ends) == ("failed", ["failed"])
+
+
+def test_a_process_with_only_the_other_callback_hands_the_saga_over(declining):
+    deploy(declining, "failed").close()
+    other = deploy(declining, "done")
+    declining.start()
+    declining.settle(HOUR_S)
+    assert [each.detail for each in declining.progress.events[2:]] == ["it waits for a process that has on_failed"]
+    other.close()
+    deploy(declining, "failed")
+    declining.settle(61)
+    assert (declining.progress.state, declining.ends) == ("failed", ["failed"])
+
+
+@pytest.mark.parametrize("driver", ONE_EACH)
+def test_the_first_worker_refunds_the_sagas_that_ended_before_it_once(request, tmp_path, place, driver):
+    bank = bank_of(request, tmp_path, driver)
+    with Tally(place.url, group="shop", checker=bank.url(), inbox=bank.url()) as web:
+        order = web.saga("order", [step("a")], concurrency=1)
+        web.consumer("a", group="stock", concurrency=1)(lambda each, _db: raise_if(Decline() if each.json() else None))
+        web.start()
+        with contextlib.closing(bank.connect()) as db, web.transaction(db) as tx:
+            for number in range(3):
+                order.start(tx, number)
+        place.wait_until_idle(WAIT_S)
+    assert sorted(bank.ask("SELECT state FROM tallymq_saga")) == [("done",), ("failed",), ("failed",)]
+    with Tally(place.url, group="shop", checker=bank.url()) as worker:
+        worker.saga("order", [step("a")], concurrency=1).on_failed(lambda _saga, db: db.cursor().execute(ADD + "1"))
+        worker.start()
+        place.wait_until_idle(WAIT_S)
+        worker.admin.reset_group("shop", REPLIES, to="earliest", reapply=True)
+        place.wait_until_idle(WAIT_S)
+    assert bank.balance() == 1_002
+    assert bank.ask("SELECT state FROM tallymq_barrier WHERE consumer_group = 'shop'") == [("failed",)]
+
+
+def test_a_late_callback_that_raises_leaves_the_saga_stuck(declining):
+    with deploy(declining):
+        declining.start()
+    declining.errors["failed"] = KeyError("x")
+    deploy(declining, "failed", retry=ONCE)
+    assert (declining.progress.state, declining.ends) == ("stuck", [])
+    declining.errors.clear()
+    declining.retry()
+    assert (declining.progress.state, declining.ends) == ("failed", ["failed"])
+
+
+def test_an_on_done_that_is_added_beside_on_failed_does_not_run_for_old_sagas(world):
+    world.serve("a")
+    with deploy(world, "failed"):
+        world.start()
+    deploy(world, "failed", "done")
+    assert (world.progress.state, world.ends) == ("done", [])
+
+
+def test_a_forgotten_callback_is_neither_awaited_nor_run_late(declining, bare):  # noqa: F811 - a fixture
+    words = ["saga", "forget-callback", "on_failed", f"sqlite:///{declining.shop_path}", "-o", "json"]
+    words += ["--group", "shop", "--name", "order"]
+    deploy(declining, "failed").close()
+    assert bare(*words).data == {"deleted": 1}
+    with deploy(declining):
+        declining.start()
+    assert bare(*words).data == {"deleted": 1}
+    deploy(declining, "failed")
+    assert (declining.progress.state, declining.ends) == ("failed", [])
+
+
+def test_a_starter_without_the_barrier_table_ends_its_sagas_and_warns(declining, caplog):
+    ask(declining.shop_path, "DROP TABLE tallymq_barrier")
+    deploy(declining)
+    declining.start()
+    assert (declining.progress.state, "cannot read tallymq_barrier" in caplog.text) == ("failed", True)
+
+
+@pytest.mark.parametrize("has_key", [True, False])
+def test_a_reply_that_waits_for_another_attempt_beats_the_timer(world, has_key):
+    world.errors = {"done": KeyError("x")}
+    world.declare(step("a", timeout="1h"), retry=Retry(3, "2h"))
+    world.start()
+    if has_key:
+        world.serve("a")
+    else:
+        (command,) = map(command_of, world.place.messages("a"))
+        world.stock.publish(REPLIES, {"step": command.step, "phase": "action", "outcome": "done"})
+        world.settle()
+    world.errors.clear()
+    world.settle(HOUR_S)
+    world.settle(HOUR_S)
+    assert (world.progress.state, world.ends, world.place.messages("a.undo")) == ("done", ["done"], [])
+
+
+def test_a_reply_that_was_stored_after_the_timer_does_not_beat_it(world):
+    world.declare(step("a", timeout="1h"))
+    world.start()
+    world.shop.close()
+    world.settle(HOUR_S)
+    world.serve("a", "a.undo")
+    deploy(world, "done", "failed")
+    assert (world.effects, world.ends) == (["a", "a.undo"], ["failed"])
