@@ -13,7 +13,7 @@ from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run, run_async
 from tallymq._base.records import outgoing, published, with_request_id
-from tallymq._base.settings import Forwarding, Mode, settings_of
+from tallymq._base.settings import Forwarding, Mode, OnRejected, settings_of
 from tallymq._base.tasks import Done
 from tallymq._consume.options import pull_spec, subscribe_spec
 from tallymq._produce.batcher import HalfHandle
@@ -71,6 +71,7 @@ class AsyncTally(Registry):
         mode: Mode = "half",
         fallback: str = "",
         fallback_after_s: float = 3.0,
+        on_rejected: OnRejected = "wait",
         compression: Compression | None = None,
         cluster: str = "",
         encoder: Encoder | None = None,
@@ -89,6 +90,7 @@ class AsyncTally(Registry):
             mode=mode,
             fallback=fallback,
             fallback_after_s=fallback_after_s,
+            on_rejected=on_rejected,
             compression=compression,
             cluster=cluster,
             encoder=encoder,

@@ -13,7 +13,7 @@ from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run
 from tallymq._base.records import outgoing, published, with_request_id
-from tallymq._base.settings import Forwarding, Mode, settings_of
+from tallymq._base.settings import Forwarding, Mode, OnRejected, settings_of
 from tallymq._consume.options import pull_spec, subscribe_spec
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -62,6 +62,8 @@ class Tally(Registry):
         fallback: With "outbox", database transactions succeed while the service is unavailable. Their messages wait in
             a table of the same database, and are sent later, once each and in order per key.
         fallback_after_s: How long a transaction waits for the service before it uses the outbox.
+        on_rejected: If the service rejects a message of the outbox on a key-ordered topic, its key's later ones "wait"
+            until its row is retried or deleted, or they "skip" it.
         compression: "zstd" or "lz4", which needs the extra of that name. Bodies of 1 KiB to 16 MiB are compressed if
             that makes them smaller. Consumers get the original.
         cluster: The expected cluster name; nodes of other clusters reject the client. By default it is the cluster of
@@ -99,6 +101,7 @@ class Tally(Registry):
         mode: Mode = "half",
         fallback: str = "",
         fallback_after_s: float = 3.0,
+        on_rejected: OnRejected = "wait",
         compression: Compression | None = None,
         cluster: str = "",
         encoder: Encoder | None = None,
@@ -117,6 +120,7 @@ class Tally(Registry):
             mode=mode,
             fallback=fallback,
             fallback_after_s=fallback_after_s,
+            on_rejected=on_rejected,
             compression=compression,
             cluster=cluster,
             encoder=encoder,

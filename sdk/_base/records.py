@@ -231,10 +231,12 @@ def relayed(message: Outgoing) -> Outgoing:
     return _with_reserved_header(message, b"1")
 
 
-def numbered(message: Outgoing) -> Outgoing:
-    """Add the outbox header with a new outbox id, which stays the same however often the row is sent."""
+def numbered(message: Outgoing, number: str = "") -> Outgoing:
+    """Add the outbox header with an outbox id, which begins with the 16 digits of `number` or else random ones."""
     record = messaging_pb2.Record.FromString(message.record)
-    return _with_reserved_header(message, (secrets.token_hex(8) + content_hash(message.topic, record)).encode())
+    return _with_reserved_header(
+        message, ((number or secrets.token_hex(8)) + content_hash(message.topic, record)).encode()
+    )
 
 
 def is_relayed(message: Outgoing) -> bool:

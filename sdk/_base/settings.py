@@ -18,6 +18,7 @@ from tallymq.types import Encoder, Tls, duration_ms
 Forwarding = Literal["auto", "always", "never"]
 FORWARDING_MODES: tuple[str, ...] = get_args(Forwarding)
 Mode = Literal["half", "outbox"]
+OnRejected = Literal["wait", "skip"]
 FORWARDING_VARIABLE = "TALLYMQ_FORWARDING"
 MEMORY = "memory://"
 ADDRESS_HINT = "Write tally://host:port,host:port, or memory://."
@@ -71,6 +72,7 @@ class Settings:
     mode: Mode = "half"
     inbox_keep_ms: int = 0
     """How long inbox rows are kept; 0 for ever."""
+    on_rejected: OnRejected = "wait"
 
     @property
     def has_relay(self) -> bool:
@@ -149,7 +151,9 @@ def _credential_of(url: str, tls: Tls | None, credential: object, file: object) 
     return source
 
 
-def _check_outbox(mode: object, fallback: object, fallback_after_s: float) -> None:
+def _check_outbox(mode: object, fallback: object, fallback_after_s: float, on_rejected: object) -> None:
+    if on_rejected not in get_args(OnRejected):
+        raise ConfigurationError(f'on_rejected is "wait" or "skip", not {on_rejected!r}.')
     if mode not in get_args(Mode):
         raise ConfigurationError(f'mode is "half" or "outbox", not {mode!r}.')
     if fallback not in FALLBACKS:
@@ -177,6 +181,7 @@ def settings_of(
     credential_file: object = None,
     mode: Mode = "half",
     inbox_keep: object = None,
+    on_rejected: OnRejected = "wait",
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     for name, value in (
@@ -200,7 +205,7 @@ def settings_of(
     check_after_ms = round(check_after_s * 1000)
     if check_after_ms and not CHECK_AFTER_MS_MIN <= check_after_ms <= CHECK_AFTER_MS_MAX:
         raise ConfigurationError(f"check_after_s is 1 to 86,400, or 0 for the service's, not {check_after_s}.")
-    _check_outbox(mode, fallback, fallback_after_s)
+    _check_outbox(mode, fallback, fallback_after_s, on_rejected)
     check_compression(compression)
     check_cluster(cluster)
     _check_encoder(encoder)
@@ -223,4 +228,5 @@ def settings_of(
         _credential_of(url, tls, credential, credential_file),
         mode,
         0 if inbox_keep is None else keep_ms_of("inbox_keep", inbox_keep),
+        on_rejected,
     )

@@ -8,6 +8,7 @@ Invariants:
         next relay therefore looks the transaction up and does not send the row again.
     - A row is deleted only after the service confirms the commit. Until then no message of its key can overtake it,
         from any producer group of this database.
+    - On the topics that a relay passes as `holding`, neither can a message overtake a rejected row of its key.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Any, TypeVar
 import xxhash
 
 from tallymq._base.records import Outgoing
+from tallymq._db.reach import require_all_rows
 from tallymq._db.steps import Plain, Rows, Statement, begin, committed, now_ms, text, write_markers
 from tallymq.databases import schema
 
@@ -111,11 +113,15 @@ def _statement_sized(messages: Sequence[Outgoing]) -> Iterator[Sequence[Outgoing
         yield messages[start:]
 
 
-def is_waiting(hashes: Sequence[int]) -> Generator[Statement, Rows, bool]:
-    """Return whether any of these keys has rows waiting. Run it outside a transaction, to see the latest commits."""
+def is_waiting(hashes: Sequence[int], strict: Collection[int] = ()) -> Generator[Statement, Rows, bool]:
+    """Return whether any of these keys has rows waiting, or one in `strict` has a rejected row.
+
+    Run it outside a transaction, to see the latest commits.
+    """
     for chunk, marks in _chunks(hashes):
-        sql = f"SELECT row_id FROM tallymq_outbox WHERE key_hash IN ({marks}) AND refusal IS NULL LIMIT 1"  # noqa: S608 - only "?"
-        found = yield Statement(sql, chunk)
+        held = [each for each in chunk if each in strict]
+        where = f"key_hash IN ({marks}) AND (refusal IS NULL OR {_one_of('key_hash', held)})"
+        found = yield Statement(f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1", [*chunk, *held])  # noqa: S608 - only "?"
         if found.rows:
             return True
     return False
@@ -133,14 +139,14 @@ def begin_watched(dialect: str) -> Plain:
 
 
 def claim(
-    dialect: str, group: str, owner: str, held_back: Collection[str] = ()
+    dialect: str, group: str, owner: str, held_back: Collection[str] = (), holding: Collection[str] = ()
 ) -> Generator[Statement, Rows, RelayLease | None]:
     """Take a group's lease and read its next work, leaving out the topics in `held_back`.
 
     Return HELD_ELSEWHERE if another relay has the lease, and None if the group has no rows.
     """
-    holding = f"SELECT owner FROM tallymq_relay WHERE producer_group = ? AND {_is_leased(dialect)}"  # noqa: S608 - constants
-    look = Statement(f"SELECT ({holding}), COALESCE(({_ANYTHING[0]}), ({_ANYTHING[1]}))", [group] * 3)
+    owning = f"SELECT owner FROM tallymq_relay WHERE producer_group = ? AND {_is_leased(dialect)}"  # noqa: S608 - constants
+    look = Statement(f"SELECT ({owning}), COALESCE(({_ANYTHING[0]}), ({_ANYTHING[1]}))", [group] * 3)
     holder, any_row = (yield look).rows[0]
     if any_row is None and holder is not None and text(holder).strip() == owner:
         # Release the lease, so that the next client to write a row can ship it at once. Then look again: a client that
@@ -179,7 +185,7 @@ def claim(
             topics.setdefault(name, set()).add(topic)
     rows: Sequence[Row] = ()
     if not shipped:
-        rows = yield from _oldest(dialect, group, held_back)
+        rows = yield from _oldest(dialect, group, held_back, holding)
     yield Statement("COMMIT")
     return RelayLease(token, sorted(shipped), rows, topics)
 
@@ -214,15 +220,15 @@ def _is_leased(dialect: str) -> str:
     return f"(until_ms BETWEEN {now} AND {now} + {LEASE_MS_MAX})"
 
 
-def unshipped(dialect: str, group: str) -> Generator[Statement, Rows, Sequence[Row]]:
+def unshipped(dialect: str, group: str, holding: Collection[str] = ()) -> Generator[Statement, Rows, Sequence[Row]]:
     """Return the next rows for a relay that still has the lease of its last shipment. `ship` verifies that."""
     if not (yield Statement(_ANYTHING[0], [group])).rows:
         return ()
     if dialect != "mysql":
-        return (yield from _oldest(dialect, group, ()))
+        return (yield from _oldest(dialect, group, (), holding))
     # The server's default isolation level may show uncommitted rows.
     yield from begin_watched(dialect)
-    found = yield from _oldest(dialect, group, ())
+    found = yield from _oldest(dialect, group, (), holding)
     yield Statement("COMMIT")
     return found
 
@@ -232,10 +238,21 @@ def newest() -> Generator[Statement, Rows, int]:
     return _integer((yield Statement(_ENDS)).rows[0][2] or 0)
 
 
-def has_rows(group: str, up_to: int) -> Generator[Statement, Rows, bool]:
+def has_rows(group: str, up_to: int, holding: Collection[str] = ()) -> Generator[Statement, Rows, bool]:
     """Return whether a row with an id of at most `up_to` still waits for the service's confirmation."""
-    sql = "SELECT row_id FROM tallymq_outbox WHERE producer_group = ? AND refusal IS NULL AND row_id <= ? LIMIT 1"
-    return bool((yield Statement(sql, [group, up_to])).rows)
+    where = f"producer_group = ? AND refusal IS NULL AND row_id <= ? AND {not_held(holding)}"
+    sql = f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1"  # noqa: S608 - only "?"
+    return bool((yield Statement(sql, [group, up_to, *holding])).rows)
+
+
+def not_held(holding: Collection[str]) -> str:
+    """Return the condition that a row's key has no rejected row. The topics are its parameters. It scans the table."""
+    rejected = f"refusal IS NOT NULL AND key_hash <> 0 AND {_one_of('topic', holding)}"
+    return f"key_hash NOT IN (SELECT key_hash FROM tallymq_outbox WHERE {rejected})" if holding else "1 = 1"  # noqa: S608 - only "?"
+
+
+def _one_of(column: str, values: Collection[object]) -> str:
+    return f"{column} IN ({', '.join('?' * len(values))})" if values else "1 = 0"
 
 
 def _page(
@@ -265,21 +282,26 @@ def _page(
     return rows
 
 
-def _first_of_others(group: str, hashes: Sequence[int], before: int) -> Generator[Statement, Rows, dict[int, int]]:
-    """Return, for each of these keys, the oldest row of another group with an id below `before`."""
+def _first_blocking(
+    group: str, hashes: Sequence[int], before: int, holding: Collection[str]
+) -> Generator[Statement, Rows, dict[int, int]]:
+    """Return, for each of these keys, the oldest row below `before` that is another group's, or rejected."""
     first: dict[int, int] = {}
     for chunk, marks in _chunks(hashes):
         found = yield Statement(
             f"SELECT key_hash, MIN(row_id) FROM tallymq_outbox WHERE key_hash IN ({marks}) "  # noqa: S608 - only "?"
-            "AND row_id < ? AND refusal IS NULL AND (producer_group < ? OR producer_group > ?) GROUP BY key_hash",
-            [*chunk, before, group, group],
+            "AND row_id < ? AND (refusal IS NULL AND (producer_group < ? OR producer_group > ?) "
+            f"OR refusal IS NOT NULL AND {_one_of('topic', holding)}) GROUP BY key_hash",
+            [*chunk, before, group, group, *holding],
         )
         first |= {_integer(key): _integer(number) for key, number in found.rows}
     return first
 
 
-def _sizes(dialect: str, group: str, held_back: Collection[str]) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
-    """Return id, size and key hash of the oldest rows that no other group's row of the same key precedes."""
+def _sizes(
+    dialect: str, group: str, held_back: Collection[str], holding: Collection[str]
+) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
+    """Return id, size and key hash of the oldest rows that no blocking row of the same key precedes."""
     *groups, last_id = (yield Statement(_ENDS)).rows[0]
     is_alone = all(each is None or text(each) == group for each in groups)
     free: list[Sequence[Any]] = []
@@ -289,19 +311,21 @@ def _sizes(dialect: str, group: str, held_back: Collection[str]) -> Generator[St
         found = yield from _page(dialect, group, held_back, last, list(first)[: schema.IDS_MAX])
         # A newer row may follow one of its key that committed after an earlier page was read.
         page = [[_integer(value) for value in row] for row in found if _integer(row[0]) <= _integer(last_id or 0)]
-        if page and not is_alone:
+        if page and (holding or not is_alone):
             last = _integer(page[-1][0])
             unknown = {_integer(key) for _number, _size, key in page if key} - first.keys()
-            first |= yield from _first_of_others(group, sorted(unknown), last)
+            first |= yield from _first_blocking(group, sorted(unknown), last, holding)
         free += [row for row in page if first.get(row[2], row[0]) >= row[0]]
         # Read another page if few rows are unblocked. Tiny shipments would be too slow.
         if len(page) < ROWS_MAX or len(free) >= ROWS_MAX // 2:
             return free[:ROWS_MAX]
 
 
-def _oldest(dialect: str, group: str, held_back: Collection[str]) -> Generator[Statement, Rows, list[Row]]:
+def _oldest(
+    dialect: str, group: str, held_back: Collection[str], holding: Collection[str]
+) -> Generator[Statement, Rows, list[Row]]:
     """Return the oldest rows that fit one shipment. Sizes are read first, because one row may have 4 MiB."""
-    sizes = yield from _sizes(dialect, group, held_back)
+    sizes = yield from _sizes(dialect, group, held_back, holding)
     chosen: list[int] = []
     size = 0
     for number, length, _key in sizes:
@@ -386,7 +410,7 @@ def _delete(dialect: str, group: str, identities: Sequence[str]) -> Plain:
 
 
 def set_aside(dialect: str, numbers: Sequence[int], reason: str, identity: str = "") -> Plain:
-    """Mark rows as permanently rejected, with the error name. They stay, and no longer block their keys.
+    """Mark rows as permanently rejected, with the error name. They stay until they are retried or deleted.
 
     `identity` is the transaction that they were shipped as. If it has changed, another relay has taken them over.
     """
@@ -423,6 +447,7 @@ def retry_topic(dialect: str, group: str, topic: str, reason: str) -> Plain:
 def probe_outbox(dialect: str, group: str) -> Plain:
     """Query the tables, so that a missing one raises. Also adopt rows that older clients left with a NULL `txn_id`."""
     yield Statement("SELECT token FROM tallymq_relay WHERE producer_group = ?", [""])
+    yield from require_all_rows(dialect, "tallymq_outbox", allow_filter=True)
     unnamed = "producer_group = ? AND txn_id IS NULL"
     found = yield Statement(f"SELECT row_id, refusal FROM tallymq_outbox WHERE {unnamed} LIMIT 1", [group])  # noqa: S608 - only "?"
     if found.rows:

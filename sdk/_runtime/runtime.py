@@ -102,7 +102,7 @@ class Runtime:
         self._relay: Relay | None = None
         if source is not None and self._checker is not None and registry.settings.has_relay:
             self._reader = Checker(source.unpooled, self._reading, keeps_connection=True)
-            self._outbox = Outbox(registry.settings.group, self._reader, self.wake_relay)
+            self._outbox = Outbox(self.engine, self._reader, self.wake_relay)
             # In outbox mode no transaction waits for the kept connection, and the relay is always at work.
             shipper = self._reader if registry.settings.mode == "outbox" else self._checker
             self._relay = Relay(self.engine, shipper, self._outbox, self, self._cleaner)

@@ -18,6 +18,8 @@ from collections.abc import Callable, Sequence
 from tallymq._base.records import Outgoing
 from tallymq._db import outbox
 from tallymq._db.checker import Checker
+from tallymq._db.reach import Reach
+from tallymq._produce.engine import Engine
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError
 
 log = logging.getLogger("tallymq")
@@ -31,11 +33,24 @@ class Deferred(Exception):
         self.group = group
 
 
+def holding_topics(engine: Engine) -> frozenset[str]:
+    """Return the known topics on which a key's later rows wait behind a rejected one."""
+    return engine.routes.ordered_by_key if engine.settings.on_rejected == "wait" else frozenset()
+
+
+def may_hold_keys(engine: Engine, topic: str) -> bool:
+    """Return whether a topic is one of `holding_topics`, or may be one because its route is unknown."""
+    is_unknown = engine.settings.on_rejected == "wait" and topic not in engine.routes.topics
+    return is_unknown or topic in holding_topics(engine)
+
+
 class Outbox:
     """Runs on the engine's loop. `reader` queries the database; `wake` tells the relay that there may be new rows."""
 
-    def __init__(self, group: str, reader: Checker, wake: Callable[[], None]) -> None:
-        self.group = group
+    def __init__(self, engine: Engine, reader: Checker, wake: Callable[[], None]) -> None:
+        self.group = engine.settings.group
+        self._engine = engine
+        self._reach = Reach(reader, ())
         self._reader = reader
         self._wake = wake
         self._unavailable = False
@@ -49,9 +64,11 @@ class Outbox:
         hashes = sorted({outbox.key_hash(each) for each in messages if each.key})
         if not hashes:
             return
+        strict = {outbox.key_hash(each) for each in messages if each.key and may_hold_keys(self._engine, each.topic)}
         try:
             async with asyncio.timeout(timeout_s):
-                waiting = await self._reader.run(lambda _dialect: outbox.is_waiting(hashes))
+                await self._reach.check()
+                waiting = await self._reader.run(lambda _dialect: outbox.is_waiting(hashes, strict))
         except ConfigurationError:
             raise
         except Exception as error:

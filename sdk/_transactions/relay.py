@@ -27,12 +27,13 @@ from tallymq._base.tasks import stop_tasks
 from tallymq._db import outbox as rows
 from tallymq._db.checker import Checker
 from tallymq._db.outbox import RelayLease, Row
+from tallymq._db.reach import Reach
 from tallymq._db.tables import is_refusal
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.markers import MarkerCleaner, handle_of
-from tallymq._transactions.outbox import Outbox
+from tallymq._transactions.outbox import Outbox, holding_topics
 from tallymq._transport.channel import ADMIN, UNAUTHENTICATED
 from tallymq.exceptions import (
     AlreadyCommitted,
@@ -106,6 +107,9 @@ class Relay:
         self._outbox = outbox
         self._halves = halves
         self._cleaner = cleaner
+        self._reach = Reach(checker, ["tallymq_outbox"])
+        self._holding: frozenset[str] = frozenset()
+        """The `holding_topics` when this round read its rows."""
         self._owner = secrets.token_hex(16)
         self._cross_shard = CrossShardPreparer(engine, relayed)
         self._rows_max = rows.ROWS_MAX
@@ -193,7 +197,7 @@ class Relay:
         with contextlib.suppress(Exception):
             async with asyncio.timeout_at(deadline + RELEASE_S):
                 up_to = await self._checker.run(lambda _dialect: rows.newest())
-                while await self._checker.run(lambda _dialect: rows.has_rows(self._outbox.group, up_to)):
+                while await self._checker.run(lambda _dialect: rows.has_rows(self._outbox.group, up_to, self._holding)):
                     if self._failures > failures or self._engine.loop.time() >= deadline:
                         return False
                     await asyncio.sleep(2 * LINGER_POLL_S)
@@ -243,13 +247,17 @@ class Relay:
 
     async def step(self) -> bool:
         """Do one round of work and return whether to continue at once. Raises TallyError or a driver error."""
+        await self._reach.check()
+        self._holding = holding_topics(self._engine)
         for topic in list(self._created):
             retry = partial(rows.retry_topic, group=self._outbox.group, topic=topic, reason=Error.UNKNOWN_TOPIC.name)
             await self._checker.run_in_time(retry)
             self._created.discard(topic)
         kept, self._kept, self._is_held_elsewhere = self._kept, None, False
         if kept is not None and self._linger_s and self._engine.loop.time() < kept.until:
-            found = await self._checker.run_in_time(lambda dialect: rows.unshipped(dialect, self._outbox.group))
+            found = await self._checker.run_in_time(
+                lambda dialect: rows.unshipped(dialect, self._outbox.group, self._holding)
+            )
             if found:
                 return await self._ship(RelayLease(kept.token, (), found, {}), frozenset(), kept.confirmed)
             self._kept = replace(kept, gather_s=0.0)
@@ -265,7 +273,9 @@ class Relay:
         now = self._engine.loop.time()
         self._skipped_until = {topic: until for topic, until in self._skipped_until.items() if until > now}
         skipped = held_back | self._skipped_until.keys()
-        lease = await self._checker.run_in_time(lambda dialect: rows.claim(dialect, group, self._owner, skipped))
+        lease = await self._checker.run_in_time(
+            lambda dialect: rows.claim(dialect, group, self._owner, skipped, self._holding)
+        )
         is_idle = lease is None and not self._is_primary
         self._idle_s = min(IDLE_S_MAX, max(PAUSE_S, 2 * self._idle_s)) if is_idle else 0.0
         self._is_held_elsewhere = lease is rows.HELD_ELSEWHERE
@@ -307,13 +317,8 @@ class Relay:
         stored: dict[int, HalfHandle] = {}
         renewing = asyncio.create_task(self._renew(lease.token))
         try:
-            ends = self._engine.loop.time() + STORE_S
-            for topic in dict.fromkeys(row.outgoing.topic for row in chosen):
-                try:
-                    # Resolve all routes first. Messages that wait for a route resume in any order.
-                    await self._engine.routes.queue_shards(topic, ends)
-                except UnknownTopic as error:
-                    return await self._set_topic_aside(topic, error)
+            if not await self._resolve(chosen):
+                return True
             await _all([self._store(rows_of_shard, stored) for rows_of_shard in self._by_shard(chosen)])
         except TallyError as error:
             await self._halves.rolled_back(_distinct(stored))
@@ -352,6 +357,19 @@ class Relay:
             await self._halves.leave_to_check(_distinct(stored))
         await self._halves.rolled_back(_distinct(stored))
         return False
+
+    async def _resolve(self, chosen: Sequence[Row]) -> bool:
+        """Resolve all routes first: messages that wait for one resume in any order. False if rows must be reread."""
+        ends = self._engine.loop.time() + STORE_S
+        topics = dict.fromkeys(row.outgoing.topic for row in chosen)
+        for topic in topics:
+            try:
+                await self._engine.routes.queue_shards(topic, ends)
+            except UnknownTopic as error:
+                await self._set_topic_aside(topic, error)
+                return False
+        # The read did not hold back the keys of a topic that only now turns out to be ordered.
+        return (holding_topics(self._engine) - self._holding).isdisjoint(topics)
 
     async def _renew(self, token: int) -> None:
         """Keep the lease while a shipment is stored. Otherwise slow relays would supersede each other forever."""
@@ -486,11 +504,10 @@ class Relay:
     async def _set_aside(self, numbers: Sequence[int], error: TallyError, identity: str = "") -> None:
         await self._checker.run_in_time(lambda dialect: rows.set_aside(dialect, numbers, error.name, identity))
 
-    async def _set_topic_aside(self, topic: str, error: TallyError) -> bool:
+    async def _set_topic_aside(self, topic: str, error: TallyError) -> None:
         group = self._outbox.group
         count = await self._checker.run_in_time(lambda dialect: rows.set_topic_aside(dialect, group, topic, error.name))
         log.error("%d messages of topic %s stay in the outbox because they were refused: %s", count, topic, error)
-        return True
 
     async def _delete(self, identities: Sequence[str]) -> None:
         if identities:

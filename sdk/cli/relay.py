@@ -57,6 +57,12 @@ columns_option = click.option(
 topic_option = click.option(
     "--topic", default="{}", help="The topic of all rows, or a pattern with {} for the topic column."
 )
+where_option = click.option(
+    "--where", default="", metavar="SQL", help="Send and delete only the rows that meet this condition."
+)
+row_security_option = click.option(
+    "--allow-row-security", is_flag=True, help="A policy is meant to show this role only some of the rows."
+)
 
 
 class _RunByDefault(Group):
@@ -87,14 +93,34 @@ relay = _RunByDefault(
 @table_option
 @columns_option
 @topic_option
+@where_option
+@row_security_option
 @click.option(
     "--group",
     default="",
     help="The producer group; its rows in tallymq_outbox are sent too.  [default: one made for this table]",
 )
+@click.option(
+    "--on-rejected",
+    type=click.Choice(["wait", "skip"]),
+    default="wait",
+    show_default=True,
+    help="Whether later rows of a rejected row's key wait for it, on a key-ordered topic.",
+)
 @click.option("--listen-http", default="", metavar="HOST:PORT", help="Serve /metrics and /health there.")
 @pass_run
-def run_(run: Run, urls: Sequence[str], table: str, columns: str, topic: str, group: str, listen_http: str) -> None:
+def run_(
+    run: Run,
+    urls: Sequence[str],
+    table: str,
+    columns: str,
+    topic: str,
+    where: str,
+    allow_row_security: bool,
+    group: str,
+    on_rejected: str,
+    listen_http: str,
+) -> None:
     """Publish and delete the table's rows until SIGTERM or Ctrl-C.
 
     Each row enters its topic exactly once, and in order per key. Several relays may run, and any may be killed. The URL
@@ -102,9 +128,14 @@ def run_(run: Run, urls: Sequence[str], table: str, columns: str, topic: str, gr
     """
     from tallymq.relay.running import prepare, run_relay
 
-    with _opened(urls, table, columns, topic, group) as (database, source), listening(listen_http) as listener:
+    with (
+        _opened(urls, table, columns, topic, group, where, allow_row_security) as (database, source),
+        listening(listen_http) as listener,
+    ):
         default_group = database.ask(lambda dialect: prepare(dialect, source))
-        client = run.client(group=group or default_group, checker=database.source, mode="outbox")
+        client = run.client(
+            group=group or default_group, checker=database.source, mode="outbox", on_rejected=on_rejected
+        )
         with _logging(database):
             run_relay(client, database, source, listener)
 
@@ -114,18 +145,29 @@ def run_(run: Run, urls: Sequence[str], table: str, columns: str, topic: str, gr
 @table_option
 @columns_option
 @topic_option
+@where_option
+@row_security_option
 @click.option(
     "--limit", type=click.IntRange(0, 10_000), default=20, show_default=True, help="Rejected rows to list of each line."
 )
 @pass_run
-def status(run: Run, urls: Sequence[str], table: str, columns: str, topic: str, limit: int) -> None:
+def status(
+    run: Run,
+    urls: Sequence[str],
+    table: str,
+    columns: str,
+    topic: str,
+    where: str,
+    allow_row_security: bool,
+    limit: int,
+) -> None:
     """Show the backlog, its age and the rows that were set aside.
 
     It covers the source table, and each producer group in tallymq_outbox. It only reads the database.
     """
     from tallymq.relay.status import backlogs, rejected_rows
 
-    with _opened(urls, table, columns, topic) as (database, source):
+    with _opened(urls, table, columns, topic, "", where, allow_row_security) as (database, source):
         counted = database.ask(lambda dialect: backlogs(dialect, source))
         rejected = [asdict(each) for each in database.ask(lambda dialect: rejected_rows(dialect, counted, limit))]
     items = [asdict(each) for each in counted]
@@ -147,7 +189,7 @@ def status(run: Run, urls: Sequence[str], table: str, columns: str, topic: str, 
 def retry(run: Run, urls: Sequence[str], table: str, group: str, ids: Sequence[int]) -> None:
     """Let the relay try rejected rows again, after you have corrected them or the cause.
 
-    They arrive after any later messages of their keys. A message that was rolled back is sent only if --id names it.
+    A message that was rolled back is sent only if --id names it.
     """
     from tallymq.relay import status as rows
 
@@ -162,7 +204,13 @@ def retry(run: Run, urls: Sequence[str], table: str, group: str, ids: Sequence[i
 
 @contextmanager
 def _opened(
-    urls: Sequence[str], table: str, columns: str = "", topic: str = "{}", group: str = ""
+    urls: Sequence[str],
+    table: str,
+    columns: str = "",
+    topic: str = "{}",
+    group: str = "",
+    where: str = "",
+    allows_row_security: bool = False,
 ) -> Iterator[tuple[Database, Table]]:
     """Validate the arguments, and turn the block's errors into failures."""
     from tallymq.relay.database import Database
@@ -174,7 +222,7 @@ def _opened(
     try:
         if group:
             check_name(group, "Producer group")
-        yield Database(urls[0]), table_of(table, columns, topic)
+        yield Database(urls[0]), table_of(table, columns, topic, where, allows_row_security=allows_row_security)
     except ConfigurationError as error:
         raise Failure(Exit.USAGE, error.message, hint=error.hint) from None
     except TallyError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -13,12 +14,18 @@ from tallymq._base.records import RECORD_BYTES_MAX, Outgoing, numbered, outgoing
 from tallymq.exceptions import TallyError
 from tallymq.proto.headers import RESERVED_HEADERS
 from tallymq.proto.refusals import Error
+from tallymq.relay.identity import outbox_number
+from tallymq.relay.layout import UNIX_S_MIN
 from tallymq.relay.table import MESSAGES
 from tallymq.types import CONTENT_TYPE, JSON_TYPE, TEXT_TYPE
 
 REASON_CHARACTERS_MAX = 300
 UNIX_S_MAX = 1e11
 """A larger Unix time is in milliseconds. As seconds it would be in the year 5138."""
+_JULIAN_DAY_OF_EPOCH = 2_440_587.5
+_JULIAN_DAY = re.compile(r"2[45]\d{5}(\.\d*)?")
+_BASIC_DATE = re.compile(r"((?:19|20)\d{6})(\d{4}|\d{6})?")
+"""As a Unix time, a number of 8, 12 or 14 digits that begins like a year is before 1977 or after 2500."""
 _check_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 
@@ -33,12 +40,22 @@ class Rejection:
 TOO_LARGE = Rejection(Error.BATCH_TOO_LARGE.name, f"The row has more than {RECORD_BYTES_MAX} bytes.")
 
 
-def encode_rows(table: str, rows: Sequence[tuple[object, Mapping[str, bytes] | None]]) -> list[Outgoing | Rejection]:
-    """Encode the rows of a batch. Those of a user's own table carry their id in the header `id`, as with Debezium."""
-    return [TOO_LARGE if values is None else _encode(values, with_id=table != MESSAGES) for _id, values in rows]
+def encode_rows(
+    table: str, rows: Sequence[tuple[object, Mapping[str, bytes] | None]], scope: str = "", coarse_scope: str = ""
+) -> list[Outgoing | Rejection]:
+    """Encode the rows of a batch. Those of a user's own table carry their id in the header `id`, as with Debezium.
+
+    The scopes are those of `outbox_number`.
+    """
+    return [
+        TOO_LARGE
+        if values is None
+        else _encode(values, outbox_number(values, scope, coarse_scope), with_id=table != MESSAGES)
+        for _id, values in rows
+    ]
 
 
-def _encode(values: Mapping[str, bytes], *, with_id: bool) -> Outgoing | Rejection:
+def _encode(values: Mapping[str, bytes], number: str, *, with_id: bool) -> Outgoing | Rejection:
     try:
         if "body" in values and "body_bytes" in values:
             raise ValueError("The row has both a body and body_bytes.")
@@ -59,15 +76,20 @@ def _encode(values: Mapping[str, bytes], *, with_id: bool) -> Outgoing | Rejecti
         return Rejection(error.name, error.message[:REASON_CHARACTERS_MAX])
     except ValueError as error:
         return Rejection(Error.ILLEGAL_RECORD.name, str(error))
-    return numbered(message)
+    return numbered(message, number)
 
 
 def time_of(value: str) -> datetime | None:
-    """Parse a Unix time in seconds or milliseconds, or ISO 8601, by default in UTC. Return None for anything else."""
+    """Parse a Unix time in seconds or milliseconds, a Julian day, or ISO 8601, by default in UTC; or return None."""
     try:
-        if value.replace(".", "", 1).removeprefix("-").isdecimal():
-            seconds = float(value)
-            return datetime.fromtimestamp(seconds / 1000 if seconds > UNIX_S_MAX else seconds, UTC)
+        if basic := _BASIC_DATE.fullmatch(value):
+            value = f"{basic[1]}T{basic[2] or '00'}"
+        elif _JULIAN_DAY.fullmatch(value):
+            return datetime.fromtimestamp(round((float(value) - _JULIAN_DAY_OF_EPOCH) * 86_400, 3), UTC)
+        elif value.replace(".", "", 1).removeprefix("-").isdecimal():
+            seconds = float(value) / (1000 if float(value) > UNIX_S_MAX else 1)
+            # Numbers such as 0 mean "now". A larger one may be a delay, or a date in some other form.
+            return None if 1 < seconds < UNIX_S_MIN else datetime.fromtimestamp(seconds, UTC)
         time = datetime.fromisoformat(value)
         return (time if time.tzinfo else time.replace(tzinfo=UTC)).astimezone(UTC)
     except (ValueError, OverflowError, OSError):
@@ -77,7 +99,9 @@ def time_of(value: str) -> datetime | None:
 def _delivery_time(value: bytes) -> datetime | None:
     time = time_of(value.decode(errors="replace"))
     if value and time is None:
-        raise ValueError("The delivery time is neither a timestamp, a Unix time nor in ISO 8601.")
+        raise ValueError(
+            "The delivery time is neither a timestamp, a Unix time after 2001, a Julian day nor in ISO 8601."
+        )
     return time if time is not None and time > datetime.now(UTC) else None
 
 

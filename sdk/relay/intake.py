@@ -6,13 +6,18 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from tallymq._base.records import Outgoing
 from tallymq._db.checker import Checker
+from tallymq._db.reach import Reach
 from tallymq._produce.engine import Engine
+from tallymq._transactions.outbox import holding_topics, may_hold_keys
 from tallymq.exceptions import UnknownTopic
 from tallymq.relay import moving
-from tallymq.relay.encoding import Rejection, encode_rows
+from tallymq.relay.catalog import quoted
+from tallymq.relay.encoding import Rejection
+from tallymq.relay.holding import free_positions
 from tallymq.relay.layout import Layout, layout_of
 from tallymq.relay.table import Table
 from tallymq.types import jitter
@@ -33,6 +38,8 @@ LOOKUP_S = 3.0
 """The timeout for looking up the topics of a batch."""
 LOOKUPS_MAX = 100
 """The most topics looked up for a batch. The client's relay finds out about the others."""
+UNRESOLVED_S = 10.0
+"""How long a topic whose lookup failed is taken for a key-ordered one."""
 REPEAT_S = 60.0
 """How often a lasting error is logged."""
 
@@ -50,6 +57,11 @@ class Intake:
         self._poll_s = POLL_S_MIN
         self._wake_time = 0.0
         self._log_time = 0.0
+        self._warned: set[str] = set()
+        self._unresolved: set[str] = set()
+        self._unresolved_until = 0.0
+        tables = [quoted("postgresql", table.name), "tallymq_outbox", "tallymq_rejected"]
+        self.reach = Reach(database, () if table.allows_row_security else tables)
         self.moved = 0
         """The rows that this process has moved to the outbox."""
         self.is_up = True
@@ -80,14 +92,29 @@ class Intake:
 
     async def step(self) -> float:
         """Move one batch, and return how long to pause. Raises ConfigurationError, RowsChanged or a driver error."""
+        await self.reach.check()
         if self._layout is None:
             self._layout = await self._database.run_in_time(lambda dialect: layout_of(dialect, self._table))
+            for warning in sorted(set(self._layout.warnings) - self._warned):
+                log.warning("%s", warning)
+            self._warned.update(self._layout.warnings)
         layout: Layout = self._layout
         started = self._engine.loop.time()
-        batch = await self._database.run_in_time(lambda _dialect: moving.read(layout, self._group))
+        if started >= self._unresolved_until:
+            self._unresolved.clear()
+        holding = holding_topics(self._engine) | self._unresolved
+        batch = await self._database.run_in_time(lambda _dialect: moving.read(layout, self._group, holding))
         if not batch.rows:
             return self._idle(batch, self._engine.loop.time() - started)
-        results = await self._without_unknown_topics(encode_rows(layout.name, batch.rows))
+        results = await self._without_unknown_topics(batch.encoded())
+        topics = {each.topic for each in results if isinstance(each, Outgoing) and each.key}
+        if missed := {each for each in topics - holding if may_hold_keys(self._engine, each)}:
+            # The read did not hold back the keys of these topics.
+            self._unresolved |= missed
+            self._unresolved_until = self._engine.loop.time() + UNRESOLVED_S
+            return 0.0
+        free = free_positions(batch.rows, results, holding)
+        batch, results = replace(batch, rows=[batch.rows[at] for at in free]), [results[at] for at in free]
         if not await self._database.run_in_time(lambda _dialect: moving.move(batch, results, self._group)):
             return jitter(PAUSE_S)
         self._wake()

@@ -2,33 +2,49 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping, Sequence
-from dataclasses import dataclass
+import re
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
-from tallymq._db.steps import Rows, Statement
+from tallymq._db.steps import Rows, Statement, text
 from tallymq.exceptions import ConfigurationError
 from tallymq.relay.catalog import Column, columns_of, quoted
 from tallymq.relay.table import DEFAULT_COLUMNS, IDENTIFIER, MESSAGES, Table
 
 MIGRATE_HINT = "Create it with the SQL that `tallymq migrate` prints."
+REJECTED = "tallymq_rejected"
+UNIX_S_MIN = 1_000_000_000
+"""A smaller number, before September 2001, is not taken for a Unix time. Earlier timestamps are read as this one."""
 CONTENT = ("source_id", "topic", "message_key", "key_bytes", "tag", "headers", "deliver_at", "body", "body_bytes")
 """The parts of a message, named like the columns of tallymq_rejected. All are text, except those named `_bytes`."""
 _PARTS = {"key": "message_key"}
 _BINARY_PARTS = {"key": "key_bytes", "body": "body_bytes", "body_bytes": "body_bytes"}
 _AS_TEXT = {"sqlite": "{}", "postgresql": "CAST({} AS text)", "mysql": "CONVERT({} USING utf8mb4)"}
 _AS_BYTES = {"sqlite": "CAST({} AS BLOB)", "postgresql": "convert_to({}, 'UTF8')", "mysql": "CAST({} AS BINARY)"}
-_AS_HEX = {"sqlite": "LOWER(HEX({}))", "postgresql": "encode({}, 'hex')", "mysql": "LOWER(HEX({}))"}
+AS_HEX = {"sqlite": "LOWER(HEX({}))", "postgresql": "encode({}, 'hex')", "mysql": "LOWER(HEX({}))"}
 _AS_UNIX_TIME = {
     "sqlite": "{}",
-    "postgresql": "CAST(EXTRACT(EPOCH FROM CAST({} AS timestamptz)) AS text)",
+    "postgresql": "CAST(CASE WHEN {0} IS NOT NULL "
+    f"THEN GREATEST(EXTRACT(EPOCH FROM CAST({{0}} AS timestamptz)), {UNIX_S_MIN}) END AS text)",
     # Outside its range, UNIX_TIMESTAMP gives 0 or NULL, which would mean "now".
-    "mysql": "COALESCE(CAST(NULLIF(UNIX_TIMESTAMP({0}), 0) AS CHAR), CAST({0} AS CHAR))",
+    "mysql": f"COALESCE(CAST(GREATEST(NULLIF(UNIX_TIMESTAMP({{0}}), 0), {UNIX_S_MIN}) AS CHAR), CAST({{0}} AS CHAR))",
 }
 _ADD_SERIAL = {
     "sqlite": "Copy the table to one that is not WITHOUT ROWID",
-    "postgresql": "Run ALTER TABLE {} ADD COLUMN seq BIGSERIAL UNIQUE",
+    # Unlike BIGSERIAL, an identity needs no grant on its sequence.
+    "postgresql": "Run ALTER TABLE {} ADD COLUMN seq BIGINT GENERATED ALWAYS AS IDENTITY UNIQUE",
     "mysql": "Run ALTER TABLE {} ADD COLUMN seq BIGINT NOT NULL AUTO_INCREMENT UNIQUE",
 }
+_DATABASE_NAME = {
+    "sqlite": "SELECT ''",
+    "postgresql": "SELECT CAST(current_database() AS text)",
+    "mysql": "SELECT DATABASE()",
+}
+_SENT_FLAG = re.compile(
+    r"(is|was|date|time)?(processed|sent|published|dispatched|delivered|relayed|handled|completed|completion|done)"
+    r"(at|on|date|time|timestamp|flag)?(utc)?|(outbox|delivery|publish|processing|send)?(status|state)"
+)
+"""The names, without underscores, of columns by which other relays mark a row as sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +64,19 @@ class Layout:
     id_index: str = ""
     id_parameter: str = "?"
     """On MySQL, the id's index, and a parameter of the id's type. A join can use the index only with such a value."""
+    serial: str = "NULL"
+    """A number that the database gives each row, and does not use again unless it fails over."""
+    scope: str = ""
+    """Names the database and the table."""
+    has_exact_clock: bool = False
+    reuses_ids: bool = False
+    warnings: Sequence[str] = ()
+
+    def values(self) -> dict[str, str]:
+        """Return the expressions that read each part as bytes, and what identifies the row."""
+        marks = {"serial": _AS_TEXT[self.dialect].format(self.serial), "created_at": self.created_at}
+        parts = {part: self.as_bytes(part) for part in self.content}
+        return parts | {part: text_as_bytes(self.dialect, each) for part, each in marks.items()}
 
     def as_bytes(self, part: str) -> str:
         """Return the expression that reads a part as bytes."""
@@ -58,7 +87,9 @@ class Layout:
         """Return the layout of this table's rejected rows that are to be tried again."""
         condition = f"source_table = '{self.name}' AND refusal IS NULL"
         content = {part: part for part in CONTENT}
-        return Layout(self.dialect, self.name, "tallymq_rejected", "id", "id", content, "NULL", condition, "PRIMARY")
+        rejected_ms = _AS_TEXT[self.dialect].format("rejected_ms")
+        plain = Layout(self.dialect, self.name, REJECTED, "id", "id", content, rejected_ms, condition, "PRIMARY")
+        return replace(plain, serial="id", scope=self.scope, reuses_ids=self.reuses_ids)
 
 
 def text_as_bytes(dialect: str, expression: str) -> str:
@@ -77,6 +108,10 @@ def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, Layout]:
     identity = mapped["id"]
     content = _content(dialect, table, mapped)
     created_at = _as_time(dialect, mapped["created_at"]) if "created_at" in mapped else "NULL"
+    serial = next((each for each in (identity, *columns) if each.is_serial and not each.is_reused), None)
+    is_dated = "created_at" in mapped and mapped["created_at"].type != "date"
+    condition = yield from _condition(dialect, table, mapped, columns)
+    database = text((yield Statement(_DATABASE_NAME[dialect])).rows[0][0])
     return Layout(
         dialect,
         table.name,
@@ -85,9 +120,59 @@ def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, Layout]:
         _order(dialect, table, mapped, columns),
         content,
         created_at,
+        condition,
         id_index=identity.index if IDENTIFIER.fullmatch(identity.index) else "",
         id_parameter=_parameter_like(identity),
+        serial=quoted(dialect, serial.name) if serial and is_dated else "NULL",
+        scope=f"{database} {table.name}",
+        has_exact_clock=is_dated and mapped["created_at"].is_exact_clock,
+        reuses_ids=identity.is_reused and "order" not in mapped,
+        warnings=list(_warnings(dialect, table, mapped, has_serial=serial is not None, is_dated=is_dated)),
     )
+
+
+def _condition(
+    dialect: str, table: Table, mapped: Mapping[str, Column], columns: Sequence[Column]
+) -> Generator[Statement, Rows, str]:
+    if table.where:
+        try:
+            yield Statement(f"SELECT 1 FROM {quoted(dialect, table.name)} WHERE ({table.where}) LIMIT 0")  # noqa: S608 - the operator's own SQL
+        except Exception as error:
+            problem = str(error).partition("\n")[0]
+            raise ConfigurationError(f"--where does not fit {table.name}: {problem}") from error
+        return f"({table.where})"
+    for each in columns:
+        is_flag = _SENT_FLAG.fullmatch(each.name.lower().replace("_", "")) and not (each.is_time and each.is_required)
+        if is_flag and each not in mapped.values():
+            raise ConfigurationError(
+                f"{table.name}.{each.name} seems to mark rows as sent. They would be sent again and deleted.",
+                hint=f"Select the unsent rows, as with --where '{each.name} IS NULL', or all rows with --where true.",
+            )
+    return "1 = 1"
+
+
+def _warnings(
+    dialect: str, table: Table, mapped: Mapping[str, Column], *, has_serial: bool, is_dated: bool
+) -> Iterator[str]:
+    identity = mapped["id"]
+    name = f"{table.name}.{identity.name}"
+    if identity.is_reused and "order" not in mapped:
+        yield (
+            f"{name} lacks AUTOINCREMENT, so SQLite uses ids again. The header id gets a random suffix unless it "
+            f"exceeds all earlier ones. If the application sets the ids, add order={identity.name} to --columns"
+        )
+    if dialect == "sqlite":
+        return
+    if not has_serial and "key" in mapped and "order" not in mapped:
+        yield (
+            f"The application sets {name}. If it takes ids in blocks, a key's messages lose their order. "
+            f"{_ADD_SERIAL[dialect].format(quoted(dialect, table.name))}, or add order=COLUMN to --columns"
+        )
+    if identity.is_integer and not (has_serial and is_dated):
+        yield (
+            f"If a failover of the database brings rows of {table.name} back, inboxes will take them for new ones. "
+            "To prevent that, the table needs a serial column and a timestamp created_at, or UUIDs as ids"
+        )
 
 
 def _parameter_like(column: Column) -> str:
@@ -118,7 +203,7 @@ def _mapped(table: Table, columns: Sequence[Column]) -> dict[str, Column]:
 
 def _content(dialect: str, table: Table, mapped: Mapping[str, Column]) -> dict[str, str]:
     identity = mapped["id"]
-    as_text = _AS_HEX if identity.is_binary else _AS_TEXT
+    as_text = AS_HEX if identity.is_binary else _AS_TEXT
     content = {"source_id": as_text[dialect].format(quoted(dialect, identity.name))}
     for field, column in mapped.items():
         if field in {"id", "order", "created_at"}:
@@ -148,11 +233,17 @@ def _order(dialect: str, table: Table, mapped: Mapping[str, Column], columns: Se
     if "order" in mapped:
         return ", ".join(dict.fromkeys(quoted(dialect, each.name) for each in (mapped["order"], identity)))
     serials = [each for each in (identity, *columns) if each.is_serial]
+    chosen = min(serials, key=lambda each: each.is_taken_in_blocks, default=identity)
+    remedy = _ADD_SERIAL[dialect].format(quoted(dialect, table.name))
+    if chosen.is_integer and chosen.is_taken_in_blocks and "key" in mapped:
+        raise ConfigurationError(
+            f"The sequence of {table.name}.{chosen.name} hands out blocks, so a key's messages may lose their order.",
+            hint=f"{remedy}, or add order={chosen.name} to --columns if it does grow with time.",
+        )
     if not serials and not identity.is_integer:
-        remedy = _ADD_SERIAL[dialect].format(quoted(dialect, table.name))
         raise ConfigurationError(
             f"No column of {table.name} tells the order of its rows, so a key's messages would be sent in any order.",
             hint=f"{remedy}, or add order=COLUMN to --columns. order={identity.name} suits ids that grow with time, "
             "and messages whose order does not matter.",
         )
-    return quoted(dialect, (serials[0] if serials else identity).name)
+    return quoted(dialect, chosen.name)

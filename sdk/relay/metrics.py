@@ -7,6 +7,7 @@ import logging
 from collections.abc import Sequence
 
 from tallymq._db.checker import Checker
+from tallymq._db.reach import Reach
 from tallymq.relay.intake import Intake
 from tallymq.relay.status import Backlog, backlogs
 from tallymq.relay.table import Table
@@ -33,6 +34,7 @@ class Metrics:
     def __init__(self, intake: Intake, database: Checker, table: Table, group: str) -> None:
         self._intake = intake
         self._database = database
+        self._reach = Reach(database, ())
         self._table = table
         self._group = group
         self._backlogs: Sequence[Backlog] = ()
@@ -47,6 +49,7 @@ class Metrics:
     async def count(self) -> None:
         """Count the backlog. If that fails, the last count stays."""
         try:
+            await self._reach.check()
             found = await self._database.run_in_time(lambda dialect: backlogs(dialect, self._table))
         except Exception as error:  # noqa: BLE001 - any driver error is retried
             if self._is_counted:
@@ -62,7 +65,7 @@ class Metrics:
 
     @property
     def _is_up(self) -> bool:
-        return self._intake.is_up and self._is_counted
+        return self._intake.is_up and self._is_counted and not self._intake.reach.problem
 
     def page(self) -> str:
         """Return the metrics in Prometheus's text format."""

@@ -13,8 +13,8 @@ Invariants:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Generator, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Any
 
@@ -22,8 +22,9 @@ from tallymq._base.records import RECORD_BYTES_MAX, Outgoing
 from tallymq._db import outbox
 from tallymq._db.steps import Plain, Rows, Statement, begin, now_ms, number, text
 from tallymq.databases import schema
-from tallymq.relay.encoding import Rejection
-from tallymq.relay.layout import Layout
+from tallymq.relay.encoding import Rejection, encode_rows
+from tallymq.relay.holding import not_held
+from tallymq.relay.layout import REJECTED, Layout
 
 ROWS_MAX = 2_000
 BYTES_MAX = 4 * 1024 * 1024
@@ -37,7 +38,8 @@ STALLED_ROWS_MAX = 50_000
 
 _WAITING = (
     "SELECT topic, COUNT(*), MIN(created_ms) FROM (SELECT topic, created_ms FROM tallymq_outbox "
-    f"WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL LIMIT {STALLED_ROWS_MAX}) AS waiting GROUP BY topic"
+    f"WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND {{}} LIMIT {STALLED_ROWS_MAX}) AS waiting "
+    "GROUP BY topic"
 )
 
 
@@ -56,6 +58,13 @@ class Batch:
     """The group's unshipped rows in the outbox."""
     is_full: bool = False
     """Whether no rows were read because the outbox is being shipped and has enough."""
+    default_group: str = ""
+    """It is random, so it tells this database from others."""
+
+    def encoded(self) -> list[Outgoing | Rejection]:
+        """Return the message of each row, or why it has none."""
+        layout = self.layout
+        return encode_rows(layout.name, self.rows, layout.scope, "" if layout.has_exact_clock else self.default_group)
 
 
 def register(dialect: str, name: str) -> Generator[Statement, Rows, tuple[str, int]]:
@@ -83,36 +92,68 @@ def probe(layout: Layout) -> Plain:
     yield Statement("ROLLBACK")
 
 
-def read(layout: Layout, group: str) -> Generator[Statement, Rows, Batch]:
-    """Read the next rows to move: those to retry, or else the table's own. None while the outbox has enough."""
+def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator[Statement, Rows, Batch]:
+    """Read the next rows to move: those to retry, or else the table's own. None while the outbox has enough.
+
+    On the topics in `holding`, it leaves out the rows behind a rejected one of their key.
+    """
     if layout.dialect == "mysql":
         # The server's default may show uncommitted rows.
         yield Statement("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
-    _group, token = yield from register(layout.dialect, layout.name)
-    found = yield Statement(_WAITING, [group])
-    counts = {text(topic): number(count) for topic, count, _created_ms in found.rows}
-    stalled = [text(topic) for topic, _count, created_ms in found.rows if now_ms() - number(created_ms) > STALLED_MS]
+    default_group, token = yield from register(layout.dialect, layout.name)
+    counts, stalled = yield from _waiting(group, ())
+    if stalled and holding:
+        # Rows behind a rejected one must not stall the other keys of their topic.
+        counts, stalled = yield from _waiting(group, holding)
     waiting = sum(counts.values())
     if waiting >= STALLED_ROWS_MAX or len(stalled) > schema.IDS_MAX:
         return Batch(layout, token, (), waiting)
     if waiting - sum(counts[topic] for topic in stalled) >= WAITING_MAX:
         return Batch(layout, token, (), waiting, is_full=True)
     for each in (layout.retries(), layout):
-        if sizes := (yield from _oldest(each, stalled)):
+        if sizes := (yield from _oldest(each, stalled, holding)):
             values = yield from _values(each, [identity for identity, size in sizes if size <= RECORD_BYTES_MAX])
             # A row that has gone since the first query fails the move.
-            return Batch(each, token, [(identity, values.get(identity)) for identity, _size in sizes], waiting)
+            rows = [(identity, values.get(identity)) for identity, _size in sizes]
+            batch = Batch(each, token, rows, waiting, default_group=default_group)
+            return (yield from _with_unique_ids(batch)) if each.reuses_ids else batch
     return Batch(layout, token, (), waiting)
 
 
-def _oldest(layout: Layout, stalled: Sequence[str]) -> Generator[Statement, Rows, list[tuple[object, int]]]:
+def _waiting(group: str, holding: Collection[str]) -> Generator[Statement, Rows, tuple[dict[str, int], list[str]]]:
+    """Return the number of each topic's unshipped rows in the outbox, and the stalled topics."""
+    found = yield Statement(_WAITING.format(outbox.not_held(holding)), [group, *holding])
+    stalled = [text(topic) for topic, _count, created_ms in found.rows if now_ms() - number(created_ms) > STALLED_MS]
+    return {text(topic): number(count) for topic, count, _created_ms in found.rows}, stalled
+
+
+def _with_unique_ids(batch: Batch) -> Generator[Statement, Rows, Batch]:
+    """Add a random suffix to each id that an earlier row may have had, since consumers drop repeats by that header."""
+    found = yield Statement("SELECT token FROM tallymq_intake WHERE source_table = ?", [_highest_id(batch.layout)])
+    rows = list(batch.rows)
+    for at, (identity, values) in enumerate(rows):
+        if values and found.rows and (batch.layout.table == REJECTED or number(identity) <= number(found.rows[0][0])):
+            unique = values.get("source_id", b"") + b"-" + secrets.token_hex(8).encode()
+            rows[at] = (identity, {**values, "source_id": unique})
+    return replace(batch, rows=rows)
+
+
+def _highest_id(layout: Layout) -> str:
+    """Return the key of the row of `tallymq_intake` whose token is the highest id that was moved from the table."""
+    return f"{layout.name} highest id"
+
+
+def _oldest(
+    layout: Layout, stalled: Sequence[str], holding: Collection[str]
+) -> Generator[Statement, Rows, list[tuple[object, int]]]:
     """Return the id and size of the oldest rows that fit one move."""
     size = " + ".join(f"COALESCE(LENGTH({layout.as_bytes(part)}), 0)" for part in layout.content)
     others = f" AND {layout.as_bytes('topic')} NOT IN ({', '.join('?' * len(stalled))})" if stalled else ""
+    is_free, parameters = not_held(layout, holding)
     found = yield Statement(
-        f"SELECT {layout.id}, {size} FROM {layout.table} WHERE {layout.condition}{others} "
+        f"SELECT {layout.id}, {size} FROM {layout.table} WHERE {layout.condition}{others} AND {is_free} "
         f"ORDER BY {layout.order} LIMIT {ROWS_MAX}",
-        [topic.encode() for topic in stalled],
+        [*(topic.encode() for topic in stalled), *parameters],
     )
     chosen: list[tuple[object, int]] = []
     total = 0
@@ -125,12 +166,13 @@ def _oldest(layout: Layout, stalled: Sequence[str]) -> Generator[Statement, Rows
 
 
 def _values(layout: Layout, ids: Sequence[object]) -> Generator[Statement, Rows, dict[object, dict[str, bytes]]]:
-    columns = ", ".join(map(layout.as_bytes, layout.content))
+    parts = layout.values()
+    columns = ", ".join(parts.values())
     values: dict[object, dict[str, bytes]] = {}
     for chunk, condition in _by_ids(layout, ids):
         found: Any = yield Statement(f"SELECT {layout.id}, {columns} FROM {layout.table} WHERE {condition}", chunk)
         for identity, *row in found.rows:
-            pairs = zip(layout.content, row, strict=True)
+            pairs = zip(parts, row, strict=True)
             values[_hashable(identity)] = {part: bytes(value) for part, value in pairs if value is not None}
     return values
 
@@ -149,7 +191,15 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
     rejected = [(each, result) for each, result in zip(ids, results, strict=True) if isinstance(result, Rejection)]
     for why, run in groupby(rejected, key=lambda pair: pair[1]):
         for chunk, condition in _by_ids(layout, [identity for identity, _why in run]):
-            yield Statement(_copying(layout, condition), [layout.name, why.refusal, why.reason, now_ms(), *chunk])
+            yield _setting_aside(layout, condition, chunk, why)
+    if layout.table == REJECTED:
+        ids = [each for each, result in zip(ids, results, strict=True) if isinstance(result, Outgoing)]
+    elif layout.reuses_ids and ids:
+        yield Statement(
+            "INSERT INTO tallymq_intake (source_table, producer_group, token) VALUES (?, '', ?) "
+            "ON CONFLICT (source_table) DO UPDATE SET token = MAX(token, excluded.token)",
+            [_highest_id(layout), max(map(number, ids))],
+        )
     deleted = yield from _delete(layout, ids)
     if not deleted == len(ids) == len(set(ids)):
         yield Statement("ROLLBACK")
@@ -161,6 +211,14 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
         yield from outbox.defer(group, messages)
     yield Statement("COMMIT")
     return True
+
+
+def _setting_aside(layout: Layout, condition: str, ids: Sequence[object], why: Rejection) -> Statement:
+    values = [why.refusal, why.reason, now_ms(), *ids]
+    if layout.table == REJECTED:
+        # A row that is rejected again keeps its id, which is its place among the rows of its key.
+        return Statement(f"UPDATE {REJECTED} SET refusal = ?, reason = ?, rejected_ms = ? WHERE {condition}", values)
+    return Statement(_copying(layout, condition), [layout.name, *values])
 
 
 def _copying(layout: Layout, condition: str) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 
 from tallymq._base.formats import time_text
+from tallymq._db.reach import require_all_rows
 from tallymq._db.steps import Rows, Statement, begin, now_ms, number, text
 from tallymq.databases import schema
 from tallymq.exceptions import ConfigurationError
@@ -55,6 +56,7 @@ def backlogs(dialect: str, table: Table) -> Generator[Statement, Rows, list[Back
     """Return the backlog of the table, and then that of each group in the outbox. Raises ConfigurationError."""
     if not (yield from columns_of(dialect, OUTBOX)):
         raise ConfigurationError(f"There is no table {OUTBOX} in the database.", hint=MIGRATE_HINT)
+    yield from require_all_rows(dialect, OUTBOX, allow_filter=table.allows_row_security)
     # Programs that only use the SDK's outbox need not have tallymq_messages.
     has_source = table.name != MESSAGES or (yield from columns_of(dialect, MESSAGES))
     found = [(yield from _of_source(dialect, table))] if has_source else []
@@ -67,9 +69,11 @@ def backlogs(dialect: str, table: Table) -> Generator[Statement, Rows, list[Back
 
 def _of_source(dialect: str, table: Table) -> Generator[Statement, Rows, Backlog]:
     layout = yield from layout_of(dialect, table)
+    yield from require_all_rows(dialect, layout.table, allow_filter=table.allows_row_security)
+    rows = f"{layout.table} WHERE {layout.condition}"
     found = yield Statement(
-        f"SELECT (SELECT COUNT(*) FROM {layout.table}), COUNT(*) - COUNT(refusal), COUNT(refusal), "
-        f"(SELECT {text_as_bytes(dialect, layout.created_at)} FROM {layout.table} ORDER BY {layout.order} LIMIT 1), "
+        f"SELECT (SELECT COUNT(*) FROM {rows}), COUNT(*) - COUNT(refusal), COUNT(refusal), "
+        f"(SELECT {text_as_bytes(dialect, layout.created_at)} FROM {rows} ORDER BY {layout.order} LIMIT 1), "
         f"{schema.CLOCK_MS[dialect]} FROM tallymq_rejected WHERE source_table = ?",
         [table.name],
     )

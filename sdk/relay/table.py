@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from itertools import accumulate
 
 from tallymq._base.records import check_name
 from tallymq.exceptions import ConfigurationError, Refused
@@ -26,6 +27,8 @@ FIELDS = (*DEFAULT_COLUMNS, "order")
 PRESETS = {"debezium": {"id": "id", "topic": "aggregatetype", "key": "aggregateid", "tag": "type", "body": "payload"}}
 IDENTIFIER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_$-]{0,63}")
 """No quotes, and neither `?` nor `%`, which drivers take for parameters."""
+WHERE_LENGTH_MAX = 1_000
+_NOT_IN_CONDITION = re.compile(r"[;?%]|--|/\*")
 _OWN_TABLES = re.compile(r"tallymq_(txn|inbox|turn|outbox|relay|intake|rejected)", re.IGNORECASE)
 
 
@@ -37,10 +40,22 @@ class Table:
     columns: Mapping[str, str]
     topic: str
     """The topic's name, in which `{}` stands for the value of the topic column."""
+    where: str = ""
+    """An SQL condition that selects the rows to send."""
+    allows_row_security: bool = False
+    """Whether a policy is meant to show the relay only some rows."""
 
 
-def table_of(name: str = MESSAGES, columns: str = "", topic: str = "{}") -> Table:
-    """Parse the values of --table, --columns and --topic. Raises ConfigurationError."""
+def table_of(
+    name: str = MESSAGES, columns: str = "", topic: str = "{}", where: str = "", *, allows_row_security: bool = False
+) -> Table:
+    """Parse the values of --table, --columns, --topic and --where. Raises ConfigurationError."""
+    depths = [0, *accumulate((each == "(") - (each == ")") for each in where)]
+    if len(where) > WHERE_LENGTH_MAX or _NOT_IN_CONDITION.search(where) or min(depths) < 0 or depths[-1]:
+        raise ConfigurationError(
+            f"--where is one SQL condition of at most {WHERE_LENGTH_MAX:,} characters, without ; ? % or comments.",
+            hint="For example: --where 'processed_at IS NULL'",
+        )
     parts = name.split(".")
     if len(parts) > 2 or not all(map(IDENTIFIER.fullmatch, parts)):
         raise ConfigurationError(
@@ -57,7 +72,7 @@ def table_of(name: str = MESSAGES, columns: str = "", topic: str = "{}") -> Tabl
     mapped: dict[str, str] = {}
     for item in filter(None, map(str.strip, columns.split(","))):
         mapped |= PRESETS.get(item.lower()) or _pair(item)
-    return Table(name, mapped, topic)
+    return Table(name, mapped, topic, where.strip(), allows_row_security)
 
 
 def _pair(item: str) -> dict[str, str]:

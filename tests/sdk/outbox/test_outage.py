@@ -152,7 +152,7 @@ def test_a_hanging_outbox_query_is_not_waited_for(bank: Bank, monkeypatch: pytes
     path = bank("lilei")
     answers = threading.Event()
 
-    def is_waiting(_hashes: object) -> Generator[steps.Statement, steps.Rows, bool]:
+    def is_waiting(*_hashes: object) -> Generator[steps.Statement, steps.Rows, bool]:
         answers.wait(WAIT_S)
         yield from ()
         return False
@@ -229,7 +229,7 @@ async def test_a_clients_own_rows_are_shipped_despite_the_polling_backoff(
         await commit(self, connection)
         raise ConnectionResetError
 
-    def is_waiting(_hashes: object) -> Generator[steps.Statement, steps.Rows, bool]:
+    def is_waiting(*_hashes: object) -> Generator[steps.Statement, steps.Rows, bool]:
         yield from ()
         return True
 

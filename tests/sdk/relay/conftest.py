@@ -9,7 +9,6 @@ import pytest
 from tallymq._db.adapter import adapter_of, drive
 from tallymq.proto import messaging_pb2
 from tallymq.relay import moving
-from tallymq.relay.encoding import encode_rows
 from tallymq.relay.layout import layout_of
 from tallymq.relay.table import Table, table_of
 from tests.cli.conftest import bare  # noqa: F401 - a fixture
@@ -47,7 +46,7 @@ class Db:
         return self.run(moving.read(self.run(layout_of(self.dialect, table or table_of())), GROUP))
 
     def move(self, batch: moving.Batch) -> bool:
-        return self.run(moving.move(batch, encode_rows(batch.layout.name, batch.rows), GROUP))
+        return self.run(moving.move(batch, batch.encoded(), GROUP))
 
     def take(self, table: Table | None = None) -> None:
         assert self.move(self.read(table))

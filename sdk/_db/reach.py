@@ -1,0 +1,94 @@
+"""Checks that a relay's connection shows all committed rows. A read that finds nothing does not prove that."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Generator, Sequence
+
+from tallymq._db.checker import Checker
+from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
+from tallymq.exceptions import ConfigurationError
+
+log = logging.getLogger("tallymq")
+
+CHECK_S = 5.0
+"""The shortest interval between two checks."""
+REPEAT_S = 60.0
+"""How often a lasting problem is logged."""
+_POLICIES = (
+    "SELECT CAST(polpermissive AS integer), pg_get_expr(polqual, polrelid) FROM pg_policy "
+    "WHERE polrelid = to_regclass(?) AND polcmd IN ('*', 'r') AND polqual IS NOT NULL AND EXISTS "
+    "(SELECT FROM unnest(polroles) AS id WHERE CASE WHEN id = 0 THEN true ELSE pg_has_role(id, 'USAGE') END)"
+)
+
+
+class Demoted(Exception):
+    """The server is read-only by default, as an old primary is after a switchover."""
+
+
+def require_primary(dialect: str) -> Plain:
+    """Raise Demoted, or the error of `begin` on a replica. A proxy sends a transaction where the writes go."""
+    if dialect == "sqlite":
+        return
+    yield from begin(dialect)
+    setting = "SHOW default_transaction_read_only"
+    is_demoted = dialect == "postgresql" and text((yield Statement(setting)).rows[0][0]) == "on"
+    yield Statement("ROLLBACK")
+    if is_demoted:
+        raise Demoted("the server has default_transaction_read_only on, so it may no longer be the primary")
+
+
+def require_all_rows(dialect: str, table: str, *, allow_filter: bool = False) -> Plain:
+    """Raise ConfigurationError if row-level security may hide rows; with `allow_filter`, only if it hides them all."""
+    if dialect != "postgresql":
+        return
+    if not (yield Statement("SELECT 1 WHERE row_security_active(to_regclass(?))", [table])).rows:
+        return
+    policies = (yield Statement(_POLICIES, [table])).rows
+    permissive = {text(condition) for is_permissive, condition in policies if number(is_permissive)}
+    restrictive = {text(condition) for is_permissive, condition in policies if not number(is_permissive)}
+    if ("true" in permissive and restrictive <= {"true"}) or (allow_filter and permissive):
+        return
+    raise ConfigurationError(
+        f"Row-level security {'may hide' if permissive else 'hides all'} rows of {table} from the relay's role.",
+        hint=f"Give the role BYPASSRLS, or run: CREATE POLICY tallymq_relay ON {table} TO the_role USING (true)",
+    )
+
+
+class Reach:
+    """Repeats both checks on a checker's connection, and logs what they find.
+
+    A checker replaces a kept connection on which steps raise. So a check also moves it to the new primary.
+    """
+
+    def __init__(self, database: Checker, tables: Sequence[str]) -> None:
+        self._database = database
+        self._tables = tables
+        self._check_time = 0.0
+        self._log_time = 0.0
+        self.problem = ""
+        """What the last check found. The rows that the connection does show can still be sent."""
+
+    async def check(self) -> None:
+        """Check, if that is due. Raises TimeoutError or a driver error, as on a replica."""
+        if time.monotonic() < self._check_time:
+            return
+        try:
+            self.problem = await self._database.run_in_time(self._steps)
+        except Demoted as error:
+            self.problem = str(error)
+        now = time.monotonic()
+        self._check_time = now + CHECK_S
+        if self.problem and now >= self._log_time:
+            self._log_time = now + REPEAT_S
+            log.error("Committed messages may stay unsent: %s", self.problem)
+
+    def _steps(self, dialect: str) -> Generator[Statement, Rows, str]:
+        yield from require_primary(dialect)
+        try:
+            for table in self._tables:
+                yield from require_all_rows(dialect, table)
+        except ConfigurationError as error:
+            return f"{error.message} {error.hint}"
+        return ""
