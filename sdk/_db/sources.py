@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import importlib.util
 import inspect
+import re
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import unquote, urlsplit
 
-from tallymq._db import preparing
+from tallymq._db import preparing, url_options, urls
 from tallymq._db.adapter import Adapter, adapter_of, packages_of
 from tallymq._db.steps import Statement, number
 from tallymq.exceptions import ConfigurationError
@@ -23,11 +24,6 @@ MEMORY = ":memory:"
 POOL_WAIT_S = 30.0
 """How long to wait for a connection of an exhausted psycopg2 pool, which has no queue of its own."""
 _POOL_POLL_S = 0.01
-
-_MYSQL_FILES = ("ssl_ca", "ssl_cert", "ssl_key")
-_MYSQL_FLAGS = ("ssl_verify_cert", "ssl_verify_identity")
-_MYSQL_OPTIONS = ("unix_socket", "charset", *_MYSQL_FILES, *_MYSQL_FLAGS)
-_BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
 
 
 class Source:
@@ -342,19 +338,19 @@ def _detached(pooled: Any) -> Any:  # noqa: ANN401 - SQLAlchemy need not be inst
     return connection
 
 
-def _from_url(url: str) -> Source:
-    scheme = urlsplit(url).scheme
-    family, _, driver = scheme.partition("+")
-    if driver:
-        # An SQLAlchemy URL names its driver.
-        return _sqlalchemy_url(url)
-    if family == "sqlite":
-        return _sqlite_url(url)
-    if family in {"postgresql", "postgres"}:
-        return _postgresql_url(url)
-    if family in {"mysql", "mariadb"}:
-        return _mysql_url(url)
-    raise ConfigurationError(f"{scheme!r} is not a database we know.", hint="Use sqlite, postgresql or mysql URLs.")
+def _from_url(text: str) -> Source:
+    url = urls.parse(text)
+    make = {"sqlite": _sqlite_url, "postgresql": _postgresql_url}.get(url.family, _mysql_url)
+    try:
+        return _sqlalchemy_url(url) if url.driver else make(url)
+    except ConfigurationError:
+        raise
+    except ImportError as error:
+        raise ConfigurationError(f"The driver of the database URL cannot be loaded: {error}") from error
+    except Exception as error:  # noqa: BLE001 - each library has its own errors, and they may quote the password
+        named = re.search(r"""(?:query parameter:|connection option|keyword argument) ["'](\w+)""", str(error))
+        cause = f"the option {named[1]} is unknown" if named else f"the driver raised {type(error).__name__}"
+    raise urls.invalid(cause)
 
 
 def _installed(module: str) -> bool:
@@ -365,27 +361,58 @@ def _missing(message: str, extra: str) -> ConfigurationError:
     return ConfigurationError(message, hint=f"Install it with: pip install 'tallymq[{extra}]'.")
 
 
-def _sqlalchemy_url(url: str) -> Source:
+def _sqlalchemy_url(given: urls.DatabaseUrl) -> Source:
     if not _installed("sqlalchemy"):
         raise _missing("SQLAlchemy is not installed.", "sqlalchemy")
     from sqlalchemy import create_engine, make_url
 
+    url, arguments = _for_sqlalchemy(given)
     if make_url(url).get_dialect().is_async:
         if not _installed("greenlet"):
             raise _missing("SQLAlchemy needs greenlet for asyncio.", "sqlalchemy")
         from sqlalchemy.ext.asyncio import create_async_engine
 
-        return _from_engine(create_async_engine(url))
-    return _from_engine(create_engine(url))
+        return _from_engine(create_async_engine(url, connect_args=arguments))
+    return _from_engine(create_engine(url, connect_args=arguments))
 
 
-def _sqlite_url(url: str) -> Source:
+def _for_sqlalchemy(url: urls.DatabaseUrl) -> tuple[str, dict[str, Any]]:
+    """Return the URL without the options that SQLAlchemy would pass on wrongly, and the driver's arguments for them."""
+    options, arguments = url.options, {}
+    if url.driver == "asyncpg":
+        import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
+
+        moved = tuple(each for each in options if url_options.needs_asyncpg_dsn(each[0]))
+        options = url_options.for_asyncpg(each for each in options if each not in moved)
+        arguments = {"dsn": urls.DatabaseUrl("postgresql", "", "", "", "", moved).text} if moved else {}
+        own = ("prepared_statement", "async_")
+        inspect.signature(asyncpg.connect).bind(**{name: value for name, value in options if not name.startswith(own)})
+    elif url.driver.startswith("psycopg"):
+        _check_libpq_options(url)
+    elif any(name in {"ssl-mode", "sslMode"} for name, _value in options):
+        moved = tuple(each for each in options if each[0].startswith("ssl"))
+        options, arguments = tuple(each for each in options if each not in moved), url_options.mysql_options(moved)
+        if url.driver == "mysqldb":
+            arguments = url_options.for_mysqlclient(arguments)
+        elif url.driver != "pymysql" and arguments:
+            raise ConfigurationError(f"ssl-mode does not work with {url.driver}.", hint="Give an engine or a pool.")
+    return replace(url, options=options).text, arguments
+
+
+def _check_libpq_options(url: urls.DatabaseUrl) -> None:
+    """Have the driver raise now for an unknown option, and not each time it connects."""
+    own = {"autocommit", "prepare_threshold", "plugin", "dsn", "conninfo"}
+    options = {name: value for name, value in url.options if name not in own}
+    if url.driver == "psycopg2":
+        importlib.import_module("psycopg2.extensions").make_dsn(**options)
+    elif url.driver in {"psycopg", "psycopg_async"}:
+        importlib.import_module("psycopg.conninfo").make_conninfo(**options)
+
+
+def _sqlite_url(url: urls.DatabaseUrl) -> Source:
     import sqlite3
 
-    parts = urlsplit(url)
-    path = unquote(parts.netloc + parts.path)
-    # sqlite:///relative.db and sqlite:////absolute.db, as SQLAlchemy writes them.
-    path = path.removeprefix("/") or MEMORY
+    path = url.file or MEMORY
     if path == MEMORY:
         raise _in_memory()
 
@@ -416,13 +443,15 @@ def _libpq_defaults() -> dict[str, Any]:
     return {**keepalives, "client_encoding": "utf8", "connect_timeout": CONNECT_TIMEOUT_S}
 
 
-def _postgresql_url(url: str) -> Source:
+def _postgresql_url(url: urls.DatabaseUrl) -> Source:
     if _installed("psycopg"):
         import psycopg
 
+        given = psycopg.conninfo.conninfo_to_dict(url.text)
+
         def settings(**own: int) -> dict[str, Any]:
             # No named prepared statements, unless `preparing` enables them.
-            return {**_libpq_defaults(), **own, **psycopg.conninfo.conninfo_to_dict(url), "prepare_threshold": None}
+            return {**_libpq_defaults(), **own, **given, "prepare_threshold": None}
 
         source = Source(lambda: preparing.preparing(psycopg.connect(**settings())))
         # Not for handlers: tcp_user_timeout also closes a connection to a live server that stops reading, as one does
@@ -431,9 +460,10 @@ def _postgresql_url(url: str) -> Source:
         source.open_for_async = lambda: preparing.preparing_async(psycopg.AsyncConnection.connect(**settings()))
         return source
     if _installed("asyncpg"):
-        import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
+        import asyncpg
 
-        connect = partial(asyncpg.connect, url, timeout=CONNECT_TIMEOUT_S)
+        dsn = replace(url, options=url_options.for_asyncpg(url.options)).text
+        connect = partial(asyncpg.connect, dsn, timeout=CONNECT_TIMEOUT_S)
         open_for_async = partial(preparing.preparing_asyncpg, connect)
         source = _psycopg2_url(url) if _installed("psycopg2") else Source(open_for_async)
         source.open_for_async = open_for_async
@@ -445,25 +475,29 @@ def _postgresql_url(url: str) -> Source:
     raise _missing("None of psycopg, psycopg2 and asyncpg is installed.", "psycopg")
 
 
-def _psycopg2_url(url: str) -> Source:
+def _psycopg2_url(url: urls.DatabaseUrl) -> Source:
     import psycopg2.extensions
 
+    given = psycopg2.extensions.parse_dsn(url.text)
+
     def connect(**own: int) -> Any:  # noqa: ANN401 - a driver's connection
-        return psycopg2.connect(**{**_libpq_defaults(), **own, **psycopg2.extensions.parse_dsn(url)})
+        return psycopg2.connect(**{**_libpq_defaults(), **own, **given})
 
     source = Source(connect)
     source.open_own = partial(connect, tcp_user_timeout=SILENT_S * 1000)
     return source
 
 
-def _mysql_url(url: str) -> Source:
-    parts = urlsplit(url)
-    options = _mysql_options(parts.query)
+def _mysql_url(url: urls.DatabaseUrl) -> Source:
+    parts = urlsplit(url.text)
+    if not parts.netloc.endswith(url.hosts) or "," in url.hosts:
+        raise urls.invalid("it has several hosts, or a special character that is not encoded")
+    options = url_options.mysql_options(url.options)
     settings = {
         "host": parts.hostname or "localhost",
         "port": parts.port or 3306,
-        "user": unquote(parts.username or ""),
-        "password": unquote(parts.password or ""),
+        "user": options.pop("user", unquote(parts.username or "")),
+        "password": options.pop("password", unquote(parts.password or "")),
         "connect_timeout": CONNECT_TIMEOUT_S,
     }
     database = unquote(parts.path.removeprefix("/"))
@@ -475,48 +509,17 @@ def _mysql_url(url: str) -> Source:
     elif _installed("MySQLdb"):
         import MySQLdb
 
-        connect = partial(MySQLdb.connect, database=database, **settings, **_for_mysqlclient(options))
+        translated = {"charset": "utf8mb4"} | url_options.for_mysqlclient(options)
+        connect = partial(MySQLdb.connect, database=database, **settings, **translated)
     else:
         raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql")
     source = Source(connect)
     # Not for handlers, whose statements may take any length of time.
     source.open_own = lambda: connect(read_timeout=SILENT_S)
     # Not with TLS: aiomysql falls back to plain text if the server offers none.
-    if _installed("aiomysql") and not any(name.startswith("ssl_") for name in options):
+    options.pop("ssl_disabled", None)
+    if _installed("aiomysql") and not any(name.startswith("ssl") for name in options):
         import aiomysql
 
         source.open_for_async = lambda: aiomysql.connect(db=database or None, **settings, **options)
     return source
-
-
-def _mysql_options(query: str) -> dict[str, Any]:
-    """Return the options of a MySQL URL as PyMySQL's arguments. Raises ConfigurationError."""
-    options: dict[str, Any] = {}
-    for name, value in parse_qsl(query):
-        if name not in _MYSQL_OPTIONS:
-            raise ConfigurationError(
-                f"{name!r} is not understood in a MySQL URL.", hint=f"The options are {', '.join(_MYSQL_OPTIONS)}."
-            )
-        if name in _MYSQL_FLAGS and value.lower() not in _BOOLEANS:
-            raise ConfigurationError(f"{name} in a MySQL URL must be true or false, not {value!r}.")
-        if name in _MYSQL_FILES and not Path(value).is_file():
-            raise ConfigurationError(f"{name} in a MySQL URL names {value!r}, which is not a file.")
-        options[name] = _BOOLEANS[value.lower()] if name in _MYSQL_FLAGS else value
-    if options.get("ssl_verify_identity") and not options.setdefault("ssl_verify_cert", True):
-        raise ConfigurationError("ssl_verify_identity=true in a MySQL URL contradicts ssl_verify_cert=false.")
-    if "ssl_ca" in options:
-        # PyMySQL would load the authority and then accept any certificate.
-        options.setdefault("ssl_verify_cert", True)
-    elif options.get("ssl_verify_cert"):
-        raise ConfigurationError("A MySQL URL needs ssl_ca to verify the server's certificate.")
-    return options
-
-
-def _for_mysqlclient(options: dict[str, Any]) -> dict[str, Any]:
-    """Translate PyMySQL's arguments to those of mysqlclient."""
-    translated = {"charset": "utf8mb4"} | {name: each for name, each in options.items() if not name.startswith("ssl_")}
-    files = {name.removeprefix("ssl_"): options[name] for name in _MYSQL_FILES if name in options}
-    if not files:
-        return translated
-    mode = "VERIFY_CA" if options.get("ssl_verify_cert") else "REQUIRED"
-    return {**translated, "ssl": files, "ssl_mode": "VERIFY_IDENTITY" if options.get("ssl_verify_identity") else mode}

@@ -174,10 +174,11 @@ def metrics(run: Run, urls: Sequence[str], listen_http: str) -> None:
 @contextlib.contextmanager
 def _opened(urls: Sequence[str]) -> Iterator[Database]:
     """Check the URL, and turn the block's errors into failures."""
+    from tallymq._db.urls import is_url
     from tallymq.relay.database import Database
 
     urls = urls or [os.environ.get(URL_VARIABLE, "")]
-    if len(urls) > 1 or "://" not in urls[0]:
+    if len(urls) > 1 or not is_url(urls[0]):
         raise click.UsageError(f"Give one database URL as the last argument, or set {URL_VARIABLE}.")
     try:
         with usage_errors():

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from pathlib import Path
 from typing import TypeVar
-from urllib.parse import unquote
 
 from tallymq._base.threads import DaemonThreads
+from tallymq._db import urls
 from tallymq._db.checker import Checker, Make
 from tallymq._db.sources import source_of
 from tallymq._db.tables import is_missing_table, is_refusal
@@ -18,40 +17,18 @@ from tallymq.relay.layout import MIGRATE_HINT
 Result = TypeVar("Result")
 
 _NEITHER = "The argument is neither a database URL nor a command of `tallymq relay`."
-_URL = re.compile(r"([a-z][a-z0-9+_]*)://(?:(.*)@)?(.*)", re.DOTALL)
-_UNENCODED = re.compile(r"[/?#@\[\]\s]|%(?![0-9A-Fa-f]{2})")
-_PASSWORD_OPTION = re.compile(r"[?&]\w*(?:password|passwd)=([^&]+)")
 
 
 class Database:
     """A database URL. Raises ConfigurationError if it is invalid, with `problem` if it is no URL at all."""
 
     def __init__(self, url: str, problem: str = _NEITHER) -> None:
-        url = url.strip()
-        parts = _URL.fullmatch(url)
-        if parts is None:
-            raise ConfigurationError(
-                problem,
-                hint="Write postgresql://USER@HOST/NAME, mysql://USER@HOST/NAME or sqlite:///FILE.",
-            )
-        is_file = parts[1].startswith("sqlite")
-        user = "" if is_file else parts[2] or ""
-        if _UNENCODED.search(user):
-            # A driver would take a piece of the password for the host or the port, and quote it in its error.
-            raise ConfigurationError(
-                "The database URL has a special character in its user or password.",
-                hint="Percent-encode it: %40 for @, %2F for /, %23 for #, %25 for %.",
-            )
-        passwords = [user.partition(":")[2], *_PASSWORD_OPTION.findall(url)]
-        self._secrets = sorted({*passwords, *map(unquote, passwords)} - {""}, key=len, reverse=True)
-        try:
-            self.source = source_of(url)
-        except ConfigurationError:
-            raise
-        except Exception as error:  # noqa: BLE001 - each library has its own errors
-            raise ConfigurationError(f"The database URL is invalid ({type(error).__name__}).") from None
-        file = unquote(url.partition("://")[2].partition("?")[0]).removeprefix("/")
-        if is_file and not Path(file).is_file():
+        if not urls.is_url(url):
+            raise ConfigurationError(problem, hint=urls.URL_HINT)
+        parsed = urls.parse(url)
+        self._secrets = sorted(parsed.secrets, key=len, reverse=True)
+        self.source = source_of(url)
+        if parsed.family == "sqlite" and not Path(file := parsed.file).is_file():
             # Connecting would create it.
             raise ConfigurationError(f"There is no file {file}.", hint="An absolute path has four slashes: sqlite:////")
 

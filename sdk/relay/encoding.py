@@ -99,9 +99,7 @@ def time_of(value: str) -> datetime | None:
 def _delivery_time(value: bytes) -> datetime | None:
     time = time_of(value.decode(errors="replace"))
     if value and time is None:
-        raise ValueError(
-            "The delivery time is neither a timestamp, a Unix time after 2001, a Julian day nor in ISO 8601."
-        )
+        raise ValueError("The delivery time is no timestamp, Unix time after 2001, Julian day or ISO 8601 text.")
     return time if time is not None and time > datetime.now(UTC) else None
 
 

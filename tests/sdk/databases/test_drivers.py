@@ -97,6 +97,7 @@ def test_ssl_ca_in_a_mysql_url_verifies_the_server(mysql, certificates):
             return cursor.fetchone()[1]
 
     assert cipher(f"ssl_ca={certificates}/ours/ca.pem")
+    assert (bool(cipher("ssl-mode=REQUIRED")), cipher("ssl-mode=DISABLED")) == (True, "")
     with pytest.raises(pymysql.OperationalError, match="CERTIFICATE_VERIFY_FAILED"):
         cipher(f"ssl_ca={certificates}/other/ca.pem")
     assert cipher(f"ssl_ca={certificates}/other/ca.pem&ssl_verify_cert=False")

@@ -166,7 +166,7 @@ def test_status_needs_only_the_outbox_and_creates_no_file(db: Db, bare: Tallymq,
         "mysql://bank:hunter2/a@127.0.0.1:{port}/bank",
         "mysql://bank:hunter2@127.0.0.1:{port}/bank",
         "mysql+nothing://bank:hunter2@127.0.0.1:{port}/bank",
-        "host=127.0.0.1 password=hunter2",
+        "host=127.0.0.1 port={port} password=hunter2",
     ],
 )
 def test_no_error_shows_the_password(bare: Tallymq, url: str) -> None:

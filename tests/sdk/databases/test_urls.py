@@ -1,0 +1,97 @@
+"""Database URLs work as other tools write them. One that cannot be parsed is refused, without its password."""
+
+import traceback
+
+import pytest
+
+from tallymq import ConfigurationError
+from tallymq._db import sources, urls
+from tallymq._db.steps import Statement
+from tallymq.relay.database import Database
+
+
+def answer(url, sql):
+    def steps(_dialect):
+        return (yield Statement(sql)).rows[0][-1]
+
+    return Database(url).ask(steps)
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
+def test_postgresql_urls_reach_their_schema(postgres, monkeypatch, driver):
+    monkeypatch.setattr(sources, "_installed", lambda module: module in {driver, "sqlalchemy", "greenlet"})
+    place = f"127.0.0.1:{postgres.port}/postgres"
+    for url, path in {
+        f"jdbc:postgresql://{place}?user=bank&currentSchema=a,b&ssl=false&targetServerType=primary": "a,b",
+        f"postgresql://bank@{place}?schema=My%20Shop&connection_limit=5": '"My Shop"',
+        f"postgres://bank@{place}?schema=public&connect_timeout=9": '"$user", public',
+        f"host=127.0.0.1 port = {postgres.port} user=bank dbname=postgres options='-c search_path=a'": "a",
+        f"postgresql+{driver}://bank@{place}?sslmode=disable&schema=a&connect_timeout=9": '"a"',
+    }.items():
+        assert answer(url, "SHOW search_path") == path, url
+    with pytest.raises(Exception, match="SSL"):
+        answer(f"postgresql+{driver}://bank@{place}?sslmode=require", "SELECT 1")
+
+
+@pytest.mark.needs_mariadb
+def test_mysql_urls_connect_and_obey_their_ssl_mode(mariadb):
+    place = f"127.0.0.1:{mariadb.port}/bank"
+    for url in (
+        f"jdbc:mysql://{place}?user=root&useSSL=false&serverTimezone=UTC",
+        f"mysql2://root@{place}?reconnect=true&ssl-mode=PREFERRED",
+        f"mysql+pymysql://root@{place}?ssl-mode=DISABLED",
+    ):
+        assert answer(url, "SELECT DATABASE()") == "bank"
+    for scheme in ("mysql", "mysql+pymysql"):
+        with pytest.raises(Exception, match="SSL"):
+            answer(f"{scheme}://root@{place}?ssl-mode=REQUIRED", "SELECT 1")
+
+
+def test_a_jdbc_url_names_an_sqlite_file(path):
+    assert answer(f"jdbc:sqlite:{path}", "PRAGMA database_list") == str(path)
+
+
+@pytest.mark.parametrize(
+    ("url", "password"),
+    [
+        ("postgresql://u:a#b?c@[::1]:1,h:2/d", "a#b?c"),
+        ("postgresql:///d?password=a+b", "a+b"),
+        ("postgresql+psycopg://u:a/b%c@h/d", "a/b%c"),
+        ("mysql://u:a@b%z@h/d", "a@b%z"),
+        (r"host=h password='a \'b'", "a 'b"),
+    ],
+)
+def test_a_password_that_the_driver_accepts_is_kept(url, password):
+    sources.source_of(url)
+    assert password in urls.parse(urls.parse(url).text).secrets
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgresql://u:%hunter2@h/d",
+        "postgresql://u:a@hunter2@h/d",
+        "postgresql://u:12/hunter2@h/d",
+        "postgresql://u:hunter2/a@h/d",
+        "postgresql://u:hunter2@h/d?colour=red",
+        "postgresql://u:hunter2@h/d?sslmode=yes",
+        "postgresql+psycopg://u:hunter2@h/d?colour=red",
+        "postgresql+asyncpg://u:hunter2@h/d?colour=red",
+        "postgresql+psycopg://u:a@hunter2@h/d",
+        "postgresql+nothing://u:hunter2@h/d",
+        "mysql://u:hunter2#a@h/d",
+        "mysql://u:hunter2@h:99999/d",
+        "mysql://u:hunter2@h/d?ssl-mode=yes",
+        "mysql+aiomysql://u:hunter2@h/d?ssl-mode=REQUIRED",
+        "jdbc:oracle:thin:u/hunter2@h",
+        "host=h password='hunter2",
+        "Host=h;Password=hunter2",
+        "u:hunter2@tcp(h)/d",
+        "",
+    ],
+)
+def test_a_url_that_cannot_work_is_refused_without_its_password(url):
+    with pytest.raises(ConfigurationError) as raised:
+        sources.source_of(url)
+    assert "hunter2" not in "".join(traceback.format_exception(raised.value))
