@@ -29,6 +29,12 @@ checks those in doubt itself. So older markers stay, and would only delay the sw
 DUPLICATE_ENTRY = 1062
 """MySQL's warning that INSERT IGNORE found an existing row, which is an expected result here."""
 
+_IS_READABLE = {
+    "sqlite": "SELECT 1 FROM sqlite_master WHERE name = '{}'",
+    "postgresql": "SELECT 1 WHERE has_table_privilege(to_regclass('{}'), 'SELECT')",
+    "mysql": "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = '{}'",
+}
+
 
 @dataclass(frozen=True, slots=True)
 class Statement:
@@ -91,6 +97,11 @@ def begin(dialect: str) -> Generator[Statement, Rows, None]:
         if text(found.rows[0][0]) not in {"0", "OFF"}:
             yield Statement("ROLLBACK")
             raise ReadOnlyServer(MYSQL_READ_ONLY, "The server has read_only on; checker= must reach the primary")
+
+
+def is_readable(dialect: str, table: str) -> Generator[Statement, Rows, bool]:
+    """Return whether an optional table is there. Trying to read it instead would abort a handler's transaction."""
+    return bool((yield Statement(_IS_READABLE[dialect].format(table))).rows)
 
 
 def _read_committed(dialect: str) -> Plain:

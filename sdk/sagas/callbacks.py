@@ -13,8 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Generator
 
-from tallymq._db.steps import Plain, Rows, Statement, begin, text
-from tallymq._inbox.sql.pruning import is_readable
+from tallymq._db.steps import Plain, Rows, Statement, begin, is_readable, text
 from tallymq.databases.schema import IDS_MAX, INSERT_OR_IGNORE
 from tallymq.sagas.progress import DONE, FAILED
 from tallymq.sagas.protocol import Outcome, Phase, Reply, first_step_id, key_prefix

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 
-from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
-from tallymq._inbox.sql.pruning import is_readable
+from tallymq._db.steps import Plain, Rows, Statement, begin, is_readable, number, text
 from tallymq.databases.schema import IDS_MAX, INSERT_OR_IGNORE
 from tallymq.sagas.barrier import watermark_id
 from tallymq.sagas.callbacks import CallbackRows

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import NamedTuple
 
-from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
+from tallymq._db.steps import Plain, Rows, Statement, begin, is_readable, number, text
 from tallymq._db.tables import is_missing_table
 from tallymq.databases import schema
 
@@ -24,11 +24,6 @@ LEASE_MS = 60_000
 WALKED_MAX = 5_000
 """The rows that one query examines."""
 
-_IS_READABLE = {
-    "sqlite": "SELECT 1 FROM sqlite_master WHERE name = '{}'",
-    "postgresql": "SELECT 1 WHERE has_table_privilege(to_regclass('{}'), 'SELECT')",
-    "mysql": "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = '{}'",
-}
 _HAS_ROWS = {
     "sqlite": "SELECT 1 FROM tallymq_inbox LIMIT 1 OFFSET ?",
     "postgresql": "SELECT 1 FROM pg_class WHERE oid = to_regclass('tallymq_inbox') AND reltuples > CAST(? AS BIGINT)",
@@ -60,11 +55,6 @@ def clock_ms(dialect: str) -> Generator[Statement, Rows, int]:
 def probe() -> Plain:
     """Query the tables of pruning, so that the driver raises if one is missing."""
     yield Statement("SELECT 1 FROM tallymq_pruned, tallymq_pruner WHERE 1 = 0")
-
-
-def is_readable(dialect: str, table: str) -> Generator[Statement, Rows, bool]:
-    """Return whether an optional table is there. Trying to read it instead would abort a handler's transaction."""
-    return bool((yield Statement(_IS_READABLE[dialect].format(table))).rows)
 
 
 def horizons(dialect: str, group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:

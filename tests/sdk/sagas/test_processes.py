@@ -1,16 +1,19 @@
 """A callback runs once although some processes lack it, and a reply that was stored in time beats its timer."""
 
+import asyncio
 import contextlib
 
 import pytest
 
-from tallymq import Decline, Retry, Tally
+from tallymq import AsyncTally, Decline, Retry, Tally
 from tallymq.sagas import command_of
 from tests.cli.conftest import bare  # noqa: F401 - a fixture
 from tests.sdk.adapters import ADD, raise_if
 from tests.sdk.conftest import ask
 from tests.sdk.databases.test_adapters import ONE_EACH, bank_of
 from tests.sdk.sagas.conftest import HOUR_S, ONCE, REPLIES, WAIT_S, step
+from tests.sdk.sagas.test_mistakes import awaiting
+from tests.support.waiting import wait_for
 
 
 def deploy(world, *callbacks, **options):
@@ -73,6 +76,17 @@ def test_the_first_worker_refunds_the_sagas_that_ended_before_it_once(request, t
         place.wait_until_idle(WAIT_S)
     assert bank.balance() == 1_002
     assert bank.ask("SELECT state FROM tallymq_barrier WHERE consumer_group = 'shop'") == [("failed",)]
+
+
+def test_a_running_process_makes_way_for_a_worker_that_starts_later(declining):
+    web = deploy(declining)
+    for _ in range(4):
+        declining.start()
+    deploy(declining, "failed")
+    wait_for("the refunds", lambda: declining.settle(1) or len(declining.ends) >= 4)
+    wait_for("the web process to leave", lambda: web.consumers[0].interceptor._replies.streams == 0)
+    declining.settle(HOUR_S)
+    assert declining.ends == ["failed"] * 4
 
 
 def test_a_late_callback_that_raises_leaves_the_saga_stuck(declining):
@@ -138,3 +152,14 @@ def test_a_reply_that_was_stored_after_the_timer_does_not_beat_it(world):
     world.serve("a", "a.undo")
     deploy(world, "done", "failed")
     assert (world.effects, world.ends) == (["a", "a.undo"], ["failed"])
+
+
+async def test_an_async_starter_searches_for_the_reply_and_then_times_out(world):
+    world.declare(step("a", timeout="1h"))
+    world.start()
+    world.shop.close()
+    async with AsyncTally(world.place.url, group="shop", checker=f"sqlite:///{world.shop_path}") as tally:
+        tally.saga("order", [step("a")], concurrency=1).on_failed(awaiting)
+        await tally.start()
+        await asyncio.to_thread(world.settle, HOUR_S)
+    assert world.progress.reason == "timed out"
