@@ -32,7 +32,7 @@ def require_primary(dialect: str) -> Plain:
     if dialect == "sqlite":
         return
     yield from begin(dialect)
-    setting = "SHOW default_transaction_read_only"
+    setting = "SELECT current_setting('default_transaction_read_only')"
     is_demoted = dialect == "postgresql" and text((yield Statement(setting)).rows[0][0]) == "on"
     yield Statement("ROLLBACK")
     if is_demoted:

@@ -29,7 +29,7 @@ def test_postgresql_urls_reach_their_schema(postgres, monkeypatch, driver):
         f"host=127.0.0.1 port = {postgres.port} user=bank dbname=postgres options='-c search_path=a'": "a",
         f"postgresql+{driver}://bank@{place}?sslmode=disable&schema=a&connect_timeout=9": '"a"',
     }.items():
-        assert answer(url, "SHOW search_path") == path, url
+        assert answer(url, "SELECT current_setting('search_path')") == path, url
     with pytest.raises(Exception, match="SSL"):
         answer(f"postgresql+{driver}://bank@{place}?sslmode=require", "SELECT 1")
 

@@ -58,6 +58,14 @@ def test_a_client_reports_a_policy_on_its_outbox_and_refuses_one_that_hides_all(
         blind.start()
 
 
+@on_postgresql
+@pytest.mark.parametrize("driver", ["psycopg2", "asyncpg"])
+def test_the_checks_run_on_the_other_drivers(db: Db, bare, driver: str) -> None:
+    url = restricted(db, "tallymq_messages", "USING (true)").replace("://", f"+{driver}://")
+    Database(url).ask(reach.require_primary)
+    assert bare("relay", "status", url, "-o", "json").data["backlogs"][0]["waiting"] == 0
+
+
 @pytest.mark.parametrize("db", DIALECTS[2:], indirect=True)
 def test_a_read_only_mysql_server_is_no_primary(db: Db) -> None:
     db.do("SET GLOBAL read_only = ON")
