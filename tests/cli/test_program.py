@@ -33,7 +33,7 @@ COMMANDS = {
     "inbox": {"prune"},
     "connection": {"list", "close"},
     "relay": {"run", "status", "retry"},
-    "saga": {"list", "show", "retry", "metrics"},
+    "saga": {"list", "show", "retry", "forget-callback", "metrics"},
     "mqtt": {"sessions", "delete-session", "retained", "delete-retained"},
     "mirror": {"create", "list", "show", "delete"},
     "tenant": {"create", "update", "list", "show", "usage", "delete", "defaults"},
