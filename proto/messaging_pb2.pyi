@@ -34,7 +34,7 @@ LEASE_RESULT_OK: LeaseResult
 LEASE_RESULT_LOST: LeaseResult
 
 class Record(_message.Message):
-    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes")
+    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes", "database", "database_server")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TAG_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
@@ -44,6 +44,8 @@ class Record(_message.Message):
     BORN_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     COMPRESSION_FIELD_NUMBER: _ClassVar[int]
     PLAIN_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_SERVER_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     tag: str
     keys: _containers.RepeatedScalarFieldContainer[str]
@@ -53,7 +55,9 @@ class Record(_message.Message):
     born_time_ms: int
     compression: Compression
     plain_bytes: int
-    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ...) -> None: ...
+    database: int
+    database_server: int
+    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ..., database: _Optional[int] = ..., database_server: _Optional[int] = ...) -> None: ...
 
 class Header(_message.Message):
     __slots__ = ("name", "value")

@@ -1,24 +1,174 @@
-"""Tells whether two connections lead to the same database, however they were configured."""
+"""Tells whether two connections lead to the same tables on the same server, however they were configured."""
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Generator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import NamedTuple, TypeVar, cast
 
+import xxhash
+
+from tallymq._base.records import RECORD_BYTES_MAX, Outgoing
+from tallymq._db.errors import codes, original
 from tallymq._db.steps import Rows, Statement, text
+from tallymq.proto import messaging_pb2
 
-Identity = tuple[str, ...]
+Result = TypeVar("Result")
 
-_CLUSTER = "SELECT system_identifier::text FROM pg_control_system()"
-_QUERIES = {
-    # A physical replica gives the same answer, so a proxy may send this anywhere.
-    "postgresql": f"SELECT ({_CLUSTER}), current_database()::text, to_regclass('tallymq_txn')::oid::text",
-    # Proxies send a locking read to the primary.
-    "mysql": "SELECT @@hostname, @@port, DATABASE() FOR UPDATE",
-    "sqlite": "SELECT file FROM pragma_database_list WHERE name = 'main'",
+_STARTED = "CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000 AS bigint)"
+"""Unlike the system identifier and the timeline, it differs between a server and a snapshot of its disk."""
+_SCHEMA = "(SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('{}'))"
+_TABLE_IDS = "to_regclass('tallymq_txn')::oid, to_regclass('tallymq_outbox')::oid"
+_KEYS = {
+    "postgresql": f"concat_ws('/', {_STARTED}, current_database(), {_TABLE_IDS})",
+    "mysql": "HEX(CONCAT_WS('/', @@hostname, @@port, @@server_id, DATABASE()))",
 }
+"""Expressions that change with the identity, and are cheap enough for every transaction."""
+_MYSQL_VARIABLES = (
+    "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('server_uuid', 'server_uid', 'wsrep_on', "
+    "'group_replication_single_primary_mode', 'group_replication_group_name')"
+)
+_MYSQL_OUT_OF_RANGE = 1690
+_INSERTS = ("INSERT INTO tallymq_txn ", "INSERT INTO tallymq_outbox ")
 
 
-def identify(dialect: str, by_status: bool) -> Generator[Statement, Rows, Identity]:
+class Stamp(NamedTuple):
+    """The hashes by which a half message names its database."""
+
+    database: int
+    server: int
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """Where a connection finds the client's tables."""
+
+    dialect: str
+    name: str
+    """The database and the schema of the marker table, or the file. A failover keeps it."""
+    server: str
+    """Differs between a database and its copy, but a failover changes it too: see `lineage`."""
+    outbox_schema: str = ""
+    key: str = ""
+    """What `only_in` compares. Empty where asking again costs no round trip."""
+
+    @property
+    def stamp(self) -> Stamp:
+        """Its hashes, which are never 0."""
+        return Stamp(*(xxhash.xxh64_intdigest(each.encode()) or 1 for each in (self.name, self.server)))
+
+    def stamped(self, message: Outgoing) -> Outgoing:
+        """Return the message with the stamp. A message with no space for it is unchanged."""
+        database, server = self.stamp
+        # Concatenated protobuf messages merge, so the record need not be parsed.
+        record = message.record + messaging_pb2.Record(database=database, database_server=server).SerializeToString()
+        return message if len(record) > RECORD_BYTES_MAX else replace(message, record=record)
+
+
+class Moved(Exception):
+    """The connection leads to `found`, not to the expected database. Nothing was inserted; its transaction goes on."""
+
+    def __init__(self, found: Identity) -> None:
+        super().__init__(found.name)
+        self.found = found
+
+
+def stamp_of(record: messaging_pb2.Record) -> Stamp | None:
+    """Return a half message's stamp. Those of `prepare()` and of older clients have none."""
+    return Stamp(record.database, record.database_server) if record.database else None
+
+
+def identify(dialect: str, by_status: bool = False) -> Generator[Statement, Rows, Identity]:
     """Return what a check depends on: the marker table, or with `by_status` only the PostgreSQL cluster."""
-    found = yield Statement(_CLUSTER if by_status and dialect == "postgresql" else _QUERIES[dialect])
-    return (dialect, *map(text, found.rows[0]))
+    if dialect == "sqlite":
+        return (yield from _sqlite())
+    if dialect == "mysql":
+        return (yield from _mysql())
+    if by_status:
+        found = yield Statement("SELECT system_identifier::text FROM pg_control_system()")
+        return Identity(dialect, f"cluster {text(found.rows[0][0])}", "")
+    schemas = ", ".join(map(_SCHEMA.format, ("tallymq_txn", "tallymq_outbox")))
+    # Proxies send a locking read to the primary.
+    found = yield Statement(f"SELECT current_database()::text, {schemas}, {_STARTED}, {_KEYS[dialect]} FOR UPDATE")
+    database, schema, outbox_schema, started, key = (text(each or "?") for each in found.rows[0])
+    return Identity(dialect, f"{database}.{schema}", started, outbox_schema, key)
+
+
+def _mysql() -> Generator[Statement, Rows, Identity]:
+    found = yield Statement(f"SELECT DATABASE(), @@hostname, @@port, {_KEYS['mysql']} FOR UPDATE")
+    name, host, port, key = map(text, found.rows[0])
+    variables = {text(each): text(value) for each, value in (yield Statement(_MYSQL_VARIABLES)).rows}
+    server = f"{host}:{port} {variables.get('server_uuid') or variables.get('server_uid', '')}"
+    # The members of a multi-primary cluster count as one server.
+    if variables.get("wsrep_on") == "ON":
+        server = text((yield Statement("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'")).rows[0][1]) or server
+    elif variables.get("group_replication_single_primary_mode") == "OFF":
+        server = variables["group_replication_group_name"] or server
+    return Identity("mysql", name, server, key=key)
+
+
+def _sqlite() -> Generator[Statement, Rows, Identity]:
+    files = {text(name): text(file) for _, name, file in (yield Statement("PRAGMA database_list")).rows}
+    file, inode = files["main"], 0
+    for name in files if len(files) > 1 else ():
+        quoted = name.replace('"', '""')
+        if (yield Statement(f'PRAGMA "{quoted}".table_info(tallymq_txn)')).rows:
+            file = files[name]
+            break
+    with contextlib.suppress(OSError):
+        inode = Path(file).stat().st_ino if file else 0
+    return Identity("sqlite", file, str(inode))
+
+
+def only_in(expected: Identity, steps: Generator[Statement, Rows, Result]) -> Generator[Statement, Rows, Result]:
+    """Run steps, but insert markers and outbox rows only into the expected database. Raises Moved.
+
+    The INSERT itself tests that, so it takes no further round trip.
+    """
+    try:
+        statement = next(steps)
+        while True:
+            try:
+                if expected.key and statement.sql.startswith(_INSERTS) and statement.sql.endswith("?)"):
+                    insert = _insert_on_mysql if expected.dialect == "mysql" else _insert_on_postgresql
+                    rows = yield from insert(expected, statement)
+                else:
+                    rows = yield statement
+            except Exception as error:  # noqa: BLE001 - the steps handle it
+                statement = steps.throw(error)
+            else:
+                statement = steps.send(rows)
+    except StopIteration as stop:
+        return cast("Result", stop.value)
+
+
+def _insert_on_postgresql(expected: Identity, insert: Statement) -> Generator[Statement, Rows, Rows]:
+    head, _, values = insert.sql.partition(" VALUES ")
+    selected = values[1:-1]
+    if "), (" in values:
+        # A first row, which is skipped, gives the parameters the types of the columns.
+        table, _, columns = head.removeprefix("INSERT INTO ").partition(" ")
+        types = ", ".join(f"(NULL::{table}).{each}" for each in columns[1:-1].split(", "))
+        selected = f"* FROM (VALUES ({types}), {values} OFFSET 1) AS given"
+    sql = f"{head} SELECT {selected} WHERE {_KEYS['postgresql']} = ?"
+    rows = yield Statement(sql, [*insert.parameters, expected.key])
+    # A pipeline, or a trigger that redirects rows, reports none either.
+    if rows.count <= 0 and (found := (yield from identify("postgresql"))).key != expected.key:
+        raise Moved(found)
+    return rows
+
+
+def _insert_on_mysql(expected: Identity, insert: Statement) -> Generator[Statement, Rows, Rows]:
+    """Elsewhere the last value, a time, overflows, which undoes only this statement, in any SQL mode.
+
+    INSERT ... SELECT would take the table's AUTO-INC lock.
+    """
+    sql = f"{insert.sql.removesuffix(')')} * IF({_KEYS['mysql']} = ?, 1, {2**63 - 1}))"
+    try:
+        return (yield Statement(sql, [*insert.parameters, expected.key]))
+    except Exception as error:
+        if _MYSQL_OUT_OF_RANGE not in codes(error) | {getattr(original(error), "errno", None)}:
+            raise
+    raise Moved((yield from identify("mysql")))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable
 
@@ -10,6 +11,7 @@ from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")
 
+PROBE_S = 30.0
 UNDEFINED_TABLE_STATE = "42P01"
 NO_SUCH_TABLE = 1146
 _GRANT = "Grant SELECT, INSERT, UPDATE and DELETE on the tables whose names begin with tallymq_."
@@ -26,23 +28,33 @@ _READ_ONLY = {"25006", "0A000", MYSQL_READ_ONLY, 1836}
 """The errors of a read-only server: a replica, or one that is being promoted."""
 
 
-async def probe(question: Awaitable[None], table: str) -> None:
+async def probe(question: Awaitable[None], table: str, timeout_s: float = PROBE_S) -> None:
     """Await a probe. Raise ConfigurationError for a missing table or right; only log an unavailable database."""
     try:
-        await question
+        async with asyncio.timeout(timeout_s):
+            await question
     except ConfigurationError:
         raise
     except Exception as error:
-        if not is_missing_table(error):
-            if hint := next((_NOT_ALLOWED[code] for code in codes(error) if code in _NOT_ALLOWED), ""):
-                raise ConfigurationError(
-                    f"The database refuses the statements that {table} needs: {error}", hint=hint
-                ) from error
-            log.warning("The database of %s is unavailable now: %s: %s", table, type(error).__name__, error)
-            return
-        raise ConfigurationError(
+        if wrong := misconfiguration(error, table):
+            raise wrong from error
+        log.warning("The database of %s is unavailable now: %s: %s", table, type(error).__name__, error)
+
+
+def misconfiguration(error: BaseException, table: str) -> ConfigurationError | None:
+    """Explain a driver's error if it is due to a missing table or right."""
+    if is_missing_table(error):
+        return ConfigurationError(
             f"There is no table {table} in the database.", hint="Create it with the SQL that `tallymq migrate` prints."
-        ) from error
+        )
+    if hint := next((_NOT_ALLOWED[code] for code in codes(error) if code in _NOT_ALLOWED), ""):
+        return ConfigurationError(f"The database refuses the statements that {table} needs: {error}", hint=hint)
+    return None
+
+
+def is_forbidden(error: BaseException) -> bool:
+    """Return whether the database rejected a statement for lack of rights."""
+    return not codes(error).isdisjoint(_NOT_ALLOWED)
 
 
 def is_refusal(error: BaseException) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 
 from tallymq._base.flows import Flow
@@ -15,13 +15,24 @@ from tallymq._runtime import sending
 from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.sending import Work
+from tallymq._transactions.home import Expected
 from tallymq.exceptions import ClosedError
 
 
 class OpenTransactions:
     """One per client. Any thread may use it, each for its own connections."""
 
-    def __init__(self, settings: Settings, by_status: bool, drive: Callable[[Flow[None]], None]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        by_status: bool,
+        drive: Callable[[Flow[None]], None],
+        expected: Expected,
+        checked_topics: Container[str],
+    ) -> None:
+        # The database of a test with an in-memory broker may be private to one connection.
+        self._expected = None if by_status or settings.broker else expected
+        self._checked_topics = () if settings.has_relay else checked_topics
         self._drive = drive
         self._timeout_s = settings.timeout_s
         self._outbox_group = settings.group if settings.mode == "outbox" else ""
@@ -32,7 +43,16 @@ class OpenTransactions:
     def new(self, adapter: Adapter, connection: object, timeout_s: float | None = None) -> Work:
         """Return a transaction that has not begun."""
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
-        return Work(adapter, connection, timeout_s, self._by_status, self._outbox_group, self._drive)
+        return Work(
+            adapter,
+            connection,
+            timeout_s,
+            self._by_status,
+            self._outbox_group,
+            self._drive,
+            self._expected,
+            self._checked_topics,
+        )
 
     def of(self, connection: object) -> Work | None:
         """Return the transaction that takes messages on this connection."""
@@ -69,7 +89,7 @@ class HandlerSender:
 
     def commit(self, work: Work) -> Flow[None]:
         """Store the messages, and commit the transaction."""
-        if work.outgoing and not self._is_verified:
+        if work.outgoing and not self._is_verified and not work.is_stamped:
             yield from sending.require_checkers_database(work)
             self._is_verified = True
         yield from sending.finish(work)

@@ -25,6 +25,7 @@ from tallymq._runtime.open_transactions import HandlerSender, OpenTransactions
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.sending import Work
 from tallymq._transactions.checks import CheckFunction
+from tallymq._transactions.home import Expected
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import DeliveryPath, Duration, SubscribeOptions
 
@@ -57,7 +58,10 @@ class Registry(ABC):
         self._asked_to_start = 0
         """The length of `consumers` at the last start()."""
         self._bound: list[type[Any]] = []
-        self._transactions = OpenTransactions(settings, self.by_status, self._drive_in_listener)
+        self._expected = Expected()
+        self._transactions = OpenTransactions(
+            settings, self.by_status, self._drive_in_listener, self._expected, self.functions
+        )
         self._checker_argument = checker
         self._inbox: Source | None = None if inbox is None else self._inbox_source(inbox)
         if self.checker is not None:

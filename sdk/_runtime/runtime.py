@@ -19,7 +19,7 @@ from tallymq._consume.interceptor import Consuming, Interceptor
 from tallymq._consume.isolation import Isolation
 from tallymq._consume.puller import Puller, PullSpec
 from tallymq._db.checker import HANGING_MAX, Checker
-from tallymq._db.identity import Identity, identify
+from tallymq._db.identity import Identity
 from tallymq._db.outbox import probe_outbox
 from tallymq._db.sources import Source
 from tallymq._db.status import StatusChecker
@@ -32,6 +32,7 @@ from tallymq._produce.engine import Engine
 from tallymq._pruning.upkeep import Upkeep
 from tallymq._transactions.checks import CheckFunction, Checks
 from tallymq._transactions.cross_shard import CrossShardPreparer
+from tallymq._transactions.home import Expected, Home
 from tallymq._transactions.markers import MarkerCleaner
 from tallymq._transactions.outbox import Outbox
 from tallymq._transactions.relay import Relay
@@ -51,6 +52,7 @@ class Registrations(Protocol):
     checker: Source | None
     functions: dict[str, CheckFunction]
     consumers: list[ConsumerSpec]
+    _expected: Expected
 
     def _sender(self, runtime: Runtime, inbox: Source | None) -> Sender: ...
 
@@ -61,14 +63,14 @@ def _unchanged(outgoing: Outgoing) -> Outgoing:
     return outgoing
 
 
-async def _with_inbox_kind(spec: ConsumerSpec) -> ConsumerSpec:
+async def _with_inbox_kind(spec: ConsumerSpec, timeout_s: float) -> ConsumerSpec:
     """Let the inbox decide where a decorated async handler is called: an async connection needs the event loop."""
     if spec.source is None or spec.is_async or not spec.async_client or not wraps_async(spec.handler):
         return spec
     on_loop = replace(spec, async_inbox=True)
     worker = Worker(on_loop, 0)
     try:
-        await probe(worker.probe_inbox(), "tallymq_inbox")
+        await probe(worker.probe_inbox(), "tallymq_inbox", timeout_s)
     except ConfigurationError:
         return spec
     finally:
@@ -95,6 +97,11 @@ class Runtime:
         # Use unpooled connections: transactions that wait for this probe or for the outbox reader may hold the
         # application's whole pool.
         self._startup_checker = None if source is None else kind(source.unpooled, self._executor)
+        self._home: Home | None = None
+        if self._startup_checker is not None:
+            self._home = Home(
+                registry.settings, self._startup_checker, self._probe, registry._expected, by_status=registry.by_status
+            )
         self._cleaner = MarkerCleaner(self.engine, None if registry.by_status else self._checker)
         self._reading = DaemonThreads(1, "tallymq-outbox")
         self._reader: Checker | None = None
@@ -117,28 +124,41 @@ class Runtime:
 
     async def open(self) -> None:
         """Probe the tables and start the background tasks. Raises ConfigurationError if a table is missing."""
-        if self._startup_checker is not None:
-            await probe(self._startup_checker.probe_all(), "tallymq_txn")
-        if self._reader is not None and self._relay is not None:
-            group = self._registry.settings.group
-            await probe(self._reader.run(lambda dialect: probe_outbox(dialect, group)), "tallymq_outbox")
+        if self._home is not None:
+            await self._home.open()
+        if self._relay is not None:
             self._relay.start()
         self._cleaner.start()
         self.open_sessions()
+
+    async def _probe(self) -> None:
+        if self._startup_checker is not None:
+            await probe(self._startup_checker.probe_all(), "tallymq_txn")
+        if self._reader is not None:
+            group = self._registry.settings.group
+            await probe(self._reader.run(lambda dialect: probe_outbox(dialect, group)), "tallymq_outbox")
 
     def open_sessions(self) -> None:
         """Open the check sessions if they are not open and this client can answer checks."""
         functions = self._registry.functions
         answers = self._checker is not None or bool(functions) or self._has_claims
         if self._sessions is None and answers and self._registry.settings.group and self._closing is None:
-            checks = Checks(self.engine, self._checker, functions, self._for_functions, self._cleaner)
+            former = () if self._home is None else self._home.former
+            checks = Checks(self.engine, self._checker, functions, self._for_functions, self._cleaner, former)
             self._sessions = Sessions(self.engine, checks)
             self._sessions.start()
 
     async def start(self, timeout_s: float) -> None:
         """Wait for a check session, then start the consumers that are not yet running. Raises TallyError."""
         deadline = self.engine.loop.time() + timeout_s
+
+        def probe_s() -> float:
+            """A database that does not answer must leave time for the nodes."""
+            return (deadline - self.engine.loop.time()) / 2
+
         self.open_sessions()
+        if self._home is not None:
+            await self._home.wait_for_probes(probe_s())
         if self._sessions is not None:
             try:
                 async with asyncio.timeout_at(deadline):
@@ -151,9 +171,9 @@ class Runtime:
                 ) from None
         for number, registered in enumerate(self._registry.consumers):
             if number not in self._started:
-                spec = await _with_inbox_kind(registered)
-                await self._probe_inbox(spec)
-                await self._upkeep.probe(spec.source)
+                spec = await _with_inbox_kind(registered, probe_s())
+                await self._probe_inbox(spec, probe_s())
+                await probe(self._upkeep.probe(spec.source), "tallymq_pruned", probe_s())
                 sender = self._registry._sender(self, spec.source)
                 interceptor = self._registry._interceptor(spec)
                 spec = replace(spec, sender=sender, interceptor=interceptor)
@@ -185,25 +205,22 @@ class Runtime:
         if source is not None and self._closing is None:
             self._upkeep.add(source, group, topic)
 
-    async def _probe_inbox(self, spec: ConsumerSpec) -> None:
+    async def _probe_inbox(self, spec: ConsumerSpec, timeout_s: float) -> None:
         source: Source | None = spec.source
         if source is not None and source.gives_sessions:
             # Only a session knows its database, so probe it the way a handler would use it.
             worker = Worker(spec, 0)
             try:
-                await probe(worker.probe_inbox(), "tallymq_inbox")
+                await probe(worker.probe_inbox(), "tallymq_inbox", timeout_s)
             finally:
                 await worker.close(wait=False)
         elif source is not None:
-            await probe(Checker(source, self._executor).run(lambda _dialect: probe_inbox()), "tallymq_inbox")
+            await probe(Checker(source, self._executor).run(lambda _dialect: probe_inbox()), "tallymq_inbox", timeout_s)
 
-    async def identify_checker(self) -> Identity:
-        """Return which database the checks look at. Raises Unavailable."""
-        assert self._startup_checker is not None
-        try:
-            return await self._startup_checker.run_in_time(lambda dialect: identify(dialect, self._registry.by_status))
-        except Exception as error:
-            raise Unavailable(f"The database of checker= did not answer: {type(error).__name__}: {error}") from error
+    async def admit(self, own: Identity, timeout_s: float) -> None:
+        """Raise ConfigurationError if a transaction's database is not that of the checks. See `Home.admit`."""
+        if self._home is not None:
+            await self._home.admit(own, timeout_s)
 
     @property
     def is_relay_woken(self) -> bool:
@@ -340,6 +357,8 @@ class Runtime:
         await self._cleaner.close(deadline)
         if self._sessions is not None:
             await self._sessions.close()
+        if self._home is not None:
+            await self._home.close()
         checkers = [each for each in (self._reader, self._checker) if each is not None]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S_MIN):

@@ -4,14 +4,17 @@ A marker row is reliable because of this order: store the half messages, write t
 COMMIT, send the decisions. The check resolves a failure at any step. If the half messages cannot be stored and the
 client has a fallback, outbox rows are written instead of markers. A half message that was stored after all then has no
 marker, and its check rolls it back. In outbox mode the rows are all that is written.
+
+Half messages are stamped with the expected database, and the INSERT confirms it. If the database is another one, as
+after a failover, they are rolled back and stored again, provided that checks look there too.
 """
 
 from __future__ import annotations
 
 import itertools
 import logging
-from collections.abc import Callable, Generator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Container, Generator
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 from tallymq._base import tracing
@@ -20,10 +23,11 @@ from tallymq._base.records import Outgoing, numbered, with_header
 from tallymq._db import outbox, status, steps, undone
 from tallymq._db.adapter import Adapter, begin_block, execute
 from tallymq._db.guard import Guard, guard_of
-from tallymq._db.identity import identify
+from tallymq._db.identity import Identity, Moved, identify, only_in
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime.flows import OPEN, EngineCall, decide
+from tallymq._transactions.home import Expected
 from tallymq._transactions.outbox import Deferred
 from tallymq.exceptions import ConfigurationError, SimulatedCrash, TallyError
 from tallymq.proto.headers import PG_XACT_HEADER
@@ -47,6 +51,10 @@ class Work:
     """The producer group if the messages go straight to the outbox; otherwise empty."""
     drive: Callable[[Flow[None]], None]
     """Runs a flow from a listener of an ORM."""
+    expected: Expected | None = None
+    """None if the client's half messages name no database."""
+    checked_topics: Container[str] = ()
+    """The topics that a check function decides, in whatever database it likes."""
     outgoing: list[Outgoing] = field(default_factory=list)
     opened: dict[int, HalfHandle] = field(default_factory=dict)
     delivery_path: DeliveryPath | None = None
@@ -67,6 +75,11 @@ class Work:
         self.guard.add(tracing.created(message))
 
     @property
+    def is_stamped(self) -> bool:
+        """Whether its messages are tied to the database of `checker=`."""
+        return self.expected is not None and any(each.topic not in self.checked_topics for each in self.outgoing)
+
+    @property
     def handles(self) -> list[HalfHandle]:
         """The stored half messages, in publishing order."""
         return [self.opened[number] for number in sorted(self.opened)]
@@ -83,6 +96,8 @@ def begin(work: Work) -> Flow[None]:
             "The connection is in a transaction already.",
             hint="Commit or roll back first: the block must contain the whole transaction.",
         )
+    # The probes need a connection, and after BEGIN this block may hold the last one of a pooler.
+    yield OPEN
     yield from begin_block(work.adapter, work.connection)
     try:
         work.guard = Guard(work.adapter, work.connection, work.outgoing)
@@ -140,15 +155,17 @@ class Savepoint:
         return self._guard.execute(steps.Statement(f"{verb} {self._name}"))
 
 
-def require_checkers_database(work: Work) -> Flow[None]:
-    """Raise ConfigurationError if a check would not find a handler's commit, and would roll its messages back."""
-    own = yield from work.execute(identify(work.adapter.dialect, work.by_status))
-    if own != (yield EngineCall(lambda runtime: runtime.identify_checker())):
-        raise ConfigurationError(
-            "The handler has published on its db, but its inbox is another database or schema than checker=. The "
-            "messages would be lost if the process died, so the transaction was rolled back.",
-            hint="Run this handler on a client whose checker= is the inbox's database, with a group= of its own.",
-        )
+def require_checkers_database(work: Work, own: Identity | None = None) -> Flow[Identity]:
+    """Return the transaction's database. Raises ConfigurationError if checks and the relay look elsewhere."""
+    found = own or (yield from work.execute(identify(work.adapter.dialect, work.by_status)))
+    if work.expected is None or found != work.expected.identity:
+        try:
+            yield EngineCall(lambda runtime: runtime.admit(found, work.timeout_s))
+        except ConfigurationError:
+            # If the server has just failed, raise the driver's error instead, which callers retry.
+            yield from work.execute(identify(work.adapter.dialect, work.by_status))
+            raise
+    return found
 
 
 def require_awaited(unawaited_starts: int) -> None:
@@ -166,20 +183,16 @@ def store(work: Work) -> Flow[None]:
     try:
         if (yield work.adapter.is_undone(work.connection)):
             raise undone.undone()
-        if work.outbox_group:
-            yield OPEN
-            yield from _defer(work, work.outbox_group)
-            return
+        database = yield from _presumed_database(work)
+        claim = work.claim
         try:
-            yield from _prepare(work)
-        except Deferred as deferred:
+            yield from _store_in(work, database)
+        except Moved as moved:
             yield from rolled_back(work)
             work.opened.clear()
-            yield from _defer(work, deferred.group)
-            return
-        work.delivery_path = DeliveryPath.SERVICE
-        if not work.by_status:
-            yield from work.execute(steps.write_markers([handle.id for handle in work.handles]))
+            work.claim, work.delivery_path = claim, None
+            database = yield from require_checkers_database(work, moved.found)
+            yield from _store_in(work, replace(database, key=""))
     except SimulatedCrash:
         # A crashed process would send no rollback.
         yield from leave_to_check(work)
@@ -189,19 +202,51 @@ def store(work: Work) -> Flow[None]:
         raise
 
 
-def _prepare(work: Work) -> Flow[None]:
+def _presumed_database(work: Work) -> Flow[Identity | None]:
+    if work.expected is None or not work.is_stamped:
+        return None
+    yield OPEN
+    known = work.expected.identity
+    if known is not None and known.key and known.dialect == work.adapter.dialect:
+        return known
+    return (yield from require_checkers_database(work))
+
+
+def _store_in(work: Work, database: Identity | None) -> Flow[None]:
+    if work.outbox_group:
+        yield OPEN
+        yield from _defer(work, work.outbox_group, database)
+        return
+    try:
+        yield from _prepare(work, database)
+    except Deferred as deferred:
+        yield from rolled_back(work)
+        work.opened.clear()
+        yield from _defer(work, deferred.group, database)
+        return
+    work.delivery_path = DeliveryPath.SERVICE
+    if not work.by_status:
+        yield from _insert(work, database, steps.write_markers([handle.id for handle in work.handles]))
+
+
+def _insert(work: Work, database: Identity | None, inserts: steps.Plain) -> Flow[None]:
+    return work.execute(inserts if database is None else only_in(database, inserts))
+
+
+def _prepare(work: Work, database: Identity | None) -> Flow[None]:
     if work.by_status:
         status.need_postgresql(work.adapter.dialect)
         work.xact_header = yield from work.execute(status.current())
         work.outgoing = [with_header(each, PG_XACT_HEADER, work.xact_header) for each in work.outgoing]
+    halves = work.outgoing if database is None else [database.stamped(each) for each in work.outgoing]
     if (claim := work.claim) is None:
-        yield EngineCall(lambda runtime: runtime.prepare_all(work.outgoing, work.timeout_s, work.opened))
+        yield EngineCall(lambda runtime: runtime.prepare_all(halves, work.timeout_s, work.opened))
     else:
-        work.opened[0] = yield EngineCall(lambda runtime: runtime.prepare_now(work.outgoing[0], work.timeout_s, claim))
+        work.opened[0] = yield EngineCall(lambda runtime: runtime.prepare_now(halves[0], work.timeout_s, claim))
 
 
-def _defer(work: Work, group: str) -> Flow[None]:
-    yield from work.execute(outbox.defer(group, [numbered(each) for each in work.outgoing]))
+def _defer(work: Work, group: str, database: Identity | None) -> Flow[None]:
+    yield from _insert(work, database, outbox.defer(group, [numbered(each) for each in work.outgoing]))
     work.delivery_path = DeliveryPath.OUTBOX
 
 

@@ -5,13 +5,15 @@ The first rule that applies gives the answer:
     2. A half message with the outbox header is decided by its marker row.
     3. The application's check function for the topic decides, if there is one.
     4. The marker row decides, or pg_xact_status if that is configured.
+
+A missing marker means a rollback only in the database that the half message names. Elsewhere it is UNKNOWN.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Container, Mapping
 from concurrent.futures import Executor
 from contextlib import nullcontext
 from typing import Any
@@ -22,10 +24,12 @@ from tallymq._base.compression import plain_body
 from tallymq._base.records import bit_positions, bits_of, message_id, readable
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._db.checker import Checker
+from tallymq._db.identity import Stamp, stamp_of
 from tallymq._db.status import StatusChecker
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
 from tallymq._transactions.markers import MarkerCleaner
+from tallymq._transactions.stamps import Ownership
 from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import PG_XACT_HEADER, RELAYED_HEADER, header_of
 from tallymq.types import Decision, HalfMessage, utc_time
@@ -48,17 +52,19 @@ class Checks:
         functions: Mapping[str, CheckFunction],
         executor: Executor,
         cleaner: MarkerCleaner | None,
+        former: Container[Stamp],
     ) -> None:
         self._engine = engine
         self._checker = checker
+        self._ownership = None if checker is None else Ownership(checker, engine.settings.group, former)
         self._functions = functions
         self._executor = executor
         self._cleaner = cleaner
 
     @property
     def wants_records(self) -> bool:
-        """Whether checks must include the messages: check functions and pg_xact_status need them."""
-        return bool(self._functions) or isinstance(self._checker, StatusChecker)
+        """Whether checks must include the messages, for check functions or for the database that they name."""
+        return bool(self._functions) or self._checker is not None
 
     def is_for_function(self, check: messaging_pb2.Check) -> bool:
         """Return whether a check function answers this check, with no database query."""
@@ -97,7 +103,7 @@ class Checks:
         # sent them. So only the marker decides outbox messages.
         relayed = {bit for bit in closed if bit in records and header_of(records[bit], RELAYED_HEADER)}
         others = {bit: each for bit, each in closed.items() if bit not in relayed}
-        by_marker = await self._by_marker({bit: closed[bit] for bit in relayed})
+        by_marker = await self._by_marker(check, {bit: closed[bit] for bit in relayed}, records)
         return by_marker | await self._decide(check, others, records)
 
     async def _decide(
@@ -113,12 +119,20 @@ class Checks:
         if isinstance(self._checker, StatusChecker):
             headers = {each: header_of(records[bit], PG_XACT_HEADER) for bit, each in closed.items() if bit in records}
             return _decisions_of(closed, await self._checker.outcomes_of(headers))
-        return await self._by_marker(closed)
+        return await self._by_marker(check, closed, records)
 
-    async def _by_marker(self, closed: Mapping[int, str]) -> dict[int, Decision]:
-        if self._checker is None or isinstance(self._checker, StatusChecker):
+    async def _by_marker(
+        self, check: messaging_pb2.Check, closed: Mapping[int, str], records: Mapping[int, messaging_pb2.Record]
+    ) -> dict[int, Decision]:
+        if self._checker is None or self._ownership is None or isinstance(self._checker, StatusChecker):
             return {}
-        return _decisions_of(closed, await self._checker.outcomes(list(closed.values())))
+        by_stamp: dict[Stamp | None, list[str]] = {}
+        for bit, each in closed.items():
+            by_stamp.setdefault(stamp_of(records[bit]), []).append(each)
+        ids: list[str] = []
+        for stamp, named in by_stamp.items():
+            ids += named if stamp is None else await self._ownership.decidable(stamp, check.prepared_time_ms, named)
+        return _decisions_of(closed, await self._checker.outcomes(ids))
 
     async def _ask_user(
         self, function: CheckFunction, check: messaging_pb2.Check, identity: str, record: messaging_pb2.Record

@@ -34,6 +34,7 @@ from tallymq._produce.engine import Engine
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.markers import MarkerCleaner, handle_of
 from tallymq._transactions.outbox import Outbox, holding_topics
+from tallymq._transactions.stamps import ShipmentStamps
 from tallymq._transport.channel import ADMIN, UNAUTHENTICATED
 from tallymq.exceptions import (
     AlreadyCommitted,
@@ -111,7 +112,8 @@ class Relay:
         self._holding: frozenset[str] = frozenset()
         """The `holding_topics` when this round read its rows."""
         self._owner = secrets.token_hex(16)
-        self._cross_shard = CrossShardPreparer(engine, relayed)
+        self._stamps = ShipmentStamps(checker)
+        self._cross_shard = CrossShardPreparer(engine, self._stamps.mark)
         self._rows_max = rows.ROWS_MAX
         """The shipment size. It is halved after a rejection, to isolate the offending row."""
         self._failed = False
@@ -315,6 +317,7 @@ class Relay:
     async def _ship(self, lease: RelayLease, held_back: frozenset[str], confirmed: Sequence[str] = ()) -> bool:
         chosen = lease.rows[: self._rows_max]
         stored: dict[int, HalfHandle] = {}
+        await self._stamps.begin()
         renewing = asyncio.create_task(self._renew(lease.token))
         try:
             if not await self._resolve(chosen):
@@ -341,7 +344,9 @@ class Relay:
         identities = [(row.number, stored[row.number].id) for row in chosen]
         try:
             shipped = await self._checker.run_in_time(
-                lambda dialect: rows.ship(dialect, self._outbox.group, self._owner, lease.token, identities, confirmed)
+                lambda dialect: self._stamps.record(
+                    rows.ship(dialect, self._outbox.group, self._owner, lease.token, identities, confirmed)
+                )
             )
             if shipped:
                 # Rows of topics that were left out need the full claim.
@@ -356,7 +361,7 @@ class Relay:
             # COMMIT was lost, the next round finds the transaction ids in the rows.
             await self._halves.leave_to_check(_distinct(stored))
         await self._halves.rolled_back(_distinct(stored))
-        return False
+        return self._stamps.has_moved
 
     async def _resolve(self, chosen: Sequence[Row]) -> bool:
         """Resolve all routes first: messages that wait for one resume in any order. False if rows must be reread."""
@@ -404,7 +409,7 @@ class Relay:
             return
 
         async def store(row: Row) -> None:
-            stored[row.number] = await self._engine.prepare(relayed(row.outgoing), deadline)
+            stored[row.number] = await self._engine.prepare(self._stamps.mark(row.outgoing), deadline)
 
         await _all([store(row) for row in rows_of_shard])
 

@@ -26,6 +26,7 @@ from tallymq.cli.completion import COMPLETE_VARIABLE, completion
 from tallymq.cli.connection import connection
 from tallymq.cli.context import context
 from tallymq.cli.dead_letter import dead_letter
+from tallymq.cli.doctor import doctor
 from tallymq.cli.exits import Exit
 from tallymq.cli.explain import explain
 from tallymq.cli.failure import Failure, PartlyDone
@@ -86,7 +87,7 @@ root.params.append(
 NOUNS = (
     topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
     completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay,
-    inbox, reconcile, saga, connection, mqtt,
+    inbox, reconcile, doctor, saga, connection, mqtt,
 )  # fmt: skip
 for noun in NOUNS:
     root.add_command(noun)

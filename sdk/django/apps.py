@@ -1,4 +1,4 @@
-"""The Django app: migrations for the tables, the worker command, and a system check of the settings."""
+"""The Django app: migrations for the tables, the worker command, and system checks."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ class TallyConfig(AppConfig):
     verbose_name = "TallyMQ"
 
     def ready(self) -> None:
-        """Register the settings check, and watch connections for implicit rollbacks."""
+        """Register the system checks, and watch connections for implicit rollbacks."""
         from tallymq.django.undone import watch
 
         checks.register(check_settings)
+        checks.register(check_database, "tallymq", deploy=True)
         connection_created.connect(watch)
 
 
@@ -35,3 +36,20 @@ def check_settings(**_options: Any) -> list[checks.CheckMessage]:  # noqa: ANN40
     except TallyError as error:
         return [checks.Error(error.message, hint=error.hint, id=f"tallymq.{error.code}")]
     return []
+
+
+def check_database(**_options: Any) -> list[checks.CheckMessage]:  # noqa: ANN401 - Django's own
+    """Return the findings of `tallymq doctor`, for `check --deploy`.
+
+    All are warnings: that command often runs before the migrations, or where the database cannot be reached.
+    """
+    from tallymq.django.client import alias, tally
+    from tallymq.django.sources import source_of_alias
+    from tallymq.doctor import examine
+
+    try:
+        settings = tally().settings
+        findings = examine(source_of_alias(alias()), group=settings.group, timeout_s=settings.timeout_s)
+    except TallyError as error:
+        return [checks.Warning(error.message, hint=error.hint, id="tallymq.database")]
+    return [checks.Warning(each.problem, hint=each.fix, id=f"tallymq.{each.check}") for each in findings]

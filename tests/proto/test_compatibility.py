@@ -42,7 +42,7 @@ def test_the_guard_sees_a_change(place: str, instead: str | None) -> None:
 
 def test_the_guard_lets_an_addition_pass() -> None:
     assert (
-        fingerprint.broken(fingerprint.recorded(), {**fingerprint.current(), "tallymq.v1.Record 10": "bytes x"}) == []
+        fingerprint.broken(fingerprint.recorded(), {**fingerprint.current(), "tallymq.v1.Record 99": "bytes x"}) == []
     )
 
 

@@ -67,7 +67,7 @@ COUNTS = {
     "sessions", "shards", "topics", "transactions", "calls", "users",
 }  # fmt: skip
 PLACES = {
-    "batch number", "check number", "correlation", "CRC32C", "format version", "index", "lease token", "level",
+    "batch number", "check number", "correlation", "CRC32C", "hash", "format version", "index", "lease token", "level",
     "position", "queue number", "random number", "sequence", "shard number", "term", "topic number",
 }  # fmt: skip
 UNITS = COUNTS | PLACES | {"ms", "Unix ms", "bytes", "offset", "messages/s", "bytes/s", "connections", "overload stage"}

@@ -51,7 +51,7 @@ class PsycopgAdapter(Adapter):
         """Run one statement on a plain cursor. The connection's factory may give a RawCursor, which takes no %s."""
         with psycopg.Cursor(unwrapped(connection), row_factory=psycopg.rows.tuple_row) as cursor:
             cursor.execute(_query(statement), tuple(statement.parameters) or None)
-            return Rows(cursor.rowcount, cursor.fetchall() if cursor.description else ())
+            return Rows(cursor.rowcount, cursor.fetchall() if _has_rows(cursor, statement) else ())
 
     def in_transaction(self, connection: Blocking) -> bool:
         """Return whether a transaction is already open. Without autocommit, even a SELECT opens one."""
@@ -120,7 +120,7 @@ class AsyncPsycopgAdapter(Adapter):
         """Run one statement, like the blocking adapter."""
         async with psycopg.AsyncCursor(unwrapped(connection), row_factory=psycopg.rows.tuple_row) as cursor:
             await cursor.execute(_query(statement), tuple(statement.parameters) or None)
-            return Rows(cursor.rowcount, await cursor.fetchall() if cursor.description else ())
+            return Rows(cursor.rowcount, await cursor.fetchall() if _has_rows(cursor, statement) else ())
 
     def in_transaction(self, connection: Async) -> bool:
         """Return whether a transaction is already open."""
@@ -160,6 +160,11 @@ def _begin_statement(connection: Blocking | Async) -> str:
     if connection.deferrable is not None:
         words.append("DEFERRABLE" if connection.deferrable else "NOT DEFERRABLE")
     return " ".join(words)
+
+
+def _has_rows(cursor: psycopg.Cursor[Any] | psycopg.AsyncCursor[Any], statement: Statement) -> bool:
+    """In pipeline mode a cursor has no description until its rows are fetched."""
+    return bool(cursor.description) or statement.sql.startswith("SELECT")
 
 
 def _query(statement: Statement) -> bytes:

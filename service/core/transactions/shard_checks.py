@@ -315,6 +315,9 @@ class ShardChecks:
             if wait_ms > 0:
                 return self._postpone(half, now_ms + wait_ms)
             session = self._producers.next_ready(check_queue)
+            if session is not None and describe(session) == half.asked:
+                # It could not tell, perhaps because it uses another database.
+                session = self._producers.next_ready(check_queue)
             if session is None:
                 return None
         check = read_check(self._shard, half, self._unreadable, with_records=session.wants_records)

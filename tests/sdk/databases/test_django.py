@@ -6,6 +6,7 @@ import functools
 import io
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -486,6 +487,38 @@ def test_a_missing_table_is_reported_at_start(world: World) -> None:
     call_command("migrate", "tallymq", "zero", database=world.alias, verbosity=0)
     with pytest.raises(ConfigurationError, match="no table tallymq_txn"):
         publish("transfers", "x")
+
+
+@pytest.mark.long
+def test_blocks_and_handlers_follow_a_new_server(world: World, cluster: Cluster, topic: str) -> None:
+    from tallymq.django import atomic, publish
+
+    def send(body: str) -> None:
+        known = world.tally._expected.identity
+        world.tally._expected.identity = replace(known, server="gone", key=known.key and "gone")
+        world.take()
+        publish(topic, body)
+
+    def answer(message: Message, _db: Any) -> None:
+        send("answer") if message.text() == "question" else world.take()
+
+    with override_settings(TALLYMQ={"GROUP": topic, "DATABASE": world.alias, "URL": cluster.url}):
+        world.tally.start()
+        for block in (atomic(), transaction.atomic(world.alias)):
+            with block:
+                send("question")
+        world.tally.consumer(topic, group="reader", concurrency=1)(answer)
+        world.tally.start()
+        wait_for("two questions, each answered and received", lambda: world.balance() == 400)
+
+
+def test_the_deployment_check_examines_the_database(world: World) -> None:
+    world.ask("DROP TABLE tallymq_turn")
+    said = io.StringIO()
+    call_command("check", deploy=True, tags=["tallymq"], stderr=said)
+    assert "(tallymq.tables) Tables are missing, or hidden from this role: tallymq_turn." in said.getvalue()
+    assert "could not finish" not in said.getvalue()
+    call_command("migrate", "tallymq", "zero", database=world.alias, verbosity=0)
 
 
 def test_invalid_settings_are_reported_by_the_system_check(project: None) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tallymq import Tally
+from tallymq import Decision, Tally
 from tallymq._db import steps
 from tallymq._db.adapter import drive
 from tallymq._db.drivers.sqlite import SqliteAdapter
@@ -78,7 +78,7 @@ def test_a_marker_stays_until_the_service_confirmed_the_commit(
 def test_a_checker_on_another_database_is_reported_at_the_first_commit(
     cluster: Cluster, topic: str, bank: Bank, caplog: pytest.LogCaptureFixture, is_elsewhere: bool
 ) -> None:
-    """The mistake has no visible effect until a process dies and another one gets its checks."""
+    """A topic with a check function is not refused, but its markers are never deleted."""
     path = bank("lilei")
     looks = bank("another") if is_elsewhere else path
     with (
@@ -86,6 +86,7 @@ def test_a_checker_on_another_database_is_reported_at_the_first_commit(
         Tally(cluster.url, group="elsewhere", checker=f"sqlite:///{looks}") as tally,
         contextlib.closing(sqlite3.connect(path, timeout=30)) as connection,
     ):
+        tally.check(topic)(lambda _half: Decision.UNKNOWN)
         for _again in range(2):
             with tally.transaction(connection) as tx:
                 tx.publish(topic, b"")

@@ -290,8 +290,8 @@ def test_the_markers_are_the_last_statement_before_the_commit(cluster: Cluster, 
             with tally.transaction(connection) as tx:
                 tx.publish(topic, b"published first")
                 connection.execute("UPDATE account SET balance = balance - 100")
-    assert [sql.split()[0] for sql in said] == ["BEGIN", "SAVEPOINT", "UPDATE", "RELEASE", "INSERT", "COMMIT"]
-    assert "tallymq_txn" in said[4]
+    assert [sql.split()[0] for sql in said] == ["BEGIN", "SAVEPOINT", "UPDATE", "RELEASE", "PRAGMA", "INSERT", "COMMIT"]
+    assert "tallymq_txn" in said[-2]
 
 
 @pytest.mark.parametrize("answer", ["came", "was lost"])

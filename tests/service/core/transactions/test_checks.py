@@ -155,6 +155,19 @@ async def test_when_the_instance_is_gone_another_producer_of_the_group_is_asked(
     await stranger.leave()
 
 
+async def test_a_producer_that_cannot_tell_is_not_asked_twice_in_a_row(
+    instant_eager: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tallymq.txn.messages.check_backoff.UNKNOWN_WAIT_MS_MAX", 10)
+    await instant_eager.create_topic(queue_count=1)
+    foreign = await Producer(instant_eager, instance=8).start()
+    await prepare(instant_eager, "a")
+    check = await foreign.check()
+    other = await Producer(instant_eager, instance=9).start()
+    await foreign.answer(check)
+    assert (await other.check()).attempt == check.attempt + 1
+
+
 async def test_a_returning_producer_gets_unanswered_checks_at_once(instant_eager: Running) -> None:
     node = instant_eager
     await node.create_topic(queue_count=1)

@@ -1,0 +1,96 @@
+"""Records in a database which servers have been its primary, to tell a failover from a copy.
+
+Each server has a row, with the first and the last time that a client saw it. Replication, upgrades and dumps carry the
+rows along. A successor holds the old server's heartbeats up to a transaction, and was first seen after it. A copy lacks
+those heartbeats, or was in use already while the old server still ran the transaction.
+
+The rows are in `tallymq_relay`, which every release has created, under names that no producer group can have. `token`
+is the first time and `until_ms` the last. SQLite has no failover, and no such rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+import xxhash
+
+from tallymq._db.identity import Identity, Stamp, identify
+from tallymq._db.steps import Plain, Rows, Statement, begin, number
+from tallymq.databases import schema
+
+HEARTBEAT_S = 60.0
+GAP_MS_MAX = 300_000
+"""How long before a transaction its server's last heartbeat may be. It allows for missed ones and replication lag."""
+
+_CLOCK_MS = schema.CLOCK_MS | {"mysql": "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)"}
+_SERVER = "server"
+_FOREIGN = "foreign"
+
+
+def identify_primary(dialect: str) -> Generator[Statement, Rows, Identity]:
+    """Identify the database on one of the client's own connections. On a replica, raise the error of `begin`."""
+    if dialect == "sqlite":
+        return (yield from identify(dialect))
+    yield from begin(dialect)
+    found = yield from identify(dialect)
+    yield Statement("ROLLBACK")
+    return found
+
+
+def heartbeat(dialect: str) -> Generator[Statement, Rows, Identity]:
+    """Record that the connection's server is the primary now, and return its identity."""
+    if dialect == "sqlite":
+        return (yield from identify(dialect))
+    yield from begin(dialect)
+    found = yield from identify(dialect)
+    yield from _touch(dialect, _SERVER, _row_of(found.stamp))
+    yield Statement("COMMIT")
+    return found
+
+
+def holds(dialect: str, stamp: Stamp, prepared_ms: int) -> Generator[Statement, Rows, bool]:
+    """Return whether this database is the one that a half message names, or its successor."""
+    own = (yield from identify_primary(dialect)).stamp
+    if own == stamp or own.database != stamp.database or dialect == "sqlite":
+        return own == stamp
+    found = yield Statement(
+        "SELECT 1 FROM tallymq_relay AS named WHERE producer_group = ? AND until_ms >= ? AND NOT EXISTS (SELECT 1 "
+        "FROM tallymq_relay AS later WHERE later.owner = ? AND later.token > named.until_ms AND later.token <= ?)",
+        [_row_of(stamp), prepared_ms - GAP_MS_MAX, _SERVER, prepared_ms],
+    )
+    return bool(found.rows)
+
+
+def note_foreign(dialect: str, group: str) -> Plain:
+    """Record, for `tallymq doctor`, that a check of this group was about another database."""
+    yield from begin(dialect)
+    yield from _touch(dialect, _FOREIGN, _foreign_row_of(group))
+    yield Statement("COMMIT")
+
+
+def foreign_age_ms(dialect: str, group: str = "") -> Generator[Statement, Rows, int | None]:
+    """Return the time since the last `note_foreign` of a group, or of any group."""
+    column, value = ("producer_group", _foreign_row_of(group)) if group else ("owner", _FOREIGN)
+    sql = f"SELECT {_CLOCK_MS[dialect]} - MAX(until_ms) FROM tallymq_relay WHERE {column} = ?"  # noqa: S608 - constants
+    age_ms = (yield Statement(sql, [value])).rows[0][0]
+    return None if age_ms is None else number(age_ms)
+
+
+def _row_of(stamp: Stamp) -> str:
+    return f"{_SERVER} {stamp.database:016x} {stamp.server:016x}"
+
+
+def _foreign_row_of(group: str) -> str:
+    return f"{_FOREIGN} {xxhash.xxh64_hexdigest(group.encode())}"
+
+
+def _touch(dialect: str, kind: str, name: str) -> Plain:
+    """Insert a row or renew it. Of many clients, only the first in each interval writes."""
+    now = _CLOCK_MS[dialect]
+    found = yield Statement(f"SELECT {now} - until_ms FROM tallymq_relay WHERE producer_group = ?", [name])  # noqa: S608 - constants
+    if not found.rows:
+        verb, ending = schema.INSERT_OR_IGNORE[dialect]
+        columns = "producer_group, owner, token, until_ms"
+        yield Statement(f"{verb} tallymq_relay ({columns}) VALUES (?, ?, {now}, {now}){ending}", [name, kind])
+    elif abs(number(found.rows[0][0])) >= HEARTBEAT_S * 1000 / 2:
+        yield Statement(f"UPDATE tallymq_relay SET until_ms = {now} WHERE producer_group = ?", [name])  # noqa: S608 - constants

@@ -1,0 +1,189 @@
+"""Watches the home database, that of `checker=`, and refuses transactions that run in another one.
+
+A caller may hold the last connection of a pooler, so the probes run in the background and are awaited only briefly. A
+transaction that cannot be compared in time goes on: its half messages name the database that it really runs in.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+
+from tallymq._base.settings import Settings
+from tallymq._base.tasks import stop_tasks
+from tallymq._db import lineage
+from tallymq._db.checker import Checker
+from tallymq._db.identity import Identity, Stamp, identify
+from tallymq._db.tables import is_forbidden, is_missing_table
+from tallymq.exceptions import ConfigurationError
+from tallymq.types import jitter
+
+log = logging.getLogger("tallymq")
+
+WAIT_S_MAX = 2.0
+"""The longest wait of a caller that may hold a connection."""
+RETRY_S = 10.0
+FORMER_MAX = 64
+_HINT = (
+    "Publish from the database and schema of checker=, and keep the tallymq_ tables out of tenants' schemas. Another "
+    "database needs a client of its own, with its own checker= and group=."
+)
+
+
+@dataclass(slots=True)
+class Expected:
+    """The database that the next transaction is taken to run in. Any thread reads it; `Home` writes it."""
+
+    identity: Identity | None = None
+
+
+class Home:
+    """Runs on the engine's loop. `probe` raises ConfigurationError if a table or a right is missing."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        checker: Checker,
+        probe: Callable[[], Awaitable[None]],
+        expected: Expected,
+        *,
+        by_status: bool,
+    ) -> None:
+        self._settings = settings
+        self._checker = checker
+        self._probe: Callable[[], Awaitable[None]] | None = probe
+        self._expected = expected
+        self._by_status = by_status
+        self._has_lineage = settings.broker is None and not by_status
+        self._identity: Identity | None = None
+        self.former: deque[Stamp] = deque(maxlen=FORMER_MAX)
+        """The servers that held this database earlier in the life of this process."""
+        self._unverified: Identity | None = None
+        self._error: ConfigurationError | None = None
+        self._has_warned = False
+        self._looking: asyncio.Task[bool] | None = None
+        self._watching: asyncio.Task[None] | None = None
+
+    async def open(self) -> None:
+        """Start to watch, and wait briefly for the probes. Raises ConfigurationError."""
+        await self._wait(self._look(identifies=self._has_lineage), self._brief_s(self._settings.timeout_s))
+        if self._has_lineage:
+            self._watching = asyncio.create_task(self._watch())
+
+    async def wait_for_probes(self, timeout_s: float) -> None:
+        """Wait for the probes, if they have not passed yet. Raises ConfigurationError."""
+        if self._looking is not None and (self._error is not None or not self._looking.done()):
+            await self._wait(self._look(), timeout_s)
+
+    async def close(self) -> None:
+        """Stop watching."""
+        await stop_tasks([each for each in (self._watching, self._looking) if each is not None])
+
+    async def admit(self, own: Identity, timeout_s: float) -> None:
+        """Raise ConfigurationError if no check or relay would find what a transaction writes to `own`."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._brief_s(timeout_s)
+        is_current = False
+        # The first look may have begun before a failover.
+        for _ in range(2):
+            if not self._is_home(own):
+                is_current = await self._wait(self._look(), deadline - loop.time())
+        if not self._is_home(own):
+            home = self._identity
+            if home is not None and (is_current or self._tables(own) != self._tables(home)):
+                raise ConfigurationError(
+                    f"The transaction runs in another database or schema than checker=: {self._difference(own)}. No "
+                    "check or relay would find its messages, so it cannot commit.",
+                    hint=_HINT,
+                )
+            self._unverified = own
+        self._expected.identity = own
+
+    def _brief_s(self, timeout_s: float) -> float:
+        # A test with an in-memory broker must not depend on the speed of its machine.
+        return timeout_s if self._settings.broker else min(WAIT_S_MAX, timeout_s / 4)
+
+    def _tables(self, identity: Identity) -> str:
+        has_outbox = self._settings.has_relay and identity.outbox_schema
+        return f"{identity.name} (outbox in {identity.outbox_schema})" if has_outbox else identity.name
+
+    def _is_home(self, own: Identity | None) -> bool:
+        home = self._identity
+        return bool(own and home and own.server == home.server and self._tables(own) == self._tables(home))
+
+    def _difference(self, own: Identity) -> str:
+        assert self._identity is not None
+        found, wanted = self._tables(own), self._tables(self._identity)
+        return f"{found} on another server" if found == wanted else f"{found} instead of {wanted}"
+
+    async def _wait(self, looking: asyncio.Task[bool], timeout_s: float) -> bool:
+        await asyncio.wait([looking], timeout=max(timeout_s, 0))
+        if self._error is not None:
+            raise ConfigurationError(self._error.message, hint=self._error.hint) from self._error.__cause__
+        return looking.done() and not looking.cancelled() and looking.result()
+
+    async def _watch(self) -> None:
+        while True:
+            assert self._looking is not None
+            has_answered = await asyncio.shield(self._looking)
+            if self._error is not None:
+                log.error("Transactions cannot publish: %s", self._error)
+            await asyncio.sleep(jitter(lineage.HEARTBEAT_S if has_answered else RETRY_S))
+            self._look()
+
+    def _look(self, *, identifies: bool = True) -> asyncio.Task[bool]:
+        """Return the running look at the database, or start one. Its result is whether the database answered."""
+        if self._looking is None or self._looking.done():
+            self._looking = asyncio.create_task(self._probe_and_identify(identifies))
+        return self._looking
+
+    async def _probe_and_identify(self, identifies: bool) -> bool:
+        if self._probe is not None:
+            try:
+                await self._probe()
+            except ConfigurationError as error:
+                self._error, self._expected.identity = error, None
+                return False
+            self._probe = self._error = None
+        if not identifies:
+            return False
+        try:
+            found = await self._identify()
+        except Exception as error:  # noqa: BLE001 - any driver error is retried
+            log.info("The database of checker= cannot be identified now: %s: %s", type(error).__name__, error)
+            return False
+        before, self._identity = self._identity, found
+        if before is not None and before.name == found.name and before.server != found.server:
+            self.former.append(before.stamp)
+        own, self._unverified = self._unverified, None
+        if own is not None and not self._is_home(own):
+            log.error(
+                "While checker= did not answer, transactions ran in %s. Unless the database has restarted or failed "
+                "over since, their messages may wait there. %s",
+                self._difference(own),
+                _HINT,
+            )
+        if not self._is_home(self._expected.identity):
+            self._expected.identity = self._identity
+        return True
+
+    async def _identify(self) -> Identity:
+        if not self._has_lineage:
+            return await self._checker.run_in_time(partial(identify, by_status=self._by_status))
+        try:
+            return await self._checker.run_in_time(lineage.heartbeat)
+        except Exception as error:
+            if not is_missing_table(error) and not is_forbidden(error):
+                raise
+            if not self._has_warned:
+                self._has_warned = True
+                log.warning(
+                    "checker= cannot write tallymq_relay, so transactions that a restart or failover of the database "
+                    "aborts may stay in doubt. Run `tallymq doctor`: %s",
+                    error,
+                )
+        return await self._checker.run_in_time(lineage.identify_primary)

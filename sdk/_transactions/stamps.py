@@ -1,0 +1,108 @@
+"""Keeps checks from rolling back the half messages of other databases, and stamps those of the relay."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Container, Generator, Sequence
+from functools import partial
+
+from tallymq._base.records import Outgoing, relayed
+from tallymq._db import lineage, steps
+from tallymq._db.checker import Checker
+from tallymq._db.identity import Identity, Moved, Stamp, only_in
+from tallymq._db.steps import Rows, Statement
+from tallymq._db.tables import is_forbidden, is_missing_table
+from tallymq.databases.schema import IDS_MAX
+
+log = logging.getLogger("tallymq")
+
+REPORT_S = 60.0
+"""The shortest interval between two reports of another database."""
+
+
+class Ownership:
+    """Selects the transactions that a client may decide.
+
+    `former` are servers that it has seen replaced. Their stamps outlast them, until each sender has noticed.
+    """
+
+    def __init__(self, checker: Checker, group: str, former: Container[Stamp]) -> None:
+        self._former = former
+        self._checker = checker
+        self._group = group
+        self._report_time = 0.0
+
+    async def decidable(self, stamp: Stamp, prepared_ms: int, ids: Sequence[str]) -> list[str]:
+        """Return all ids if they are of this database. Otherwise return those with a marker, which proves a commit."""
+        if stamp in self._former:
+            return list(ids)
+        chosen: list[str] = []
+
+        async def select() -> None:
+            try:
+                chosen.extend(await self._checker.run(lambda dialect: _decidable(dialect, stamp, prepared_ms, ids)))
+                if foreign := set(ids).difference(chosen):
+                    await self._report(min(foreign))
+            except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
+                log.warning("A check failed in the database and will be repeated: %s: %s", type(error).__name__, error)
+
+        await self._checker.in_time(select())
+        return chosen
+
+    async def _report(self, transaction_id: str) -> None:
+        if time.monotonic() < self._report_time:
+            return
+        self._report_time = time.monotonic() + REPORT_S
+        log.error(
+            "Transaction %s of group %s ran in another database than that of checker=, and waits for a client of that "
+            "one. Give each database and each copy its own group. If this database has replaced that one, run "
+            "`tallymq transaction rollback`",
+            transaction_id,
+            self._group,
+        )
+        await self._checker.run(partial(lineage.note_foreign, group=self._group))
+
+
+def _decidable(
+    dialect: str, stamp: Stamp, prepared_ms: int, ids: Sequence[str]
+) -> Generator[Statement, Rows, Sequence[str]]:
+    marked: list[str] = []
+    for start in range(0, len(ids), IDS_MAX):
+        marked += yield from steps.committed(dialect, ids[start : start + IDS_MAX])
+    try:
+        return ids if len(marked) == len(ids) or (yield from lineage.holds(dialect, stamp, prepared_ms)) else marked
+    except Exception as error:
+        if not marked and not is_missing_table(error) and not is_forbidden(error):
+            raise
+        return marked
+
+
+class ShipmentStamps:
+    """Names the relay's database in its half messages. It asks for the identity again only after that has changed."""
+
+    def __init__(self, checker: Checker) -> None:
+        self._checker = checker
+        self._identity: Identity | None = None
+        self.has_moved = False
+        """Whether the last shipment was given up for its stamp. It can be repeated at once."""
+
+    async def begin(self) -> None:
+        """Begin a shipment. Raises TimeoutError or a driver error."""
+        self.has_moved = False
+        self._identity = self._identity or await self._checker.run_in_time(lineage.identify_primary)
+
+    def mark(self, message: Outgoing) -> Outgoing:
+        """Add the outbox header and the stamp."""
+        assert self._identity is not None
+        return self._identity.stamped(relayed(message))
+
+    def record(self, shipping: Generator[Statement, Rows, bool]) -> Generator[Statement, Rows, bool]:
+        """Run `outbox.ship`. Return False, with no change, if the stamp names another database."""
+        assert self._identity is not None
+        try:
+            return (yield from only_in(self._identity, shipping))
+        except Moved as moved:
+            yield Statement("ROLLBACK")
+            self._identity, self.has_moved = moved.found, True
+            return False

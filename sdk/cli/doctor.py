@@ -1,0 +1,55 @@
+"""`tallymq doctor`: checks the setup of an application's database."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+import click
+
+from tallymq._base.settings import TIMEOUT_S_MAX
+from tallymq.cli.command import Command, Run, pass_run
+from tallymq.cli.exits import Exit
+from tallymq.cli.failure import failure_of_error
+from tallymq.cli.inbox import database
+from tallymq.cli.printer import item_of, show
+from tallymq.cli.relay import URL_VARIABLE, url_argument
+from tallymq.cli.values import valid_text
+from tallymq.exceptions import TallyError
+
+
+@click.command(
+    cls=Command,
+    examples=(
+        "tallymq doctor postgresql://bank@localhost/bank",
+        "tallymq doctor sqlite:///bank.db --group bank-a --strict -o json",
+    ),
+)
+@url_argument
+@click.option("--group", type=valid_text, default="", metavar="NAME", help="Only this producer group's rows.")
+@click.option("--strict", is_flag=True, help="Exit with 8 for warnings too.")
+@pass_run
+def doctor(run: Run, urls: Sequence[str], group: str, strict: bool) -> None:
+    """Check a database for what would lose or hold up messages, and print each fix.
+
+    It changes nothing and needs no server. Connect as the application does. It exits with 8 if it finds an error. The
+    URL may be in TALLYMQ_DATABASE_URL instead, which keeps its password out of the process list.
+    """
+    from tallymq.doctor import examine
+
+    urls = urls or [os.environ.get(URL_VARIABLE, "")]
+    if len(urls) > 1 or not urls[0]:
+        raise click.UsageError(f"Give one database URL, or set {URL_VARIABLE}.")
+    with database(urls[0]) as source:
+        try:
+            findings = examine(source, group=group, timeout_s=min(TIMEOUT_S_MAX, run.timeout_ms / 1000))
+        except TallyError as error:
+            raise failure_of_error(error) from None
+    if run.printer.for_programs or not findings:
+        run.printer.list([*map(item_of, findings)], (), "No problems found.")
+    else:
+        for each in findings:
+            run.printer.heading(f"{each.level} ({each.check}): {show(each.problem)}")
+            run.printer.heading(f"  fix: {show(each.fix)}")
+    if any(strict or each.level == "error" for each in findings):
+        raise click.exceptions.Exit(Exit.DIFFERENT)

@@ -1,0 +1,95 @@
+"""Runs the checks of a database."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from tallymq._base.settings import check_seconds
+from tallymq._base.threads import DaemonThreads
+from tallymq._db.checker import Checker, Make
+from tallymq._pruning.access import explained, own_source
+from tallymq.doctor import _backlog, _server, _tables
+from tallymq.doctor._finding import Finding
+from tallymq.exceptions import TallyError
+from tallymq.relay.database import Database
+
+
+def examine(database: object, *, group: str = "", timeout_s: float = 30.0) -> list[Finding]:
+    """Check a database as `tallymq doctor` does. No broker is needed.
+
+    Args:
+        database: What a client takes as `checker=`, with the same role: a URL, an engine, a pool or a function.
+        group: Look only at this producer group's outbox rows, sagas and checks.
+        timeout_s: The time for each check. One that cannot finish is a finding.
+
+    Returns:
+        The findings, errors first. Empty if all is well.
+
+    Raises:
+        ConfigurationError: An argument is invalid.
+        Unavailable: The database cannot be reached.
+
+    Example:
+        for finding in examine("postgresql://bank@localhost/bank"):
+            print(finding.problem, finding.fix)
+    """
+    # On a thread, because the caller's may run an event loop, as in a notebook.
+    thread = DaemonThreads(1, "tallymq-doctor")
+    try:
+        examining = examine_async(database, group=group, timeout_s=timeout_s)
+        return list(thread.submit(asyncio.run, examining).result())
+    finally:
+        thread.shutdown(wait=False)
+
+
+async def examine_async(database: object, *, group: str = "", timeout_s: float = 30.0) -> list[Finding]:
+    """Like `examine`, on the running loop, which an async engine or pool needs.
+
+    Args:
+        database: As in `examine`.
+        group: As in `examine`.
+        timeout_s: As in `examine`.
+
+    Returns:
+        The findings, errors first.
+
+    Raises:
+        ConfigurationError: An argument is invalid.
+        Unavailable: The database cannot be reached.
+
+    Example:
+        findings = await examine_async(engine)
+    """
+    check_seconds("timeout_s", timeout_s)
+    if isinstance(database, str):
+        database = Database(database, problem="That is not a database URL.").source
+    source = own_source(database)
+
+    async def run(check: Make[list[Finding]]) -> list[Finding]:
+        """Each check has its own thread and connection, since the one before it may hang."""
+        thread = DaemonThreads(1, "tallymq-doctor")
+        try:
+            with explained("The database"):
+                async with asyncio.timeout(timeout_s):
+                    return await Checker(source, thread).run(check)
+        finally:
+            thread.shutdown(wait=False)
+
+    findings = await run(_server.primary)
+    checks: dict[str, Make[list[Finding]]] = {
+        "tables": _tables.tables,
+        "grants": _tables.grants,
+        "policies": _tables.policies,
+        "durability": _server.durability,
+        "group": partial(_backlog.other_databases, group=group),
+        "stranded": partial(_backlog.stranded, group=group),
+        "sagas": partial(_backlog.stuck_sagas, group=group),
+    }
+    for name, check in checks.items():
+        try:
+            findings += await run(check)
+        except TallyError as error:
+            fix = "Correct the other findings, or allow more time, and run it again."
+            findings.append(Finding(name, "error", f"This check could not finish. {error.message}", fix))
+    return sorted(findings, key=lambda each: each.level != "error")

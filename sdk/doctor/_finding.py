@@ -1,0 +1,28 @@
+"""What a check reports."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from dataclasses import dataclass
+from typing import Literal
+
+from tallymq._db.steps import Rows, Statement
+
+Level = Literal["error", "warning"]
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """One problem of a database."""
+
+    check: str
+    """One of tables, grants, policies, primary, durability, group, stranded and sagas."""
+    level: Level
+    """An error stops clients or holds up messages now. A warning is a risk, or concerns an optional feature."""
+    problem: str
+    """What was found."""
+    fix: str
+    """What to do about it."""
+
+
+Findings = Generator[Statement, Rows, list[Finding]]

@@ -1,0 +1,99 @@
+"""`tallymq doctor` names each fault of a database, and its fixes work."""
+
+import pytest
+
+from tallymq._base.records import outgoing
+from tallymq._db import outbox
+from tallymq.cli.exits import Exit
+from tallymq.databases.schema import table_names
+from tallymq.doctor import examine, examine_async
+from tests.cli.conftest import bare  # noqa: F401 - a fixture
+from tests.sdk import adapters
+from tests.sdk.transactions.test_other_databases import SERVERS, run, sql
+from tests.support.ports import free_port
+
+on_servers = pytest.mark.parametrize("books", SERVERS, indirect=True)
+on_postgres = pytest.mark.parametrize("books", SERVERS[:1], indirect=True)
+
+
+@pytest.fixture(params=["sqlite", *SERVERS])
+def books(request, tmp_path):
+    where = tmp_path / "bank.db" if request.param == "sqlite" else request.getfixturevalue(request.param)
+    made = getattr(adapters, f"{request.param}_bank")(where)
+    made.prepare()
+    return made
+
+
+def errors(url, **options):
+    return [each for each in examine(url, **options) if each.level == "error"]
+
+
+def url_of_new_role(books, name):
+    role = f"{name}@localhost" if books.dialect == "mysql" else name
+    grants = [f"GRANT SELECT, INSERT, UPDATE, DELETE ON {each} TO {role}" for each in table_names()]
+    run(books, sql(f"CREATE USER {role}", *grants))
+    return books.url().replace("//bank@", f"//{name}@").replace("//root@", f"//{name}@"), role
+
+
+def test_a_migrated_database_has_no_errors_and_stays_empty(books):
+    assert errors(books.url()) == []
+    assert not any(books.ask(f"SELECT 1 FROM {each}") for each in table_names())
+
+
+def test_missing_tables_stranded_rows_and_stuck_sagas_are_found(books):
+    run(books, outbox.defer("gone", [outgoing(topic, b"") for topic in ("old", "new", "bad")]))
+    changes = sql(
+        "DROP TABLE tallymq_inbox",
+        "UPDATE tallymq_outbox SET created_ms = 1 WHERE topic = 'old'",
+        "UPDATE tallymq_outbox SET refusal = 'UNKNOWN_TOPIC' WHERE topic = 'bad'",
+        "INSERT INTO tallymq_messages (topic, created_at) VALUES ('orders', '2020-01-01 00:00:00')",
+        "INSERT INTO tallymq_saga VALUES ('k', 'gone', 'trip', '1', 'stuck', 0, '', '')",
+    )
+    run(books, changes)
+    found = [each.problem.rpartition(": ")[2] for each in errors(books.url())]
+    assert found == ["tallymq_inbox.", "'gone' (1).", "'orders' (1).", "'UNKNOWN_TOPIC' (1).", "'trip' (1)."]
+    assert [each.check for each in errors(books.url(), group="other")] == ["tables", "stranded"]
+
+
+@on_servers
+def test_the_printed_statements_correct_grants_and_unsafe_tables(books):
+    url, role = url_of_new_role(books, "teller")
+    unsafe = "ENGINE = MyISAM" if books.dialect == "mysql" else "SET UNLOGGED"
+    run(books, sql(f"REVOKE SELECT, DELETE ON tallymq_outbox FROM {role}", f"ALTER TABLE tallymq_txn {unsafe}"))
+    table, grant, unread = errors(url)
+    assert grant.problem == "The role lacks SELECT, DELETE on tallymq_outbox."
+    assert (unread.check, "could not finish" in unread.problem) == ("stranded", True)
+    run(books, sql(table.fix, grant.fix))
+    assert errors(url) == []
+
+
+@on_postgres
+async def test_policies_and_settings_are_those_of_the_role(books):
+    url, role = url_of_new_role(books, "clerk")
+    secure = "ALTER TABLE tallymq_outbox ENABLE ROW LEVEL SECURITY"
+    run(books, sql(secure, f"ALTER ROLE {role} SET synchronous_commit = off"))
+    for each in (url, url.replace("postgresql", "postgresql+asyncpg")):
+        assert [found.check for found in await examine_async(each)] == ["policies", "durability"]
+
+
+@on_postgres
+def test_rows_in_a_tenants_schema_are_found(books):
+    run(books, outbox.defer("bank", [outgoing("t", b"")]))
+    copy = "CREATE TABLE acme.tallymq_outbox AS TABLE tallymq_outbox"
+    run(books, sql("CREATE SCHEMA acme", copy, "UPDATE acme.tallymq_outbox SET created_ms = 1"))
+    found = errors(books.url())
+    run(books, sql("DROP SCHEMA acme CASCADE"))
+    assert ["acme.tallymq_outbox" in each.problem for each in found] == [True]
+
+
+def test_the_exit_code_tells_errors_from_warnings(path, bare):  # noqa: F811 - a fixture
+    books = adapters.sqlite_bank(path)
+    run(books, sql("PRAGMA journal_mode = DELETE"))
+    assert "fix: Run PRAGMA journal_mode = WAL" in bare("doctor", books.url()).out
+    assert [bare("doctor", books.url(), *more).code for more in ([], ["--strict"])] == [Exit.OK, Exit.DIFFERENT]
+    run(books, sql("PRAGMA journal_mode = WAL", "DROP TABLE tallymq_txn"))
+    ran = bare("doctor", books.url(), "-o", "json")
+    assert (ran.code, [each["check"] for each in ran.data]) == (Exit.DIFFERENT, ["tables"])
+    assert bare("doctor", books.url() + "-missing").code == Exit.USAGE
+    ran = bare("doctor", f"postgresql://bank:hunter2@127.0.0.1:{free_port()}/bank")
+    assert (ran.code, "hunter2" in ran.err) == (Exit.UNAVAILABLE, False)

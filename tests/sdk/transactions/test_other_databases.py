@@ -1,0 +1,251 @@
+"""Only a transaction's own database, or its successor, rolls it back. A transaction elsewhere cannot commit."""
+
+import contextlib
+import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+import psycopg
+import pytest
+import sqlalchemy.orm
+
+from tallymq import ConfigurationError, Tally
+from tallymq._base.records import outgoing
+from tallymq._db import lineage, outbox, steps
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.identity import Moved, identify, only_in
+from tallymq._runtime import sending
+from tallymq._transactions import home
+from tallymq.doctor import examine
+from tallymq.proto import admin_pb2
+from tests.sdk import adapters
+from tests.sdk.adapters import SUBTRACT
+from tests.sdk.databases.test_adapters import Running, kit  # noqa: F401 - a fixture
+from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
+from tests.support.servers import PgBouncer, Postgres
+from tests.support.waiting import wait_for
+
+pytestmark = pytest.mark.long
+
+COMMITTED, ROLLED_BACK = admin_pb2.TRANSACTION_STATE_COMMITTED, admin_pb2.TRANSACTION_STATE_ROLLED_BACK
+SERVERS = [
+    pytest.param("postgres", marks=pytest.mark.needs_postgres),
+    pytest.param("mariadb", marks=pytest.mark.needs_mariadb),
+]
+ELSEWHERE = "another database or schema than checker="
+on_postgres = pytest.mark.parametrize("books", SERVERS[:1], indirect=True)
+
+
+@pytest.fixture(params=SERVERS)
+def books(request):
+    made = getattr(adapters, f"{request.param}_bank")(request.getfixturevalue(request.param))
+    made.prepare()
+    return made
+
+
+def run(books, statements):
+    with contextlib.closing(books.connect()) as db:
+        adapter_of(db).own(db)
+        return drive(adapter_of(db), db, statements)
+
+
+def sql(*statements):
+    for each in statements:
+        yield steps.Statement(each)
+
+
+def transfer(tally, books, topic, first=SUBTRACT):
+    with contextlib.closing(books.connect()) as db, tally.transaction(db) as tx:
+        db.cursor().execute(first)
+        tx.publish(topic, b"")
+
+
+def leave_in_doubt(cluster, topic, books, *, commits):
+    """Do what a sender does that dies just before or just after COMMIT."""
+    with Tally(cluster.url, group=topic, checker=books.url()) as tally, contextlib.closing(books.connect()) as db:
+        tally.start()
+        work = tally._transactions.new(adapter_of(db), db)
+        work.outgoing.append(outgoing(topic, b""))
+        tally._drive(sending.store(work))
+        db.commit() if commits else db.rollback()
+
+
+def decision_by(cluster, topic, books):
+    with Tally(cluster.url, group=topic, checker=books.url()) as tally:
+        tally.start()
+        return wait_decided(cluster, topic).state
+
+
+def copy_stays_out(cluster, topic, original, copy):
+    with Tally(cluster.url, group=topic, checker=copy.url()) as staging:
+        staging.start()
+        leave_in_doubt(cluster, topic, original, commits=True)
+        wait_for("a check of the copy", lambda: run(copy, lineage.foreign_age_ms(copy.dialect)) is not None)
+        assert decision_by(cluster, topic, original) == COMMITTED
+    assert copy.ask("SELECT * FROM tallymq_txn") == []
+    assert "group" in {each.check for each in examine(copy.url(), group=topic)}
+
+
+class Standby(Postgres):
+    def __init__(self, primary):
+        super().__init__()
+        self._primary = primary
+
+    def set_up(self):
+        options = ["-d", self._primary.url, "-D", "data", "-R", "-c", "fast", "--no-sync"]
+        self.run([self.program("pg_basebackup"), *options])
+
+    def promote(self):
+        self.run([self.program("pg_ctl"), "-D", "data", "-w", "promote"])
+        return adapters.postgres_bank(self)
+
+
+def test_a_copy_of_a_file_does_not_roll_back_the_originals_commit(cluster, topic, path, tmp_path):
+    copy = shutil.copy(path, tmp_path / "copy.db")
+    copy_stays_out(cluster, topic, adapters.sqlite_bank(path), adapters.sqlite_bank(copy))
+
+
+@on_postgres
+def test_a_promoted_replica_decides_only_what_came_before_its_promotion(cluster, topic, books, postgres):
+    leave_in_doubt(cluster, topic, books, commits=False)
+    with Standby(postgres) as standby:
+        assert "primary" in {each.check for each in examine(standby.url)}
+        promoted = standby.promote()
+        assert decision_by(cluster, topic, promoted) == ROLLED_BACK
+        run(promoted, sql("DELETE FROM tallymq_txn"))
+        cluster.create_topic(later := topic + "-later")
+        copy_stays_out(cluster, later, books, promoted)
+        with Tally(cluster.url, group=topic, checker=promoted.url()) as tally:
+            tally.start()
+            with pytest.raises(ConfigurationError, match="on another server"):
+                transfer(tally, books, topic)
+
+
+def test_a_successor_has_the_old_servers_heartbeats_and_came_after_the_transaction(books):
+    own = run(books, lineage.heartbeat(books.dialect)).stamp
+    ((first_ms,),) = books.ask("SELECT token FROM tallymq_relay")
+    last_ms, old, renamed = first_ms - 10_000, own._replace(server=1), own._replace(database=1)
+    stale, stale_ms = own._replace(server=2), last_ms - lineage.GAP_MS_MAX
+    for stamp, time_ms in ((old, last_ms), (renamed, last_ms), (stale, stale_ms)):
+        run(books, sql(f"INSERT INTO tallymq_relay VALUES ('{lineage._row_of(stamp)}', 'server', 0, {time_ms})"))
+    stamps = (own, old, renamed, stale, own._replace(server=3))
+    for prepared_ms, held in ((first_ms - 1, [own, old]), (first_ms + 1, [own])):
+        assert [each for each in stamps if run(books, lineage.holds(books.dialect, each, prepared_ms))] == held
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_the_insert_itself_tests_the_database(books, count):
+    own = run(books, identify(books.dialect))
+    messages = [outgoing("t", bytes([255, number])) for number in range(count)]
+    with pytest.raises(Moved):
+        run(books, only_in(replace(own, key="other"), outbox.defer("bank", messages)))
+    run(books, only_in(own, outbox.defer("bank", messages)))
+    assert books.ask("SELECT record FROM tallymq_outbox ORDER BY row_id") == [(each.record,) for each in messages]
+    inserting = only_in(own, outbox.defer("bank", messages))
+    next(inserting)
+    with pytest.raises(StopIteration):
+        inserting.send(steps.Rows(count))
+
+
+@pytest.mark.parametrize("mode", ["half", "outbox"])
+def test_a_block_in_a_tenants_tables_is_refused(cluster, topic, books, mode):
+    like = "CREATE TABLE IF NOT EXISTS acme.{0} (LIKE {0})"
+    run(books, sql("CREATE SCHEMA IF NOT EXISTS acme", *map(like.format, ("tallymq_txn", "tallymq_outbox"))))
+    switch = "USE acme" if books.dialect == "mysql" else "SET LOCAL search_path = acme, public"
+    with Tally(cluster.url, group=topic, checker=books.url(), mode=mode) as tally:
+        tally.start()
+        with pytest.raises(ConfigurationError, match=ELSEWHERE):
+            transfer(tally, books, topic, switch)
+        assert books.ask("SELECT txn_id FROM acme.tallymq_txn UNION SELECT txn_id FROM acme.tallymq_outbox") == []
+        run(books, sql("DROP TABLE acme.tallymq_txn, acme.tallymq_outbox"))
+        transfer(tally, books, topic, SUBTRACT if books.dialect == "mysql" else switch)
+    assert [each.state for each in transactions(cluster, topic)].count(COMMITTED) == 1
+
+
+@pytest.fixture(scope="module")
+def transfers(cluster):
+    cluster.create_topic("transfers")
+
+
+@pytest.mark.sample(3)
+@pytest.mark.usefixtures("transfers")
+async def test_every_driver_follows_a_new_server_and_refuses_another_database(kit, cluster, path):  # noqa: F811 - a fixture
+    async with Running(kit.client(cluster.url, group="drivers", checker=kit.where), kit) as tally:
+        await kit.transfer(tally)
+        known = tally._expected.identity
+        tally._expected.identity = replace(known, server="gone", key=known.key and "gone")
+        await kit.transfer(tally)
+        assert tally._expected.identity == known
+        async with kit.open() as db:
+            work = tally._transactions.new(adapter_of(db), db)
+            inserts = only_in(known, outbox.defer("nobody", [outgoing("t", b"\xff")] * 2))
+            async with adapters.entered(tally.transaction(db)):
+                await adapters.done(tally._drive(work.execute(inserts)))
+    async with Running(kit.client(cluster.url, group="astray", checker=f"sqlite:///{path}"), kit) as tally:
+        with pytest.raises(ConfigurationError, match=ELSEWHERE):
+            await kit.transfer(tally)
+    assert (kit.bank.balance(), len(kit.bank.ask("SELECT row_id FROM tallymq_outbox"))) == (800, 2)
+
+
+@on_postgres
+def test_a_block_in_pipeline_mode_commits(cluster, topic, books):
+    with (
+        Tally(cluster.url, group=topic, checker=books.url()) as tally,
+        psycopg.connect(books.url()) as db,
+        db.pipeline(),
+        tally.transaction(db) as tx,
+    ):
+        tx.publish(topic, b"")
+    assert wait_decided(cluster, topic).state == COMMITTED
+
+
+@on_postgres
+def test_senders_and_relays_go_on_after_a_restart(cluster, topic, books, postgres):
+    with (
+        Tally(cluster.url, group=topic, checker=books.url()) as half,
+        Tally(cluster.url, group=topic, checker=books.url(), mode="outbox") as relaying,
+    ):
+        transfer(half, books, topic)
+        transfer(relaying, books, topic)
+        received(cluster, topic, 2)
+        old = half._expected.identity.stamp
+        postgres.kill()
+        postgres.wait_ready()
+        transfer(half, books, topic)
+        transfer(relaying, books, topic)
+        received(cluster, topic, 2)
+        ownership = half._host.runtime()._sessions._checks._ownership
+        assert half._host.run(lambda _runtime: ownership.decidable(old, steps.now_ms(), ["late"])) == ["late"]
+    assert sorted(each.state for each in transactions(cluster, topic)) == sorted([COMMITTED] * 4 + [ROLLED_BACK] * 2)
+
+
+@on_postgres
+def test_markers_alone_are_enough_while_the_server_stays(cluster, topic, books):
+    run(books, sql("DROP TABLE tallymq_relay, tallymq_outbox"))
+    leave_in_doubt(cluster, topic, books, commits=False)
+    assert decision_by(cluster, topic, books) == ROLLED_BACK
+
+
+@on_postgres
+@pytest.mark.needs_pgbouncer
+def test_twelve_fresh_workers_share_one_pooled_connection(cluster, topic, books, postgres, monkeypatch):
+    monkeypatch.setattr(home, "WAIT_S_MAX", 0.2)
+    together = threading.Barrier(12)
+
+    def serve(number):
+        mode, sessions = ("half", "outbox")[number % 2], sqlalchemy.orm.sessionmaker(engine)
+        with Tally(cluster.url, group=topic, checker=pooled.url(), mode=mode) as tally:
+            together.wait()
+            if number % 3:
+                return transfer(tally, pooled, topic)
+            tally.bind(sessions)
+            with sessions.begin() as session:
+                session.execute(sqlalchemy.text(SUBTRACT))
+                return tally.publish(session, topic, b"")
+
+    with ThreadPoolExecutor(12) as workers, PgBouncer(postgres) as bouncer:
+        pooled = adapters.Bank("postgresql", lambda: psycopg.connect(pooled.url()), port=bouncer.port)
+        engine = sqlalchemy.create_engine(pooled.url("psycopg"), poolclass=sqlalchemy.NullPool)
+        list(workers.map(serve, range(12), timeout=60))
+    assert (books.balance(), len(received(cluster, topic, 12))) == (-200, 12)
