@@ -7,7 +7,8 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.txn.model.answers import QueueInfo
+from tallymq.proto.lag import unfinished
+from tallymq.txn.model.answers import GroupQueueInfo, QueueInfo
 
 SPAN_MS_MIN = 1_000
 """Samples that are closer together say nothing about a trend."""
@@ -20,7 +21,7 @@ DRAIN_MS_MAX = 100 * 365 * 86_400_000
 
 @dataclass(frozen=True, order=True)
 class GroupLag:
-    """The age of a group's oldest unfinished message on a topic, and the number and size of the messages from there on.
+    """The age of a group's oldest unfinished message on a topic, and the number and size of all unfinished ones.
 
     `drain_ms` is None if the lag is `not_draining`, or its trend is not known.
     """
@@ -39,6 +40,18 @@ class GroupLag:
         return GroupLag(
             max(self.age_ms, age_ms), self.messages + messages, self.group, self.topic, self.record_bytes + size
         )
+
+
+def unfinished_on(queue: QueueInfo, position: GroupQueueInfo | None) -> int:
+    """Return how many of a queue's messages a group has not finished. Without a position, those are all."""
+    if position is None:
+        return queue.next_offset - queue.first_offset
+    return unfinished(
+        ack_offset=max(position.floor_offset, queue.first_offset),
+        next_offset=position.next_offset,
+        end_offset=queue.next_offset,
+        in_flight=position.leased + position.waiting + position.behind,
+    )
 
 
 class _Sample(NamedTuple):

@@ -9,6 +9,7 @@ from typing import Literal
 from tallymq._base.records import PRIORITY_MAX
 from tallymq.admin._reading import read, read_all, result
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.lag import unfinished
 
 TopicClass = Literal["critical", "normal", "bulk"]
 TOPIC_CLASSES: dict[pb.TopicClass, TopicClass] = {
@@ -198,8 +199,13 @@ class GroupQueue:
 
     @property
     def lag(self) -> int:
-        """The number of messages from the first unfinished one to the end."""
-        return max(0, self.end_offset - self.ack_offset)
+        """The number of messages that are neither acknowledged nor dead letters."""
+        return unfinished(
+            ack_offset=self.ack_offset,
+            next_offset=self.next_offset,
+            end_offset=self.end_offset,
+            in_flight=self.leased + self.waiting + self.behind,
+        )
 
 
 @result
@@ -251,7 +257,7 @@ class GroupLag:
     """How far a group is behind on one topic.
 
     Attributes:
-        messages: The messages from the first unfinished one of each queue to its end.
+        messages: The messages that are neither acknowledged nor dead letters.
         size_bytes: Their size, estimated from the average size of each queue's messages.
         age: The age of the oldest unfinished message.
         time_to_drain: When the lag will be gone if it keeps shrinking as it recently did. None if it is

@@ -18,6 +18,7 @@ from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
 from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import show_duration, valid_text
 from tallymq.proto import admin_pb2 as admin
+from tallymq.proto.lag import queue_lag
 
 
 def group_item(group: admin.Group) -> Item:
@@ -43,7 +44,7 @@ def group_queue_item(place: admin.GroupQueue) -> Item:
         "floor_offset": place.floor_offset,
         "next_offset": place.next_offset,
         "end_offset": place.end_offset,
-        "lag": max(0, place.end_offset - place.floor_offset),
+        "lag": queue_lag(place),
         "leased": place.leased,
         "waiting": place.waiting,
         "behind": place.behind,

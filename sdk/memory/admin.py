@@ -33,7 +33,7 @@ from tallymq.proto.broker_logic.groups import (
     settings_of,
     with_defaults,
 )
-from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag
+from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag, unfinished_on
 from tallymq.proto.broker_logic.layout import initial_shards
 from tallymq.proto.broker_logic.scanning import filter_after
 from tallymq.proto.broker_logic.topics import (
@@ -309,7 +309,7 @@ class Admin:
             lag = lags.setdefault(info.topic, GroupLag(0, 0, group, info.topic))
             first = max(position.floor_offset, info.first_offset)
             if (visible_ms := lookup.visible_ms(self._view, info.topic_id, info.queue, first)) is not None:
-                lags[info.topic] = lag.plus(info, info.next_offset - first, now_ms - visible_ms)
+                lags[info.topic] = lag.plus(info, unfinished_on(info, position), now_ms - visible_ms)
         return [self._drain.estimate(lag, now_ms) for lag in lags.values()]
 
     def _positions(self, group: str) -> Iterator[tuple[QueueInfo, GroupQueueInfo]]:

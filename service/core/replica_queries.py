@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from tallymq.proto.broker_logic.lag import unfinished_on
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices
@@ -259,7 +260,8 @@ def group_lags(shard: Shard, topic: TopicInfo, queue: int, watermarks: dict[str,
     for group, watermark in watermarks.items():
         first = max(watermark, info.first_offset)
         if (visible_ms := lookup.visible_ms(shard.view, topic.topic_id, queue, first)) is not None:
-            found[group] = Lag(info.next_offset - first, visible_ms)
+            position = lookup.group_queue(shard.view, group, topic.name, queue)
+            found[group] = Lag(unfinished_on(info, position), visible_ms)
     return found
 
 

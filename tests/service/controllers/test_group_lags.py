@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto.lag import queue_lag
 from tallymq.service.core.admin.groups import group_lags
 from tests.service.running import SECONDS, Running, batch, bodies
 
@@ -53,3 +54,14 @@ async def test_the_metadata_leader_reports_lagging_groups_worst_first(
     instant.host.lead(0, "node-1")
     await instant.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name=TOPIC), timeout=SECONDS)
     assert await shown(instant) == []
+
+
+async def test_messages_that_were_finished_after_a_slow_one_are_no_lag(instant: Running) -> None:
+    await instant.create_topic(TOPIC, 1)
+    await publish(instant, "slow", "done", "done", "new")
+    request = messaging_pb2.FetchRequest(consumer_group="workers", topic=TOPIC, consumer=2, records_max=1)
+    await instant.messaging.Fetch(request, timeout=SECONDS)
+    await fetch(instant, "workers", 2)
+    assert await shown(instant) == [("workers", 2)]
+    group = (await instant.admin.GetGroup(admin_pb2.GetGroupRequest(name="workers"), timeout=SECONDS)).group
+    assert (group.lags[0].messages, queue_lag(group.queues[0])) == (2, 2)

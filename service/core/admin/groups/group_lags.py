@@ -12,7 +12,7 @@ from heapq import heappush, heappushpop
 
 import structlog
 
-from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag
+from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag, unfinished_on
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -109,7 +109,7 @@ class GroupLags:
         lags = {name: GroupLag(0, 0, group, name) for name in sorted({info.topic for info, _ in positions})}
         skipped = self._skipped
         for info, position in positions:
-            topic, messages = cluster.find_topic(info.topic), info.next_offset - position.floor_offset
+            topic, messages = cluster.find_topic(info.topic), unfinished_on(info, position)
             if messages <= 0 or topic is None or topic.topic_id != info.topic_id:
                 continue
             with self._skip_on_error(topic, info.queue):

@@ -14,6 +14,7 @@ from tallymq._cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.lag import lag_messages
+from tallymq.proto.lag import queue_lag
 from tallymq.service.core.admin.groups.handlers import GroupAdmin, ListedGroup
 from tallymq.service.fronts.http.console.formats import counted, utc_text
 from tallymq.service.fronts.http.console.listing import named_page
@@ -97,7 +98,13 @@ async def _list(visit: Visit) -> View:
 
 async def _show(visit: Visit) -> View:
     reply, first = await get_group(visit), visit.number("first")
-    shown = {"lag": _lag(reply.group.lags), "readings": readings_of(reply.group), "first": first, "end": first + ROWS}
+    shown = {
+        "lag": _lag(reply.group.lags),
+        "readings": readings_of(reply.group),
+        "first": first,
+        "end": first + ROWS,
+        "queue_lag": queue_lag,
+    }
     queues = sorted(reply.group.queues, key=lambda each: (each.topic, each.queue))
     return View("group.html", {"reply": reply, "group": reply.group, "queues": queues, **shown})
 
