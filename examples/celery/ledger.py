@@ -11,7 +11,7 @@ from tallymq.celery import InboxTask
 from tallymq.celery.sqlalchemy import Sessions
 from tallymq.databases.schema import statements
 
-URL = os.environ.get("TALLYMQ_URL", "tally://localhost:7070")
+URL = os.environ.get("TALLY", "tally://localhost:7070")
 engine = create_engine(os.environ.get("LEDGER_DATABASE", "sqlite:///ledger.db"))
 sessions = sessionmaker(engine)
 

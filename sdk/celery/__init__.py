@@ -2,11 +2,12 @@
 
 Modules:
     transport, channel: What kombu calls.
-    options, routing, payloads: The settings; exchanges and bindings; the format of a message.
+    endpoint, options, notices: The settings, and the warnings of those that have no effect.
+    routing, payloads, origin: Exchanges and bindings; the format of a message; who sends it.
     broker, topics, background: What a process's connections share, and publishing.
     subscriptions, window: Consuming a queue of tasks, within Celery's prefetch count.
     mailboxes: Receiving broadcasts: commands, replies, events and results.
-    django, sqlalchemy, inbox: Sending with a database's commit, and applying a task once.
+    django, sqlalchemy, writes, inbox: Sending with a database's commit, and applying a task once.
 
 Example:
     app = Celery("shop", broker="tally://localhost:7070", broker_transport_options={"transactional": "django"})

@@ -25,6 +25,7 @@ class Background:
         self._waiting: deque[tuple[str, bytes]] = deque(maxlen=WAITING_MAX)
         self._changed = threading.Condition()
         self._is_sending = False
+        self._is_failing = False
         self._thread: threading.Thread | None = None
 
     def send(self, topic: str, line: bytes) -> None:
@@ -36,22 +37,27 @@ class Background:
                 self._thread = threading.Thread(target=self._run, name="tallymq-celery-events", daemon=True)
                 self._thread.start()
 
-    def flush(self) -> None:
-        """Wait up to FLUSH_S until everything is sent."""
+    def flush(self, timeout_s: float = FLUSH_S) -> None:
+        """Wait until everything is sent, but not during an outage."""
         with self._changed:
-            self._changed.wait_for(lambda: not self._waiting and not self._is_sending, FLUSH_S)
+            self._changed.wait_for(lambda: self._is_failing or not (self._waiting or self._is_sending), timeout_s)
+
+    def finish(self) -> None:
+        """At exit: flush, and drop the rest, for which the client would wait when it closes."""
+        self.flush()
+        with self._changed:
+            self._waiting.clear()
 
     def _run(self) -> None:
-        is_failing = False
         while True:
             topic, lines = self._next_batch()
             try:
                 self._publish(topic, b"\n".join(lines))
-                is_failing = False
+                self._is_failing = False
             except TallyError as error:
-                if not is_failing:
+                if not self._is_failing:
                     log.warning("Celery's events and replies are dropped until they can be sent again: %s", error)
-                is_failing = True
+                self._is_failing = True
 
     def _next_batch(self) -> tuple[str, list[bytes]]:
         with self._changed:

@@ -4,35 +4,53 @@ from __future__ import annotations
 
 import atexit
 import os
+import time
 from contextlib import suppress
 
-from celery._state import get_current_worker_task
+from celery import signals
+from kombu.exceptions import OperationalError
 
+from tallymq._base.settings import TIMEOUT_S_MAX
 from tallymq._runtime import flows
-from tallymq.celery import payloads
+from tallymq.celery import origin, payloads
 from tallymq.celery.background import Background
+from tallymq.celery.endpoint import Endpoint
 from tallymq.celery.mailboxes import Mailboxes
+from tallymq.celery.notices import warn_once
 from tallymq.celery.options import Database, Options, legal_name
-from tallymq.celery.payloads import Payload
-from tallymq.celery.routing import Routing
+from tallymq.celery.payloads import EXPIRES, STORED_IN, Payload
+from tallymq.celery.routing import Route, Routing
 from tallymq.celery.topics import Topics
 from tallymq.client import Tally
-from tallymq.exceptions import ConfigurationError, OutcomeUnknown, Refused, Unavailable, UnknownTopic
+from tallymq.exceptions import OutcomeUnknown, Refused, Unavailable, UnknownTopic
 from tallymq.receiving import Receiver
 from tallymq.types import MessageOptions
 
 TRANSIENT = 1
 """AMQP's delivery mode of a message that may be lost."""
+EVENT_TIMEOUT_S = 5.0
+SHUTDOWN_TIMEOUT_S = 5.0
+"""Long enough for an election. Both bound how long an outage delays the end of a worker."""
 
 
 class Broker:
     """Thread-safe. It connects on first use."""
 
-    def __init__(self, url: str, options: Options) -> None:
+    def __init__(self, endpoint: Endpoint, options: Options) -> None:
         self.options = options
-        self._client = options.client or Tally(url, client="tallymq-python-celery")
+        self._client = (
+            options.client
+            or (options.transactional and options.transactional.client())
+            or Tally(
+                endpoint.url,
+                client="tallymq-python-celery",
+                tls=endpoint.tls,
+                credential=endpoint.credential,
+                shutdown_timeout_s=SHUTDOWN_TIMEOUT_S,
+            )
+        )
         if options.client or options.transactional:
-            _require_same_cluster(url, self.client())
+            endpoint.require_match(self._client)
         self.routing = Routing()
         self.topics = Topics(self.client, options.namespace)
         self.reset()
@@ -40,7 +58,9 @@ class Broker:
     def reset(self) -> None:
         """Create the parts that have threads: at the start, and in a forked child."""
         self.mailboxes = Mailboxes(self.routing, self._read)
-        self.background = Background(lambda topic, body: self._publish_now(topic, body, {}, is_broadcast=True))
+        self.background = Background(
+            lambda topic, body: self._publish_now(topic, body, {}, EVENT_TIMEOUT_S, is_broadcast=True)
+        )
         self._flushes_at_exit = False
 
     def client(self) -> Tally:
@@ -56,13 +76,22 @@ class Broker:
         except OutcomeUnknown as error:
             raise Unavailable(error.message) from error
 
-    def receive(self, queue: str) -> Receiver:
+    def receive(self, queue: str, *, limit: int | None = None, idle_timeout_s: float | None = None) -> Receiver:
         """Subscribe to a stored queue. Raises TallyError."""
         options, topic = self.options, self.options.topic_of_queue(queue)
-        self.topics.forget(topic)
-        self.topics.ensure(topic, is_broadcast=False)
+        if limit is None:
+            self.topics.forget(topic)
+            self.topics.ensure(topic, is_broadcast=False)
         client, group = self.client(), options.namespace
-        receiver = client.receive(topic, group=group, retry=options.retry, lease_s=options.lease_s, hold_s=None)
+        receiver = client.receive(
+            topic,
+            group=group,
+            retry=options.retry,
+            lease_s=options.lease_s,
+            hold_s=None,
+            limit=limit,
+            idle_timeout_s=idle_timeout_s,
+        )
         if options.transactional is not None:
             client._drive(flows.on_engine(lambda runtime: runtime.keep_inbox(group, topic)))
         return receiver
@@ -72,67 +101,106 @@ class Broker:
         self.topics.ensure(topic, is_broadcast=True)
         return self.client().receive(topic, broadcast=True, tags=tag)
 
-    def publish(self, payload: Payload, exchange: str, routing_key: str) -> None:
-        """Store a message in the queues that it is routed to, or broadcast it. Raises TallyError."""
-        payload["properties"]["delivery_info"] = {"exchange": exchange, "routing_key": routing_key}
-        is_task, body = payloads.is_task(payload), payloads.encode(payload)
-        queues = self.routing.destinations(exchange, routing_key, is_task=is_task)
-        topics = [self.options.topic_of_queue(queue) for queue in queues] or [self.options.topic_of_exchange(exchange)]
-        if exchange and not queues and not is_task and payload["properties"].get("delivery_mode") == TRANSIENT:
-            self._publish_later(topics[0], body)
-            return
-        options = payloads.message_options(payload, reverse_priorities=self.options.reverse_priorities)
-        if not exchange and not queues:
+    def publish(
+        self,
+        payload: Payload,
+        exchange: str,
+        routing_key: str,
+        timeout_s: float | None,
+        connect_timeout_s: float | None,
+    ) -> None:
+        """Store a message in the queues that it is routed to, or broadcast it. Raises TallyError, OperationalError."""
+        properties, task = payload["properties"], origin.task_of(payload["headers"])
+        properties["delivery_info"] = {"exchange": exchange, "routing_key": routing_key}
+        if task is None and properties.get("expiration"):
+            properties[EXPIRES] = time.time() + float(properties["expiration"]) / 1000
+        route = self.routing.route(exchange, routing_key, is_task=task is not None)
+        if exchange and not route.stored_in and task is None:
+            if properties.get("delivery_mode") == TRANSIENT:
+                self._publish_later(self.options.topic_of_exchange(exchange), payloads.encode(payload))
+                return
+            if self.routing.exchange_types.get(exchange) != "fanout":
+                warn_once(
+                    f"A message for the exchange {exchange!r} matches no lasting queue that this process has declared,"
+                    " so only temporary queues get it. Pass the queue as declare=, or send with delivery_mode=1"
+                )
+        options = payloads.message_options(payload, task, reverse_priorities=self.options.reverse_priorities)
+        if not exchange and route.is_broadcast:
             options["tag"] = legal_name(routing_key)
-        database = self._database_for(payload) if is_task or queues else None
-        for topic in topics:
-            if database is None:
-                self._publish_now(topic, body, options, is_broadcast=not queues)
-                continue
-            ensure = self.topics.ensure_for_outbox if self.client().settings.has_relay else self.topics.ensure
-            ensure(topic, is_broadcast=not queues)
-            database.publish(topic, body, **options)
+        is_from_program = bool(route.stored_in) if task is None else not origin.is_from_celery(task)
+        timeout_s = timeout_s or self.options.timeout_s
+        if not timeout_s and task is not None and is_from_program and not origin.is_retried():
+            timeout_s = connect_timeout_s
+        timeout_s = min(timeout_s, TIMEOUT_S_MAX) if timeout_s else None
+        database = self.options.transactional if is_from_program else None
+        self._send(payload, route, options, timeout_s, database if database and database.in_transaction() else None)
 
-    def _database_for(self, payload: Payload) -> Database | None:
-        """Return the database whose commit sends a task, or None to send it now."""
-        database = self.options.transactional
-        if database is None or not database.in_transaction():
-            return None
-        # `retry()` sends the running task again and then raises, which rolls the transaction back.
-        running = get_current_worker_task()
-        return None if running is not None and running.request.id == payload["headers"].get("id") else database
+    def _send(
+        self,
+        payload: Payload,
+        route: Route,
+        options: MessageOptions,
+        timeout_s: float | None,
+        database: Database | None,
+    ) -> None:
+        """Publish to each topic of a route: with the database's commit, or else now."""
+        properties = payload["properties"]
+        topics = [(self.options.topic_of_queue(queue), False) for queue in route.stored_in]
+        properties.pop(STORED_IN, None)
+        if route.is_broadcast:
+            topics.append((self.options.topic_of_exchange(properties["delivery_info"]["exchange"]), True))
+            if route.stored_in:
+                properties[STORED_IN] = route.stored_in
+        body = payloads.encode(payload)
+        for sent, (topic, is_broadcast) in enumerate(topics):
+            try:
+                if database is None:
+                    self._publish_now(topic, body, options, timeout_s, is_broadcast=is_broadcast)
+                    continue
+                if self.client().settings.has_relay:
+                    self.topics.ensure_for_outbox(topic, is_broadcast=is_broadcast)
+                else:
+                    self.topics.ensure(topic, is_broadcast=is_broadcast, timeout_s=timeout_s)
+                database.publish(topic, body, timeout_s=timeout_s, **options)
+            except Unavailable as error:
+                if not sent:
+                    raise
+                # kombu would retry after Unavailable, and so repeat the earlier topics.
+                raise OperationalError(f"The message reached {sent} queues, but not {topic}: {error}") from error
 
-    def _publish_now(self, topic: str, body: bytes, options: MessageOptions, *, is_broadcast: bool) -> None:
+    def _publish_now(
+        self, topic: str, body: bytes, options: MessageOptions, timeout_s: float | None, *, is_broadcast: bool
+    ) -> None:
         try:
-            self.client().publish(topic, body, **options)
+            self.client().publish(topic, body, timeout_s=timeout_s, **options)
         except UnknownTopic:
             self.topics.forget(topic)
-            self.topics.ensure(topic, is_broadcast=is_broadcast)
-            self.client().publish(topic, body, **options)
+            self.topics.ensure(topic, is_broadcast=is_broadcast, timeout_s=timeout_s)
+            self.client().publish(topic, body, timeout_s=timeout_s, **options)
 
     def _publish_later(self, topic: str, body: bytes) -> None:
         if not self._flushes_at_exit:
             # Registered after the client's own function, and so called before it.
             self._flushes_at_exit = True
-            atexit.register(lambda: self.background.flush())
+            atexit.register(lambda: self.background.finish())
         self.background.send(topic, body)
 
 
-def _require_same_cluster(url: str, client: Tally) -> None:
-    addresses = client.settings.addresses
-    if set(addresses).isdisjoint(Tally(url).settings.addresses):
-        raise ConfigurationError(
-            f"broker_url is {url}, but the client of broker_transport_options connects to {', '.join(addresses)}.",
-            hint='Give both the same URL. With Django, the client\'s is settings.TALLYMQ["URL"].',
-        )
+_brokers: dict[tuple[Endpoint, Options], Broker] = {}
 
 
-_brokers: dict[tuple[str, Options], Broker] = {}
-
-
-def broker_of(url: str, options: Options) -> Broker:
+def broker_of(endpoint: Endpoint, options: Options) -> Broker:
     """Return this process's broker. Raises ConfigurationError."""
-    return _brokers.get((url, options)) or _brokers.setdefault((url, options), Broker(url, options))
+    return _brokers.get((endpoint, options)) or _brokers.setdefault((endpoint, options), Broker(endpoint, options))
+
+
+def _before_child_exits(**_arguments: object) -> None:
+    """Send the last events of a pool process, which ends without running the functions of `atexit`."""
+    for broker in list(_brokers.values()):
+        broker.background.flush(EVENT_TIMEOUT_S)
+
+
+signals.worker_process_shutdown.connect(_before_child_exits)
 
 
 def _after_fork() -> None:

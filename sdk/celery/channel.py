@@ -5,26 +5,32 @@ from __future__ import annotations
 import itertools
 import os
 import uuid
+import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple, Protocol
 
+from kombu import Connection
 from kombu.exceptions import ChannelError, OperationalError
 from kombu.message import Message
 from kombu.transport.base import StdChannel
 
 from tallymq.celery.broker import Broker
 from tallymq.celery.mailboxes import Mailbox
-from tallymq.celery.payloads import Delivery, Outcome, Payload
+from tallymq.celery.notices import no_effect
+from tallymq.celery.payloads import PRIORITY_MAX, Delivery, Outcome, Payload, has_expired
 from tallymq.celery.routing import Declared
-from tallymq.celery.subscriptions import Subscription
+from tallymq.celery.subscriptions import Subscription, poll
+from tallymq.celery.topics import POLL_RETRY_S
 from tallymq.celery.window import Window
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable, UnknownTopic
 
 
 class Owner(Protocol):
     """The connection, as its channels see it."""
+
+    client: Connection
 
     def wake(self) -> None:
         """Announce a message. Any thread may call it."""
@@ -43,7 +49,7 @@ class QueueDeclared(NamedTuple):
 
 class _Consumer(NamedTuple):
     queue: str
-    source: Mailbox | Subscription
+    sources: list[Mailbox | Subscription]
     no_ack: bool
     callback: Callable[[Message], None]
 
@@ -59,6 +65,22 @@ def _translated() -> Iterator[None]:
         raise OperationalError(str(error)) from error
 
 
+def _next_unexpired(take: Callable[[], Delivery | None]) -> Delivery | None:
+    while (delivery := take()) is not None and has_expired(delivery.payload):
+        delivery.settle("ack")
+    return delivery
+
+
+def _warn_of_arguments(owner: str, arguments: object) -> None:
+    """Warn of RabbitMQ's arguments, except those that every queue fulfils: it is replicated, and has priorities."""
+    for name, value in arguments.items() if isinstance(arguments, dict) else ():
+        if name in {"max_priority", "x-max-priority"}:
+            if isinstance(value, int) and value > PRIORITY_MAX + 1:
+                no_effect(f"{name} of {owner}", f"priorities are 0 to {PRIORITY_MAX}")
+        elif value is not None and name != "x-queue-type":
+            no_effect(f"{name} of {owner}", "a message stays in its queue until it is finished or a dead letter")
+
+
 class Channel(StdChannel):  # type: ignore[misc]
     """Used by one thread at a time, except that any thread may settle a message."""
 
@@ -69,6 +91,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._wake: Callable[[], None] = lambda: connection.wake()
         """A function of its own, because a mailbox tells its consumers apart by it."""
         self._broker = broker
+        self._connect_timeout_s = connection.client.connect_timeout
         self._window = Window(broker.options.lease_s)
         self._consumers: dict[str, _Consumer] = {}
         self._subscriptions: list[Subscription] = []
@@ -85,6 +108,7 @@ class Channel(StdChannel):  # type: ignore[misc]
             raise ConfigurationError(
                 f"Exchange {exchange!r} has the type {kind!r}.", hint="Use direct, topic or fanout."
             )
+        _warn_of_arguments(f"exchange {exchange!r}", options.get("arguments"))
         if not options.get("passive"):
             self._broker.routing.exchange_types[exchange] = kind
 
@@ -93,8 +117,8 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._broker.routing.exchange_types.pop(exchange, None)
 
     def prepare_queue_arguments(self, arguments: dict[str, Any], **options: float | None) -> dict[str, Any]:
-        """Pass a queue's `expires` on to `queue_declare`."""
-        return {**arguments, "expires_s": options.get("expires")}
+        """Pass a queue's `expires` and limits on to `queue_declare`."""
+        return {**arguments, **options}
 
     def queue_declare(
         self, queue: str = "", passive: bool = False, arguments: dict[str, Any] | None = None, **options: object
@@ -103,17 +127,29 @@ class Channel(StdChannel):  # type: ignore[misc]
         broker, queue = self._broker, queue or f"amq.gen-{uuid.uuid4()}"
         with _translated():
             if passive:
-                try:
-                    return QueueDeclared(queue, broker.topics.backlog(broker.options.topic_of_queue(queue)), 0)
-                except UnknownTopic:
-                    raise ChannelError(f"NOT_FOUND - no queue {queue!r}", (50, 10), "Queue.declare", 404) from None
-            expires_s = (arguments or {}).get("expires_s")
-            is_temporary = bool(options.get("auto_delete") or options.get("exclusive") or expires_s)
-            broker.routing.queues.setdefault(queue, Declared(is_temporary, expires_s))
+                return QueueDeclared(queue, self._count(queue), 0)
+            declared = Declared.of(
+                queue,
+                is_durable=bool(options.get("durable")),
+                ends_with_consumer=bool(options.get("auto_delete") or options.get("exclusive")),
+                expires_s=(arguments or {}).get("expires"),
+            )
+            if not broker.routing.queues.setdefault(queue, declared).is_temporary:
+                _warn_of_arguments(f"queue {queue!r}", arguments)
             if options.get("auto_delete") and options.get("durable"):
                 # A queue of `rpc://` has no binding, and its results may arrive before its consumer starts.
                 broker.mailboxes.open(queue)
         return QueueDeclared(queue, 0, 0)
+
+    def _count(self, queue: str) -> int:
+        broker = self._broker
+        count = mailbox.size if (mailbox := broker.mailboxes.find(queue)) else 0
+        try:
+            return count + broker.topics.backlog(broker.options.topic_of_queue(queue))
+        except UnknownTopic:
+            if queue in broker.routing.queues:
+                return count
+            raise ChannelError(f"NOT_FOUND - no queue {queue!r}", (50, 10), "Queue.declare", 404) from None
 
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_options: object) -> None:
         """Bind a queue. A temporary one receives from now on: replies may arrive before its consumer starts."""
@@ -128,8 +164,10 @@ class Channel(StdChannel):  # type: ignore[misc]
 
     def queue_purge(self, queue: str, **_options: object) -> int:
         """Discard a queue's messages, and return how many they were."""
+        mailbox = self._broker.mailboxes.find(queue)
+        count = 0 if mailbox is None else len(list(iter(mailbox.take, None)))
         with _translated():
-            return self._broker.topics.purge(self._broker.options.topic_of_queue(queue))
+            return count + self._broker.topics.purge(self._broker.options.topic_of_queue(queue))
 
     def queue_delete(self, queue: str, if_empty: bool = False, **_options: object) -> None:
         """Delete a queue and its topic."""
@@ -141,7 +179,7 @@ class Channel(StdChannel):  # type: ignore[misc]
                     return
                 broker.topics.delete(topic)
         broker.mailboxes.close(queue)
-        broker.routing.queues.pop(queue, None)
+        broker.routing.forget(queue)
 
     def after_reply_message_received(self, _queue: str) -> None:
         """Make kombu declare the reply queue again before the next command, which opens its mailbox in time."""
@@ -163,14 +201,26 @@ class Channel(StdChannel):  # type: ignore[misc]
             "body": body,
             "content-type": content_type,
             "content-encoding": content_encoding,
-            "headers": headers or {},
+            "headers": {} if headers is None else headers,
             "properties": {"priority": priority or 0, **(properties or {})},
         }
 
-    def basic_publish(self, message: Payload, exchange: str = "", routing_key: str = "", **_options: object) -> None:
-        """Publish a message."""
+    def basic_publish(
+        self,
+        message: Payload,
+        exchange: str = "",
+        routing_key: str = "",
+        timeout: float | None = None,
+        confirm_timeout: float | None = None,
+        **options: object,
+    ) -> None:
+        """Publish a message, within the shorter of the timeouts."""
+        for name in ("mandatory", "immediate"):
+            if options.get(name):
+                no_effect(f"{name}=True", "no message is returned, but a task without a queue raises an error")
+        timeout_s = min(filter(None, (timeout, confirm_timeout)), default=None)
         with _translated():
-            self._broker.publish(message, exchange or "", routing_key or "")
+            self._broker.publish(message, exchange or "", routing_key or "", timeout_s, self._connect_timeout_s)
 
     # Consuming.
 
@@ -179,19 +229,20 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._window.resize(prefetch_count)
 
     def basic_consume(
-        self, queue: str, no_ack: bool, callback: Callable[[Message], None], consumer_tag: str, **_options: object
+        self, queue: str, no_ack: bool, callback: Callable[[Message], None], consumer_tag: str, **options: object
     ) -> str:
         """Start a consumer."""
-        source: Mailbox | Subscription
+        _warn_of_arguments(f"the consumer of {queue!r}", options.get("arguments"))
+        broker = self._broker
+        consumer = self._consumers[consumer_tag] = _Consumer(queue, [], no_ack, callback)
         with _translated():
-            if self._broker.routing.is_mailbox(queue, no_ack=no_ack):
-                source = self._broker.mailboxes.open(queue)
-                source.wakes.add(self._wake)
-            else:
-                self._broker.mailboxes.close(queue)
-                source = Subscription(self._broker.receive(queue), self._window, self._wake)
-                self._subscriptions.append(source)
-        self._consumers[consumer_tag] = _Consumer(queue, source, no_ack, callback)
+            if broker.routing.reads_broadcasts(queue):
+                mailbox = broker.mailboxes.open(queue)
+                mailbox.wakes.add(weakref.ref(self._wake, mailbox.wakes.discard))
+                consumer.sources.append(mailbox)
+            if broker.routing.reads_topic(queue, no_ack=no_ack):
+                self._subscriptions.append(Subscription(broker.receive(queue), self._window, self._wake))
+                consumer.sources.append(self._subscriptions[-1])
         self._wake()
         return consumer_tag
 
@@ -200,26 +251,41 @@ class Channel(StdChannel):  # type: ignore[misc]
         consumer = self._consumers.pop(consumer_tag, None)
         if consumer is None or os.getpid() != self._pid:
             return
-        if isinstance(consumer.source, Subscription):
-            consumer.source.cancel()
-        else:
-            self._broker.mailboxes.leave(consumer.queue, self._wake)
+        for source in consumer.sources:
+            if isinstance(source, Subscription):
+                source.cancel()
+            else:
+                self._broker.mailboxes.leave(consumer.queue, self._wake)
 
     def basic_get(self, queue: str, no_ack: bool = False) -> Message | None:
-        """Return a message of a temporary queue, if one has arrived."""
-        if not self._broker.routing.is_temporary(queue):
-            raise ConfigurationError(f"Queue {queue!r} cannot be polled.", hint="Use a Consumer.")
+        """Return a queue's next message, if it has one."""
         with _translated():
-            delivery = self._broker.mailboxes.open(queue).take()
+            delivery = _next_unexpired(lambda: self._poll(queue))
         return None if delivery is None else self._message(delivery, no_ack=no_ack)
+
+    def _poll(self, queue: str) -> Delivery | None:
+        broker = self._broker
+        # A consumer of this channel may have prefetched it, as after `SimpleQueue.get()`.
+        sources = [source for each in self._consumers.values() if each.queue == queue for source in each.sources]
+        if broker.routing.is_temporary(queue):
+            sources.append(broker.mailboxes.open(queue))
+        for source in sources:
+            delivery = source.take_soon(POLL_RETRY_S) if isinstance(source, Subscription) else source.take()
+            if delivery is not None:
+                return delivery
+        if not broker.routing.reads_topic(queue, no_ack=True):
+            return None
+        wait_s = broker.topics.poll_wait_s(broker.options.topic_of_queue(queue))
+        return poll(broker.receive(queue, limit=1, idle_timeout_s=wait_s)) if wait_s else None
 
     def deliver(self) -> bool:
         """Pass one message to its consumer, taking the consumers in turn. Return False if none has arrived."""
         for tag, consumer in self._consumers.items():
-            if (delivery := consumer.source.take()) is not None:
-                self._consumers[tag] = self._consumers.pop(tag)
-                consumer.callback(self._message(delivery, no_ack=consumer.no_ack))
-                return True
+            for source in consumer.sources:
+                if (delivery := _next_unexpired(source.take)) is not None:
+                    self._consumers[tag] = self._consumers.pop(tag)
+                    consumer.callback(self._message(delivery, no_ack=consumer.no_ack))
+                    return True
         return False
 
     def _message(self, delivery: Delivery, *, no_ack: bool) -> Message:

@@ -14,6 +14,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from tallymq.client import Tally
 from tallymq.django import atomic, publish, tally
 from tallymq.django.client import alias
+from tallymq.django.commit_hooks import is_in_commit_hook
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions
 
@@ -36,14 +37,18 @@ class Django:
 
     def in_transaction(self) -> bool:
         """Return whether any alias has a transaction. It does not connect, which an async view may not do."""
-        return any(
-            each.in_atomic_block or (each.connection is not None and not each.autocommit)
+        aliases = [
+            each.alias
             for each in connections.all(initialized_only=True)
-        )
+            if each.in_atomic_block or (each.connection is not None and not each.autocommit)
+        ]
+        return bool(aliases) and (alias() in aliases or not is_in_commit_hook())
 
-    def publish(self, topic: str, body: bytes, **options: Unpack[MessageOptions]) -> None:
+    def publish(
+        self, topic: str, body: bytes, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]
+    ) -> None:
         """Publish with the open transaction. Raises ConfigurationError if that is on another alias."""
-        publish(topic, body, **options)
+        publish(topic, body, timeout_s=timeout_s, **options)
 
     @contextmanager
     def transaction(self) -> Iterator[BaseDatabaseWrapper]:

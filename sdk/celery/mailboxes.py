@@ -5,13 +5,15 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections import deque
+import weakref
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
 
 from tallymq.celery import payloads
+from tallymq.celery.notices import warn_once
 from tallymq.celery.options import legal_name
-from tallymq.celery.payloads import Delivery, Outcome, Payload
+from tallymq.celery.payloads import STORED_IN, Delivery, Outcome, Payload
 from tallymq.celery.routing import Routing
 from tallymq.exceptions import DecodeError
 from tallymq.receiving import Receiver
@@ -22,9 +24,28 @@ WAITING_MAX = 10_000
 """Beyond this many messages in a mailbox, the oldest are dropped."""
 UNUSED_S_MAX = 86_400.0
 """How long a mailbox without a consumer is kept, unless its queue expires sooner."""
+MAILBOXES_MAX = 10_000
+"""Beyond this many, the least recently used one without a consumer is closed."""
+OWN_READERS_MAX = 16
+"""`rpc://` declares a queue for each thread or greenlet. Beyond this many mailboxes, new ones share one reader. That
+gets the results of all processes, whereas the service filters for the others."""
 
 Read = Callable[[str, str | None], Receiver]
 """Begins to read an exchange's broadcasts, all or those with a tag."""
+
+
+def _start_reader(receiver: Receiver, offer: Callable[[Payload], None]) -> Receiver:
+    def run() -> None:
+        for message in receiver:
+            for line in message.body.split(b"\n"):
+                try:
+                    offer(payloads.decode(line))
+                except DecodeError as error:
+                    log.warning("Message %s of %s is skipped: %s", message.id, message.topic, error.message)
+                    break
+
+    threading.Thread(target=run, name="tallymq-celery-mailbox", daemon=True).start()
+    return receiver
 
 
 class Mailbox:
@@ -37,34 +58,42 @@ class Mailbox:
         self._receivers: dict[str, Receiver] = {}
         self._waiting: deque[Payload] = deque(maxlen=WAITING_MAX)
         self._has_warned = False
-        self.wakes: set[Callable[[], None]] = set()
-        """One function for each consumer, called when a message arrives."""
+        self.wakes: set[weakref.ref[Callable[[], None]]] = set()
+        """One function for each consumer, called when a message arrives. `rpc://` may drop a consumer uncancelled."""
         self.used_time = time.monotonic()
+        self.shares_reader = False
+
+    @property
+    def size(self) -> int:
+        """How many messages wait."""
+        return len(self._waiting)
 
     def listen(self, exchange: str) -> None:
         """Receive what is published on an exchange from now on. Raises TallyError."""
-        if exchange not in self._receivers:
-            receiver = self._receivers[exchange] = self._read(exchange, None if exchange else legal_name(self._queue))
-            threading.Thread(target=self._fill, args=(receiver,), name="tallymq-celery-mailbox", daemon=True).start()
+        if exchange not in self._receivers and (exchange or not self.shares_reader):
+            receiver = self._read(exchange, None if exchange else legal_name(self._queue))
+            self._receivers[exchange] = _start_reader(receiver, self.offer)
 
-    def _fill(self, receiver: Receiver) -> None:
-        for message in receiver:
-            for line in message.body.split(b"\n"):
-                try:
-                    payload = payloads.decode(line)
-                except DecodeError as error:
-                    log.warning("Message %s of %s is skipped: %s", message.id, message.topic, error.message)
-                    break
-                if self._routing.accepts(self._queue, **payload["properties"]["delivery_info"]):
-                    self._add(payload)
+    def offer(self, payload: Payload) -> None:
+        """Keep a broadcast if it is for this queue, and is not stored in its topic."""
+        queue, properties = self._queue, payload["properties"]
+        if queue in properties.get(STORED_IN, ()) or not self._routing.accepts(queue, **properties["delivery_info"]):
+            return
+        if not self._routing.is_temporary(queue):
+            warn_once(
+                f"A sender does not know the queue {queue!r}, so its messages are not stored, and every running"
+                " consumer gets a copy. Declare the queue in the sender too, as in its task_queues"
+            )
+        self._add(payload)
 
     def _add(self, payload: Payload) -> None:
         if len(self._waiting) == WAITING_MAX and not self._has_warned:
             self._has_warned = True
             log.warning("Queue %s has %d unread messages, so its oldest are dropped", self._queue, WAITING_MAX)
         self._waiting.append(payload)
-        for wake in list(self.wakes):
-            wake()
+        for reference in list(self.wakes):
+            if (wake := reference()) is not None:
+                wake()
 
     def take(self) -> Delivery | None:
         """Return the next message, if one has arrived."""
@@ -90,37 +119,70 @@ class Mailboxes:
     def __init__(self, routing: Routing, read: Read) -> None:
         self._routing = routing
         self._read = read
-        self._open: dict[str, Mailbox] = {}
-        self._lock = threading.Lock()
+        self._open: OrderedDict[str, Mailbox] = OrderedDict()
+        """The least recently used comes first."""
+        self._shared_reader: Receiver | None = None
+        self._lock = threading.RLock()
 
     def open(self, queue: str) -> Mailbox:
         """Return a queue's mailbox, listening to all its bindings. Raises TallyError."""
         with self._lock:
             if queue not in self._open:
                 self._close_unused()
-                self._open[queue] = Mailbox(queue, self._routing, self._read)
-            mailbox = self._open[queue]
-            mailbox.used_time = time.monotonic()
+                self._open[queue] = self._create(queue)
+            mailbox = self._touch(queue)
             for exchange in {exchange for exchange, _key in self._routing.bindings_of(queue)} or {""}:
                 mailbox.listen(exchange)
             return mailbox
 
     def leave(self, queue: str, wake: Callable[[], None]) -> None:
         """Remove a consumer. A queue without bindings stays, since results arrive between two waits for them."""
-        if (mailbox := self._open.get(queue)) is not None:
-            mailbox.wakes.discard(wake)
+        # Without the lock: the finalizer of a result calls this, in any thread.
+        if (mailbox := self.find(queue)) is not None:
+            mailbox.wakes.discard(weakref.ref(wake))
             mailbox.used_time = time.monotonic()
             if not mailbox.wakes and self._routing.bindings_of(queue):
                 self.close(queue)
 
     def close(self, queue: str) -> None:
         """Close a queue's mailbox, if it has one."""
-        if (mailbox := self._open.pop(queue, None)) is not None:
-            mailbox.close()
+        with self._lock:
+            if (mailbox := self._open.pop(queue, None)) is not None:
+                mailbox.close()
+
+    def find(self, queue: str) -> Mailbox | None:
+        """Return a queue's mailbox, if it is open."""
+        return self._open.get(queue)
+
+    def _create(self, queue: str) -> Mailbox:
+        mailbox = Mailbox(queue, self._routing, self._read)
+        if len(self._open) >= OWN_READERS_MAX and not self._routing.bindings_of(queue):
+            self._shared_reader = self._shared_reader or _start_reader(self._read("", None), self._dispatch)
+            mailbox.shares_reader = True
+        return mailbox
+
+    def _dispatch(self, payload: Payload) -> None:
+        mailbox = self.find(payload["properties"]["delivery_info"]["routing_key"])
+        if mailbox is not None and mailbox.shares_reader:
+            mailbox.offer(payload)
+
+    def _touch(self, queue: str) -> Mailbox:
+        self._open.move_to_end(queue)
+        self._open[queue].used_time = time.monotonic()
+        return self._open[queue]
 
     def _close_unused(self) -> None:
-        for queue, mailbox in list(self._open.items()):
+        for _ in range(len(self._open)):
+            queue, mailbox = next(iter(self._open.items()))
+            if mailbox.wakes:
+                self._touch(queue)
+                continue
             declared = self._routing.queues.get(queue)
-            unused_s_max = (declared and declared.expires_s) or UNUSED_S_MAX
-            if not mailbox.wakes and time.monotonic() - mailbox.used_time > unused_s_max:
-                self.close(queue)
+            if time.monotonic() - mailbox.used_time <= ((declared and declared.expires_s) or UNUSED_S_MAX):
+                if len(self._open) < MAILBOXES_MAX:
+                    return
+                if mailbox.size:
+                    warn_once(f"Unread results are dropped, because the process has {MAILBOXES_MAX:,} temporary queues")
+            self.close(queue)
+            if not self._routing.bindings_of(queue):
+                self._routing.forget(queue)

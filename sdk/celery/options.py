@@ -9,6 +9,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, fields
 from typing import Any, Protocol, Unpack, runtime_checkable
 
+from tallymq._base.settings import TIMEOUT_S_MAX
+from tallymq.celery.notices import no_effect
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions, Retry
@@ -28,7 +30,9 @@ class Database(Protocol):
     def in_transaction(self) -> bool:
         """Return whether the caller has a transaction open that a task should wait for."""
 
-    def publish(self, topic: str, body: bytes, **options: Unpack[MessageOptions]) -> None:
+    def publish(
+        self, topic: str, body: bytes, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]
+    ) -> None:
         """Publish with that transaction."""
 
     def transaction(self) -> AbstractContextManager[Any]:
@@ -46,6 +50,7 @@ class Options:
     reverse_priorities: bool = False
     client: Tally | None = None
     transactional: Database | None = None
+    timeout_s: float | None = None
 
     @property
     def retry(self) -> Retry:
@@ -62,10 +67,17 @@ class Options:
 
 
 _NAMES = tuple(each.name for each in fields(Options))
+_OF_KOMBU = (
+    *("max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout"),
+    *("errback", "callback", "on_revive", "retry_errors", "confirm_publish"),
+)
+"""kombu applies these itself, except the last: every publish is confirmed."""
 
 
 def options_of(given: Mapping[str, Any]) -> Options:
-    """Validate the options. Other keys are ignored, since kombu adds its own. Raises ConfigurationError."""
+    """Validate the options, and warn of unknown ones. Raises ConfigurationError."""
+    for name in given.keys() - {*_NAMES, *_OF_KOMBU}:
+        no_effect(f"broker_transport_options[{name!r}]", f"the options are {', '.join(_NAMES)}")
     known = {name: given[name] for name in _NAMES if name in given}
     if known.get("transactional") == "django":
         from tallymq.celery.django import DJANGO
@@ -75,6 +87,7 @@ def options_of(given: Mapping[str, Any]) -> Options:
     for name, is_valid, expected in (
         ("namespace", isinstance(namespace, str) and _NAMESPACE.fullmatch(namespace), "a name without dots"),
         ("lease_s", isinstance(lease_s, int | float) and 1 <= lease_s <= 43_200, "1 to 43,200"),
+        ("timeout_s", _is_timeout(known.get("timeout_s")), f"above 0 and at most {TIMEOUT_S_MAX:g}"),
         ("reverse_priorities", isinstance(known.get("reverse_priorities", False), bool), "True or False"),
         ("client", isinstance(known.get("client"), Tally | None), "a Tally"),
         ("client", not (known.get("client") and known.get("transactional")), 'left out with "transactional"'),
@@ -85,6 +98,10 @@ def options_of(given: Mapping[str, Any]) -> Options:
     options = Options(**known)
     Retry(options.attempts_max, options.backoff)
     return options
+
+
+def _is_timeout(value: object) -> bool:
+    return value is None or (isinstance(value, int | float) and 0 < value <= TIMEOUT_S_MAX)
 
 
 def _is_database(value: object) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, NamedTuple
@@ -20,6 +21,10 @@ Outcome = Literal["ack", "requeue", "reject", "pruned", "release"]
 
 PLACE = "tallymq"
 """The property of a received message that holds its `Place`, as a list."""
+STORED_IN = "tallymq_stored_in"
+"""The property of a broadcast that lists the queues in which the message is stored too."""
+EXPIRES = "tallymq_expires_s"
+"""The property that holds the Unix time at which a message expires. Celery's workers expire tasks themselves."""
 PRIORITY_MAX = 9
 DELAY_MAX = timedelta(days=365)
 """Within the service's limit. The worker waits for the rest of a longer delay."""
@@ -30,6 +35,13 @@ class Delivery(NamedTuple):
 
     payload: Payload
     settle: Callable[[Outcome], None]
+
+
+class SentTask(NamedTuple):
+    """The fields of a task that the broker uses."""
+
+    id: str
+    eta: str | None
 
 
 class Place(NamedTuple):
@@ -72,6 +84,8 @@ def decode(line: bytes) -> Payload:
         is_binary = properties.pop("body_encoding", None) == "base64"
         payload["body"] = base64.b64decode(payload["body"]) if is_binary else payload["body"].encode()
         payload["headers"] = {**payload["headers"]}
+        if STORED_IN in properties:
+            properties[STORED_IN] = list(properties[STORED_IN])
         properties["delivery_info"] = {name: str(properties["delivery_info"][name]) for name in _ADDRESS}
     except (ValueError, TypeError, KeyError, AttributeError, ArithmeticError, RecursionError) as error:
         raise DecodeError(f"This is not a message of Celery ({type(error).__name__}).") from None
@@ -81,21 +95,21 @@ def decode(line: bytes) -> Payload:
 _ADDRESS = ("exchange", "routing_key")
 
 
-def is_task(payload: Payload) -> bool:
-    """Return whether it is a task, rather than a command, an event or a result."""
-    return "task" in payload["headers"]
+def has_expired(payload: Payload) -> bool:
+    """Return whether a message's `expiration` has passed."""
+    expires_s = payload["properties"].get(EXPIRES)
+    return isinstance(expires_s, float) and expires_s <= time.time()
 
 
-def message_options(payload: Payload, *, reverse_priorities: bool) -> MessageOptions:
+def message_options(payload: Payload, task: SentTask | None, *, reverse_priorities: bool) -> MessageOptions:
     """Return the priority, the delivery time and the key by which `tallymq message find` finds a task."""
     priority = max(0, min(int(payload["properties"].get("priority") or 0), PRIORITY_MAX))
     options = MessageOptions(priority=PRIORITY_MAX - priority if reverse_priorities else priority)
-    if is_task(payload):
-        headers = payload["headers"]
-        if 0 < len(task_id := str(headers.get("id", "")).encode()) <= 255:
-            options["keys"] = [task_id.decode()]
-        if headers.get("eta"):
-            eta, now = maybe_make_aware(maybe_iso8601(headers["eta"])), datetime.now(UTC)
+    if task is not None:
+        if 0 < len(task.id.encode()) <= 255:
+            options["keys"] = [task.id]
+        if task.eta:
+            eta, now = maybe_make_aware(maybe_iso8601(task.eta)), datetime.now(UTC)
             if eta > now:
                 options["deliver_at"] = min(eta, now + DELAY_MAX)
     return options

@@ -1,13 +1,15 @@
 """Exchanges and bindings. The service has none, so each process keeps those that it declares or has in `task_queues`.
 
-A task goes to the topics of the queues that it is routed to. A message for a fanout exchange, or for a temporary queue
-of another process, is a broadcast: it goes to the exchange's topic, and each receiver applies its own bindings.
+A message is stored in the topic of each lasting queue that it is routed to. A message for a temporary queue is a
+broadcast: it goes to the exchange's topic, and each receiver applies its own bindings. Only a task is stored for a
+temporary queue too, unless the exchange is a fanout. A consumer reads from every place that a sender may choose.
 """
 
 from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from celery._state import _get_active_apps
 from kombu.transport.virtual.exchange import TopicExchange
@@ -27,6 +29,21 @@ class Declared:
     expires_s: float | None = None
     bindings: frozenset[tuple[str, str]] = field(default_factory=frozenset)
 
+    @classmethod
+    def of(cls, queue: str, *, is_durable: bool, ends_with_consumer: bool, expires_s: float | None) -> Declared:
+        """Read a declaration. Celery's queues for one process are temporary, also if a setting makes them durable."""
+        has_unique_name = _RESULT_QUEUE.search(queue) is not None
+        is_of_process = queue.endswith(".pidbox") or (has_unique_name and queue.startswith(("bcast.", "celeryev.")))
+        is_short_lived = bool(expires_s) and (has_unique_name or not is_durable)
+        return cls(ends_with_consumer or is_of_process or is_short_lived, expires_s)
+
+
+class Route(NamedTuple):
+    """Where a message goes."""
+
+    stored_in: list[str]
+    is_broadcast: bool
+
 
 class Routing:
     """Thread-safe: a queue's bindings are replaced, never changed."""
@@ -34,12 +51,21 @@ class Routing:
     def __init__(self) -> None:
         self.exchange_types: dict[str, str] = {}
         self.queues: dict[str, Declared] = {}
+        self._bound: dict[str, set[str]] = {}
+        """The queues that were ever bound to each exchange, until they are forgotten."""
         self._configured: set[str] = set()
         """The exchanges that were looked up in `task_queues`."""
 
     def bind(self, queue: str, exchange: str, key: str) -> None:
         """Add a binding."""
         self.queues.setdefault(queue, Declared(is_temporary=False)).bindings |= {(exchange, key)}
+        self._bound.setdefault(exchange, set()).add(queue)
+
+    def forget(self, queue: str) -> None:
+        """Remove a queue with its bindings."""
+        for exchange, _key in self.bindings_of(queue):
+            self._bound[exchange].discard(queue)
+        self.queues.pop(queue, None)
 
     def unbind(self, queue: str, exchange: str, key: str) -> None:
         """Remove a binding."""
@@ -68,26 +94,40 @@ class Routing:
         declared = self.queues.get(queue)
         return _RESULT_QUEUE.fullmatch(queue) is not None if declared is None else declared.is_temporary
 
-    def is_mailbox(self, queue: str, *, no_ack: bool) -> bool:
-        """Return whether a consumer of this queue reads broadcasts. A temporary queue of tasks is stored."""
-        is_fanout = any(self.exchange_types.get(exchange) == "fanout" for exchange, _key in self.bindings_of(queue))
-        return is_fanout or (no_ack and self.is_temporary(queue))
+    def reads_broadcasts(self, queue: str) -> bool:
+        """Return whether a queue's consumer reads broadcasts. For a lasting queue, their sender did not know it."""
+        declared = self.queues.get(queue)
+        return self.is_temporary(queue) or any(self._fanouts(queue)) or bool(declared and declared.expires_s)
 
-    def destinations(self, exchange: str, routing_key: str, *, is_task: bool) -> list[str]:
-        """Return the queues that store a message: none for a broadcast. Raises ConfigurationError for a stray task."""
-        if not exchange:
-            return [routing_key] if is_task or not self.is_temporary(routing_key) else []
-        if is_task and exchange not in self._configured:
+    def reads_topic(self, queue: str, *, no_ack: bool) -> bool:
+        """Return whether a queue's consumer reads its topic."""
+        if not self.is_temporary(queue):
+            return True
+        if fanouts := self._fanouts(queue):
+            return not no_ack and not all(fanouts)
+        # A sender that knows only the name, as from `reply_to`, takes the queue for a lasting one.
+        return not no_ack or _RESULT_QUEUE.fullmatch(queue) is None
+
+    def _fanouts(self, queue: str) -> list[bool]:
+        return [self.exchange_types.get(exchange) == "fanout" for exchange, _key in self.bindings_of(queue)]
+
+    def route(self, exchange: str, routing_key: str, *, is_task: bool) -> Route:
+        """Return where a message goes. Raises ConfigurationError for a task that no queue would get."""
+        if exchange and exchange not in self._configured:
             self._add_configured(exchange)
+        queues = sorted(self._bound.get(exchange, ())) if exchange else [routing_key]
+        bound = [queue for queue in queues if self.accepts(queue, exchange, routing_key)]
+        lasting = [queue for queue in bound if not self.is_temporary(queue)]
         if self.exchange_types.get(exchange) == "fanout":
-            return []
-        bound = [queue for queue in list(self.queues) if self.accepts(queue, exchange, routing_key)]
-        if is_task and not bound:
+            return Route(lasting, is_broadcast=True)
+        if not is_task:
+            return Route(lasting, is_broadcast=not lasting or lasting != bound)
+        if not bound:
             raise ConfigurationError(
                 f"No queue is bound to exchange {exchange!r} with key {routing_key!r}, so the task was not sent.",
                 hint="List the queue and its binding in task_queues, also in the program that sends the task.",
             )
-        return [queue for queue in bound if is_task or not self.is_temporary(queue)]
+        return Route(bound, is_broadcast=False)
 
     def _add_configured(self, exchange: str) -> None:
         """Add an exchange's bindings from `task_queues`. kombu does not say which app a connection belongs to."""
@@ -95,9 +135,13 @@ class Routing:
             if not app.configured or SCHEME not in str(app.conf.broker_write_url):
                 continue
             for queue in list(app.amqp.queues.values()):
+                ends = queue.auto_delete or queue.exclusive
+                declared = Declared.of(
+                    queue.name, is_durable=queue.durable, ends_with_consumer=ends, expires_s=queue.expires
+                )
                 for binding in (queue, *queue.bindings):
                     if binding.exchange is not None and binding.exchange.name == exchange:
                         self.exchange_types[exchange] = binding.exchange.type
-                        self.queues.setdefault(queue.name, Declared(queue.auto_delete))
+                        self.queues.setdefault(queue.name, declared)
                         self.bind(queue.name, exchange, binding.routing_key)
         self._configured.add(exchange)

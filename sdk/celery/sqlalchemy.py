@@ -3,19 +3,22 @@
 `delay()` takes no session, so the sessions that a thread or an asyncio task has used are kept in a context variable.
 
 A session begins a transaction with its first query, and one that only reads is usually closed without a commit. Its
-tasks wait like any others, since it may still write. If it is closed without having changed anything, they are sent.
+tasks wait like any others, since it may still write. They are sent when it is closed, if the database confirms
+that it has only read.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Unpack
 
+from celery import Task, signals
 from sqlalchemy import event
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import (
@@ -28,11 +31,16 @@ from sqlalchemy.orm import (
 )
 
 from tallymq._db.drivers.asyncio_kinds import async_scoped_session, async_sessionmaker
+from tallymq.celery.notices import warn_once
+from tallymq.celery.writes import Writes
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions
 
 log = logging.getLogger("tallymq")
+
+_RELOAD = "tallymq_reload"
+"""The execution option of a statement that reloads attributes."""
 
 
 @dataclass(slots=True)
@@ -44,9 +52,28 @@ class _Transaction:
     """Whether the program began it or has called `commit()` or `rollback()`, or it has written."""
     has_queried: bool = False
     """Whether it did more than reload attributes, as `order.id` after `commit()` does."""
+    is_reloading: bool = False
+    has_returning: bool = False
+    """Whether a statement had RETURNING. It only chooses between async sessions, which `delay()` cannot query."""
+    is_read_only: bool = False
+    """Whether it is being closed, and the database has confirmed that it has only read."""
+    is_committing: bool = False
     has_ended: bool = False
-    tasks: list[tuple[str, bytes, MessageOptions]] = field(default_factory=list)
-    """Those to send if it is closed and needs no commit."""
+    writes: list[Writes] = field(default_factory=list)
+    """One for each connection."""
+    tasks: list[Callable[[], object]] = field(default_factory=list)
+    """For each task that waits, a function that sends it at once."""
+
+    def has_written(self) -> bool:
+        """Ask the databases, as far as a blocking call can."""
+        return any(self.has_returning if each.is_async else each.exist() for each in self.writes)
+
+    def note_statement(self, statement: str, context: Any, **_others: object) -> None:  # noqa: ANN401 - SQLAlchemy's
+        """Note a statement, which may bypass the session. Those of listeners before a reload are part of the reload."""
+        self.has_queried |= not self.is_reloading
+        self.has_returning |= "RETURNING " in statement.upper()
+        if context is not None and context.execution_options.get(_RELOAD):
+            self.is_reloading = False
 
     def __del__(self) -> None:
         if self.tasks:
@@ -81,11 +108,15 @@ class Sessions:
         event.listen(session_class, "after_attach", lambda session, _instance: self._use(session))
         event.listen(session_class, "do_orm_execute", self._before_query)
         event.listen(session_class, "after_rollback", self._require_commit)
-        event.listen(session_class, "before_commit", self._require_commit, insert=True)
+        event.listen(session_class, "before_commit", self._before_commit, insert=True)
         # First, so that a task from the application's own listener is sent at once.
         event.listen(session_class, "after_commit", self._after_commit, insert=True)
         event.listen(session_class, "after_transaction_end", self._after_end)
-        self._watch_discarded_changes(session_class)
+        # No event fires before a session discards its changes or rolls back. The class belongs to one sessionmaker.
+        _call_before(session_class, "expunge_all", self._note_changes)
+        _call_before(session_class, "close", self._before_close)
+        _call_before(session_class, "reset", self._before_close)
+        signals.task_prerun.connect(self._before_task, dispatch_uid=f"tallymq {id(self)}")
 
     def client(self) -> Tally:
         """Return the client."""
@@ -93,17 +124,17 @@ class Sessions:
 
     def in_transaction(self) -> bool:
         """Return whether the caller has a transaction that carries tasks."""
-        return self._current() is not None
+        return bool(self._candidates())
 
-    def publish(self, topic: str, body: bytes, **options: Unpack[MessageOptions]) -> None:
+    def publish(
+        self, topic: str, body: bytes, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]
+    ) -> None:
         """Publish with that transaction."""
         session = self._current()
-        assert session is not None
-        self._tally.publish(session, topic, body, **options)
-        transaction = self._transaction_of(session)
-        transaction.needs_commit |= _has_changes(session)
-        if not transaction.needs_commit:
-            transaction.tasks.append((topic, body, options))
+        self._tally.publish(session, topic, body, timeout_s=timeout_s, **options)
+        self._note_changes(session)
+        tasks = self._transaction_of(session).tasks
+        tasks.append(lambda: self._tally.publish(topic, body, timeout_s=timeout_s, **options))
 
     @contextmanager
     def transaction(self) -> Iterator[Session]:
@@ -116,18 +147,25 @@ class Sessions:
             with session.begin():
                 yield session
 
-    def _current(self) -> Session | None:
-        """Return the latest session that needs a commit, or else the latest that has queried."""
-        reader = None
-        for transaction in reversed(self._used.get()):
-            session = None if transaction.has_ended else transaction.session()
-            if session is None or not session.in_transaction():
-                continue
-            if transaction.needs_commit or _has_changes(session):
+    def _candidates(self) -> list[Session]:
+        """Return the caller's sessions that need a commit or have queried, the latest first."""
+        sessions = (each.session() for each in reversed(self._used.get()) if not each.has_ended)
+        active = (each for each in sessions if each is not None and each.in_transaction())
+        return [each for each in active if self._transaction_of(each).has_queried or self._needs_commit(each)]
+
+    def _needs_commit(self, session: Session) -> bool:
+        transaction = self._transaction_of(session)
+        return transaction.needs_commit or any(each.are_known for each in transaction.writes) or _has_changes(session)
+
+    def _current(self) -> Session:
+        """Return the latest session that needs a commit or has written, or else the latest that has queried."""
+        sessions = self._candidates()
+        for session in sessions:
+            if len(sessions) == 1 or self._needs_commit(session) or self._transaction_of(session).has_written():
                 return session
-            if transaction.has_queried and reader is None:
-                reader = session
-        return reader
+        if any(each.is_async for each in self._transaction_of(sessions[0]).writes):
+            warn_once("Several async sessions are open, and a task joins the latest. Call begin() on the one it is for")
+        return sessions[0]
 
     def _transaction_of(self, session: Session) -> _Transaction:
         if self not in session.info:
@@ -147,23 +185,30 @@ class Sessions:
         self._use(session)
 
     def _before_query(self, state: ORMExecuteState) -> None:
-        is_reload = state.is_column_load or state.is_relationship_load
-        self._transaction_of(state.session).has_queried |= not is_reload
+        transaction = self._transaction_of(state.session)
+        transaction.is_reloading = state.is_column_load or state.is_relationship_load
+        if not transaction.is_reloading:
+            transaction.has_queried = True
+        elif not transaction.has_queried:
+            state.update_execution_options(**{_RELOAD: True})
         self._use(state.session)
 
-    def _watch_discarded_changes(self, session_class: type[Session]) -> None:
-        """Note the unflushed changes that `close()` discards. The class belongs to one sessionmaker alone.
+    def _note_changes(self, session: Session) -> None:
+        if _has_changes(session):
+            self._require_commit(session)
 
-        No event reports `delete()`, and `expunge_all()` forgets the deletions before `close()` fires any event.
-        """
-        discard = session_class.expunge_all
+    def _before_close(self, session: Session) -> None:
+        transaction = session.info.get(self)
+        if transaction is not None and transaction.tasks and not self._needs_commit(session):
+            transaction.is_read_only = not any(each.exist() for each in transaction.writes)
 
-        def expunge_all(session: Session) -> None:
-            if _has_changes(session):
-                self._require_commit(session)
-            discard(session)
+    def _before_task(self, task: Task, **_others: object) -> None:
+        if not task.request.is_eager and any(each.tasks for each in self._used.get()):
+            warn_once("A task has left its session open, and the tasks that it sent wait for it. Commit or close it")
 
-        session_class.expunge_all = expunge_all  # type: ignore[method-assign,assignment]
+    def _before_commit(self, session: Session) -> None:
+        if self in session.info:
+            session.info[self].needs_commit = session.info[self].is_committing = True
 
     def _require_commit(self, session: Session) -> None:
         if self in session.info:
@@ -171,16 +216,16 @@ class Sessions:
 
     def _after_begin(self, session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
         transaction = session.info.get(self)
-
-        def note_write(_connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
-            if transaction is not None and not _only_reads(statement):
-                transaction.needs_commit = True
-
         if transaction is not None and not transaction.needs_commit:
-            event.listen(connection, "before_cursor_execute", note_write)
+            transaction.has_queried |= not transaction.is_reloading
+            transaction.writes.append(Writes(connection))
+            event.listen(connection, "before_cursor_execute", transaction.note_statement, named=True)
 
     def _after_commit(self, session: Session) -> None:
-        if not session.in_nested_transaction() and self in session.info:
+        if self not in session.info:
+            return
+        session.info[self].is_committing = False
+        if not session.in_nested_transaction():
             committed = session.info.pop(self)
             committed.has_ended, committed.tasks = True, []
 
@@ -188,18 +233,34 @@ class Sessions:
         if transaction.parent is None and self in session.info:
             ended = session.info.pop(self)
             tasks, ended.tasks, ended.has_ended = ended.tasks, [], True
-            for topic, body, options in [] if ended.needs_commit else tasks:
-                self._tally.publish(topic, body, **options)
+            if ended.is_read_only:
+                for send in tasks:
+                    send()
+            elif tasks and ended.is_committing:
+                log.warning("The commit of a session failed. Its %d tasks are sent only if it took effect", len(tasks))
+            elif tasks:
+                log.warning(
+                    "%d tasks were not sent, because their session was rolled back, or was closed without a commit"
+                    " although it may have written",
+                    len(tasks),
+                )
 
 
 def _has_changes(session: Session) -> bool:
     return bool(session.new or session.dirty or session.deleted)
 
 
-def _only_reads(statement: str) -> bool:
-    words = statement.upper().replace("(", " ").split()
-    is_query = bool(words) and words[0] in {"SELECT", "WITH", "SHOW", "SET", "PRAGMA", "BEGIN"}
-    return is_query and {"INSERT", "UPDATE", "DELETE", "MERGE"}.isdisjoint(words)
+def _call_before(session_class: type[Session], name: str, listener: Callable[[Session], None]) -> None:
+    method = getattr(session_class, name)
+
+    @functools.wraps(method)
+    def call(session: Session, *arguments: object, **named: object) -> None:
+        try:
+            listener(session)
+        finally:
+            method(session, *arguments, **named)
+
+    setattr(session_class, name, call)
 
 
 def _class_of(sessions: Any) -> type[Session]:  # noqa: ANN401 - checked here

@@ -10,7 +10,7 @@ from functools import partial
 
 from tallymq._inbox.horizon import REASON
 from tallymq.celery import payloads
-from tallymq.celery.payloads import PLACE, Delivery, Outcome, Place
+from tallymq.celery.payloads import PLACE, Delivery, Outcome, Payload, Place
 from tallymq.celery.window import ENTER_S_MAX, Window
 from tallymq.exceptions import ClosedError, DecodeError
 from tallymq.receiving import ReceivedMessage, Receiver
@@ -25,6 +25,7 @@ class Subscription:
         self._wake = wake
         self._ready: deque[Delivery] = deque()
         self._asked = threading.Event()
+        self._offered = threading.Event()
         self._is_cancelled = False
         self._error: Exception | None = None
         self._thread = threading.Thread(target=self._run, name="tallymq-celery-queue", daemon=True)
@@ -40,6 +41,11 @@ class Subscription:
             return None
         finally:
             self._asked.set()
+
+    def take_soon(self, timeout_s: float) -> Delivery | None:
+        """Like `take`, but give the thread time to hand over a message that the receiver has prefetched."""
+        self._offered.clear()
+        return self.take() or (self.take() if self._offered.wait(timeout_s) else None)
 
     def cancel(self) -> None:
         """Stop, and give back what Celery has not seen. The messages that it has can still be settled."""
@@ -67,46 +73,73 @@ class Subscription:
             self._release_ready()
 
     def _admit(self, message: ReceivedMessage) -> None:
-        try:
-            payload = payloads.decode(message.body)
-        except DecodeError as error:
-            message.reject(error.message)
+        if (payload := _payload_of(message)) is None:
             return
         key = object()
         if not self._window.enter(key, alone=message.is_suspect and message.attempt > 1):
             message.release()
             return
-        properties = payload["properties"]
-        properties["delivery_info"]["redelivered"] = message.is_suspect or message.attempt > 1
-        properties[PLACE] = list(Place.of(message))
         self._offer(Delivery(payload, partial(self._settle, message, key)))
 
     def _offer(self, delivery: Delivery) -> None:
         """Wait until Celery takes a message. If its loop is busy, as in the solo pool, other workers get it."""
         self._ready.append(delivery)
         self._asked.clear()
+        self._offered.set()
         self._wake()
         if self._ready and not self._is_cancelled and not self._asked.wait(ENTER_S_MAX):
             self._release_ready()
             self._asked.wait()
 
     def _settle(self, message: ReceivedMessage, key: object, outcome: Outcome) -> None:
-        # At exit the client may be closed first. It has then given the message back.
-        with suppress(ClosedError):
-            match outcome:
-                case "ack":
-                    message.ack()
-                case "requeue":
-                    message.nack(reason="requeued by Celery: its process was lost or timed out, or it raised Reject")
-                case "reject":
-                    message.reject("rejected by Celery: it is unknown or invalid, failed, or raised Reject")
-                case "pruned":
-                    message.reject(REASON)
-                case "release":
-                    message.release()
+        _report(message, outcome)
         self._window.leave(key)
 
     def _release_ready(self) -> None:
         with suppress(IndexError):
             while True:
                 self._ready.popleft().settle("release")
+
+
+def poll(receiver: Receiver) -> Delivery | None:
+    """Return the message of a receiver with `limit=1`. Settling it waits for the service, for the next poll's sake."""
+    message = next(receiver, None)
+    if message is None or (payload := _payload_of(message)) is None:
+        receiver.close()
+        return None
+
+    def settle(outcome: Outcome) -> None:
+        # A program that polls sets its own pace, and often requeues only to look at a queue.
+        _report(message, "release" if outcome == "requeue" else outcome)
+        receiver.close()
+
+    return Delivery(payload, settle)
+
+
+def _payload_of(message: ReceivedMessage) -> Payload | None:
+    """Decode a message, or make it a dead letter."""
+    try:
+        payload = payloads.decode(message.body)
+    except DecodeError as error:
+        message.reject(error.message)
+        return None
+    properties = payload["properties"]
+    properties["delivery_info"]["redelivered"] = message.is_suspect or message.attempt > 1
+    properties[PLACE] = list(Place.of(message))
+    return payload
+
+
+def _report(message: ReceivedMessage, outcome: Outcome) -> None:
+    # At exit the client may be closed first. It has then given the message back.
+    with suppress(ClosedError):
+        match outcome:
+            case "ack":
+                message.ack()
+            case "requeue":
+                message.nack(reason="requeued by Celery: its process was lost or timed out, or it raised Reject")
+            case "reject":
+                message.reject("rejected by Celery: it is unknown or invalid, failed, or raised Reject")
+            case "pruned":
+                message.reject(REASON)
+            case "release":
+                message.release()

@@ -17,6 +17,10 @@ log = logging.getLogger("tallymq")
 BROADCAST_RETENTION = "10m"
 OUTBOX_WAIT_S = 1.0
 OUTBOX_RETRY_S = 60.0
+POLL_S = 2.0
+"""A poll waits this long only if another consumer takes the message first."""
+POLL_RETRY_S = 0.5
+"""The wait for a message that was given back, which may not be due yet."""
 
 
 class Topics:
@@ -73,6 +77,20 @@ class Topics:
             if (lag := admin.describe_group(self._group).lags.get(topic)) is not None:
                 return lag.messages
         return sum(queue.next_offset - queue.first_offset for queue in admin.describe_topic(topic).queues)
+
+    def poll_wait_s(self, topic: str) -> float:
+        """Return how long a poll should wait for a delivery: 0 if there is no message for it. Raises TallyError."""
+        with suppress(exceptions.UnknownGroup):
+            status = self._client().admin.describe_group(self._group)
+            if status.missing_shards:
+                return POLL_S
+            if queues := [queue for queue in status.queues if queue.topic == topic]:
+                if any(queue.next_offset < queue.end_offset for queue in queues):
+                    return POLL_S
+                return POLL_RETRY_S if any(queue.waiting for queue in queues) else 0
+        with suppress(UnknownTopic):
+            return POLL_S if self.backlog(topic) else 0
+        return 0
 
     def purge(self, topic: str) -> int:
         """Skip the backlog and cancel the delayed messages. Return how many they were. Raises TallyError."""

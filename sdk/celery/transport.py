@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Self
+from typing import Any, Self
 
 from celery import signals
 from kombu import Connection
@@ -20,6 +20,8 @@ from kombu.transport import base
 from tallymq._kombu import SCHEME
 from tallymq.celery.broker import Broker, broker_of
 from tallymq.celery.channel import Channel
+from tallymq.celery.endpoint import endpoint_of, split_login
+from tallymq.celery.notices import no_effect
 from tallymq.celery.options import options_of
 from tallymq.exceptions import Unavailable
 
@@ -36,7 +38,21 @@ def _on_worker_init(**_arguments: object) -> None:
         step.compatible_transports = {*step.compatible_transports, SCHEME}
 
 
+def _on_worker_ready(sender: Any, **_arguments: object) -> None:  # noqa: ANN401 - Celery's consumer
+    """Warn of the settings for a lost connection, which a running worker never sees."""
+    if not isinstance(sender.connection.transport, Transport):
+        return
+    for name, defaults in (
+        ("worker_cancel_long_running_tasks_on_connection_loss", [False, None]),
+        ("broker_connection_retry", [True]),
+        ("broker_connection_max_retries", [100, 0, None]),
+    ):
+        if sender.app.conf.get(name) not in defaults:
+            no_effect(f"Once the worker runs, {name}", "the client reconnects by itself, and keeps its tasks")
+
+
 signals.worker_init.connect(_on_worker_init)
+signals.worker_ready.connect(_on_worker_ready)
 
 
 class _Bell:
@@ -95,6 +111,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         self._channel_ids = itertools.count(1)
         self._arrived = threading.Event()
         self._bell: _Bell | None = None
+        client.info = lambda: _plain_info(type(client).info(client))
 
     def driver_version(self) -> str:
         """Return the version of the client."""
@@ -102,11 +119,11 @@ class Transport(base.Transport):  # type: ignore[misc]
 
     def as_uri(self, uri: str, *_options: object, **_named: object) -> str:
         """Return the URL for logs. kombu cannot parse one with several addresses."""
-        return f"{SCHEME}://{uri.rpartition('@')[2]}" if "@" in uri else uri
+        return split_login(uri)[0]
 
     def establish_connection(self) -> Self:
         """Check the options and the service. Raises ConfigurationError, Unavailable."""
-        self._broker = broker_of(_url_of(self.client), options_of(self.client.transport_options))
+        self._broker = broker_of(endpoint_of(self.client), options_of(self.client.transport_options))
         # With an outbox, a transaction sends its tasks during an outage too.
         if os.getpid() == _worker_pid or not self._broker.client().settings.has_relay:
             self._broker.ping(self.client.connect_timeout)
@@ -168,8 +185,17 @@ class Transport(base.Transport):  # type: ignore[misc]
         return False
 
 
-def _url_of(connection: Connection) -> str:
-    """Return the URL. Celery's list of failover URLs becomes one, since the client does its own failover."""
-    if not connection.alt:
-        return str(connection.hostname)
-    return f"{SCHEME}://" + ",".join(each.removeprefix(f"{SCHEME}://").rstrip("/") for each in connection.alt)
+def _plain_info(info: dict[str, Any]) -> dict[str, Any]:
+    """Return a connection's arguments for `inspect stats`, which needs JSON and hides only the key "password"."""
+    url, login = split_login(info["hostname"] or "")
+    plain = {name: _plain(info[name]) for name in ("transport_options", "ssl")}
+    alternates = [split_login(each)[0] for each in info["alternates"]]
+    return {**info, **plain, "hostname": url, "password": login or info["password"], "alternates": alternates}
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, dict):
+        return {name: _plain(each) for name, each in value.items()}
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    return value if isinstance(value, str | int | float | None) else type(value).__name__

@@ -1,5 +1,11 @@
 import os
 
+INSTALLED_APPS = ["shop", "tallymq.django"]
+
+CELERY_BROKER_URL = os.environ.get("TALLY", "tally://localhost:7070")
+CELERY_BROKER_TRANSPORT_OPTIONS = {"transactional": "django"}
+TALLYMQ = {"URL": CELERY_BROKER_URL, "GROUP": "shop"}
+
 SECRET_KEY = "only for this example"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {
@@ -9,9 +15,3 @@ DATABASES = {
         "OPTIONS": {"transaction_mode": "IMMEDIATE", "timeout": 20},
     }
 }
-
-INSTALLED_APPS = ["shop", "tallymq.django"]
-
-CELERY_BROKER_URL = os.environ.get("TALLYMQ_URL", "tally://localhost:7070")
-CELERY_BROKER_TRANSPORT_OPTIONS = {"transactional": "django"}
-TALLYMQ = {"URL": CELERY_BROKER_URL, "GROUP": "shop"}

@@ -12,7 +12,7 @@ from kombu.common import Broadcast
 from tests.support.waiting import wait_for
 
 
-def create_app(settings: dict[str, object]) -> Celery:
+def create_app(settings: dict[str, object]) -> Celery:  # noqa: C901 - a list of tasks
     made = Celery("program", set_as_current=False)
     made.conf.update(settings)
     made.conf.task_queues = [
@@ -35,6 +35,10 @@ def create_app(settings: dict[str, object]) -> Celery:
     @task(bind=True)
     def where(self):
         return [self.request.hostname, self.request.delivery_info["routing_key"]]
+
+    @task(bind=True)
+    def report(self):
+        self.send_event("task-progress")
 
     @task(bind=True, autoretry_for=[KeyError], default_retry_delay=0.1)
     def flaky(self):

@@ -47,7 +47,7 @@ def configure(processes, url, mode, **more):
     name = f"shop{secrets.token_hex(4)}"
     given = {"tallymq": {"MODE": mode, "GROUP": name}, "options": {"namespace": name, "lease_s": 5}, **more}
     processes.environment |= {
-        "TALLYMQ_URL": url,
+        "TALLY": url,
         "DJANGO_SETTINGS_MODULE": "tests.sdk.celery.shop_settings",
         "SHOP_SETTINGS": json.dumps(given),
     }
@@ -76,7 +76,7 @@ def test_django_sends_a_task_if_and_only_if_it_commits_though_the_process_dies(c
 
 @pytest.mark.soak
 def test_the_ledger_credits_its_transfer(cluster, processes):
-    processes.environment["TALLYMQ_URL"] = cluster.url
+    processes.environment["TALLY"] = cluster.url
     processes.python(str(EXAMPLE / "ledger.py")).finish()
     processes.worker("ledger").wait_for_output("succeeded")
     assert ask(processes.folder / "ledger.db", "SELECT amount FROM entries") == [(-100,), (100,)]
@@ -138,3 +138,29 @@ def test_a_command_that_loads_only_the_settings_of_django_warns_of_nothing(clust
     configure(processes, cluster.url, "half")
     processes.python(MANAGE, "migrate").finish()
     assert processes.celery("shop", "purge", "-f").finish() == "No messages purged from 1 queue.\n"
+
+
+@pytest.mark.soak
+def test_the_tests_of_the_shop_pass_without_a_broker_and_kombu_polls_a_queue(cluster, processes):
+    output = processes.python(MANAGE, "test", "shop", "--settings", "shop.settings_for_tests").finish()
+    assert "Ran 1 test" in output
+    assert "lost" not in output
+    processes.environment["TALLY"] = cluster.url
+    assert processes.python(str(EXAMPLE / "jobs.py")).finish() == "{'order': 1}\n"
+
+
+@pytest.mark.soak
+def test_the_worker_of_django_waits_for_the_broker_and_can_be_stopped_meanwhile(processes, tmp_path):
+    program = (
+        "import tallymq.django; from django.core.management import call_command;"
+        "tallymq.django.consumer('orders', group='mail')(lambda message: None); call_command('tallymq_worker')"
+    )
+    with Cluster.create(tmp_path / "node", node_count=1) as cluster:
+        configure(processes, cluster.url, "half")
+        processes.python(MANAGE, "migrate").finish()
+        stopped, patient = (processes.python("-u", MANAGE, "shell", "-c", program) for _ in range(2))
+        for each in (stopped, patient):
+            each.wait_for_output("Waiting for the broker")
+        stopped.stop()
+        cluster.start()
+        patient.wait_for_output("orders: group mail")

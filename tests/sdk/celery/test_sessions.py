@@ -7,12 +7,12 @@ import sqlite3
 from contextlib import suppress
 
 import pytest
-from celery import Celery, states
+from celery import Celery, chord, states
 from celery.app.trace import build_tracer
 from kombu.utils.imports import symbol_by_name
 from sqlalchemy import create_engine, event, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
 
 from tallymq import Tally
 from tallymq._pruning import upkeep
@@ -55,8 +55,13 @@ class Shop:
 
     def run(self, message):
         """Run a task as a worker's pool does."""
-        task, (arguments, named, _) = self.app.tasks[message.headers["task"]], message.decode()
-        request = {**message.headers, "properties": message.properties, "delivery_info": message.delivery_info}
+        task, (arguments, named, canvas) = self.app.tasks[message.headers["task"]], message.decode()
+        request = {
+            **message.headers,
+            **canvas,
+            "properties": message.properties,
+            "delivery_info": message.delivery_info,
+        }
         return build_tracer(task.name, task, app=self.app)(request["id"], arguments, named, request)
 
     def debit(self):
@@ -139,7 +144,7 @@ def test_a_task_after_a_read_waits_for_what_its_transaction_does_next(shop, capl
             for step in steps:
                 step()
     assert shop.sent() == ["committed", "committed without a write", "only read"]
-    assert "not sent" not in caplog.text
+    assert caplog.text.count("1 tasks were not sent") == 6
 
 
 def test_the_tasks_of_a_session_that_is_never_closed_are_reported(shop, caplog):
@@ -290,3 +295,27 @@ def test_with_an_outbox_a_task_is_committed_during_an_outage(path, monkeypatch):
             app.send_task("add")
     engine.dispose()
     assert ask(path, "SELECT topic FROM tallymq_outbox") == [("celery.celery",)]
+
+
+def test_what_celery_sends_for_a_task_does_not_join_its_leftover_transaction(shop, caplog):
+    shop.app.conf.result_backend = "cache+memory://"
+    session, signature = scoped_session(shop.sessions), shop.app.signature
+
+    @shop.app.task(bind=True, name="untidy", shared=False)
+    def untidy(self, ending):
+        session.execute(DEBIT)
+        signature("its own").delay()
+        if ending == "replace":
+            self.replace(signature("replacement") | signature("second"))
+        return {"return": 1}[ending]
+
+    (untidy.s("return").set(link=signature("callback")) | signature("next link")).delay()
+    untidy.apply_async(["raise"], link_error=signature("errback"))
+    untidy.delay("replace")
+    chord([untidy.s("return")], signature("chord body"), app=shop.app).delay()
+    for message in [shop.take() for _ in range(4)]:
+        shop.run(message)
+    session.remove()
+    assert shop.sent() == ["callback", "chord body", "errback", "next link", "replacement"]
+    assert "has left its session open" in caplog.text
+    assert "4 tasks were not sent" in caplog.text

@@ -2,6 +2,8 @@
 
 import subprocess
 import sys
+import threading
+import uuid
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
@@ -10,6 +12,7 @@ from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
 from tallymq import ConfigurationError, Tally
+from tallymq.celery import mailboxes
 from tallymq.celery.window import Window
 from tests.sdk.celery.program import create_app
 from tests.support.ports import free_port
@@ -178,3 +181,72 @@ def test_an_unreachable_service_and_a_refusal_raise_operational_error(connect):
     app, _connection = connect()
     with pytest.raises(OperationalError, match="at most"):
         app.send_task("add", ["x" * 5_000_000])
+
+
+@pytest.mark.parametrize("protocol", [1, 2])
+@pytest.mark.parametrize(
+    "queue",
+    [
+        Queue("billing", Exchange("orders", "fanout")),
+        Queue("billing", Exchange("orders", "fanout", delivery_mode=1), expires=60),
+        Queue("billing", Exchange("orders", "topic", delivery_mode=1), "paid", auto_delete=True),
+    ],
+    ids=["fanout", "expiring", "auto-delete"],
+)
+def test_a_task_waits_in_its_queue_and_is_delivered_once(connect, tally, queue, protocol):
+    app, connection = connect()
+    app.conf.update(task_protocol=protocol, task_queues=[queue])
+    sent = [app.send_task("add", exchange="orders", routing_key="paid").id]
+    take = consume(connection, queue)
+    sent += [app.send_task("add", queue="billing").id for _ in range(2)]
+    assert {take().properties["correlation_id"] for _ in sent} == set(sent)
+    app.send_task("add", queue="billing", countdown=60)
+    assert len(tally.admin.list_delayed_messages("celery.billing")) == 1
+
+
+def test_a_running_consumer_gets_the_fanout_of_a_sender_that_does_not_know_its_queue(connect, caplog):
+    orders = Exchange("orders", "fanout")
+    take = consume(connect()[1], Queue("billing", orders))
+    # Other options give it bindings of its own, like another process.
+    connect(lease_s=9)[1].Producer(exchange=orders).publish("paid")
+    assert take().body == b"paid"
+    assert "does not know the queue 'billing'" in caplog.text
+
+
+@pytest.mark.parametrize("no_ack", [False, True])
+def test_a_reply_queue_receives_from_senders_that_know_it_and_that_do_not(connect, no_ack):
+    own, other = connect()[1], connect(lease_s=9)[1]
+    take = consume(own, Queue("replies", exclusive=True, durable=False), no_ack=no_ack)
+    for sender in (own, other):
+        sender.Producer().publish("done", routing_key="replies")
+        assert take().body == b"done"
+
+
+def test_a_queue_can_be_polled_and_its_length_counts_what_is_unfinished(connect, tally):
+    with connect()[1].SimpleQueue("jobs") as jobs:
+        assert (jobs.qsize(), jobs.queue.get()) == (0, None)
+        jobs.put("expired", expiration=0)
+        assert jobs.queue.get() is None
+        for body in "abc":
+            jobs.put(body)
+        slow = jobs.get_nowait()
+        for _ in "bc":
+            jobs.get_nowait().ack()
+        assert (jobs.qsize(), tally.admin.describe_group("celery").lag, jobs.queue.get()) == (1, 1, None)
+        slow.requeue()
+        assert jobs.get_nowait().body == slow.body
+
+
+def test_result_queues_share_a_reader_and_their_number_is_limited(connect, monkeypatch):
+    monkeypatch.setattr(mailboxes, "OWN_READERS_MAX", 1)
+    monkeypatch.setattr(mailboxes, "MAILBOXES_MAX", 5)
+    connection, before = connect()[1], set(threading.enumerate())
+    queues = [Queue(str(uuid.uuid4()), auto_delete=True)(connection) for _ in range(6)]
+    for queue in queues:
+        queue.declare()
+    assert sum(each.name == "tallymq-celery-mailbox" for each in set(threading.enumerate()) - before) <= 2
+    for queue in queues:
+        connection.Producer().publish(queue.name, routing_key=queue.name)
+    for queue in queues[1:]:
+        assert wait_for("its result", queue.get).payload == queue.name
+    assert queues[0].get() is None

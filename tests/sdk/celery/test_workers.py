@@ -187,3 +187,16 @@ def test_a_task_that_kills_its_whole_worker_becomes_a_dead_letter_alone(project)
 
     (letter,) = wait_for("a dead letter and five results", is_done, 2 * WAIT_S)
     assert letter.message.json()["headers"]["task"] == "poison"
+
+
+@pytest.mark.soak
+def test_a_recycled_child_sends_its_last_events(project):
+    project.configure(worker_proc_alive_timeout=WAIT_S, worker_cancel_long_running_tasks_on_connection_loss=True)
+    worker = project.worker("-E", "--max-tasks-per-child", "1")
+    with project.app.connection() as connection:
+        events = []
+        receiver = project.app.events.Receiver(connection, handlers={"task-progress": events.append})
+        receiver.on_consume_ready = lambda *_, **__: [project.tasks["report"].delay() for _ in range(20)]
+        capture = receiver.itercapture(timeout=WAIT_S)
+        wait_for("every event", lambda: next(capture) or len(events) == 20, WAIT_S, 0)
+    assert worker.stop().count("has no effect") == 1

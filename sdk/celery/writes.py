@@ -1,0 +1,80 @@
+"""Asks a database whether a transaction has written, or has tried to. Where it cannot tell, the answer is yes.
+
+An attempt counts because a program may send a task, find that its UPDATE matches no row, and leave without a commit.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import weakref
+from contextlib import closing
+
+from sqlalchemy import event
+from sqlalchemy.engine import Connection
+from sqlalchemy.engine.default import DefaultExecutionContext
+from sqlalchemy.engine.interfaces import DBAPICursor
+
+log = logging.getLogger("tallymq")
+
+_MYSQL = (
+    "SHOW SESSION STATUS WHERE Variable_name IN ('Com_insert', 'Com_insert_select', 'Com_update', 'Com_update_multi',"
+    " 'Com_delete', 'Com_delete_multi', 'Com_replace', 'Com_replace_select', 'Com_load')"
+)
+_QUERIES = {
+    # A write to a foreign table, or to no row, takes a lock but no transaction id.
+    "postgresql": "SELECT txid_current_if_assigned() IS NOT NULL OR EXISTS (SELECT 1 FROM pg_locks"
+    " WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode <> 'AccessShareLock')",
+    "sqlite": "SELECT total_changes()",
+    "mysql": _MYSQL,
+    "mariadb": _MYSQL,
+}
+"""For each dialect, a query whose result changes with a write, also with one inside a function or a trigger."""
+_ROW_LOCK = re.compile(r"\sFOR\s+UPDATE\b", re.IGNORECASE)
+"""MySQL shows row locks only to privileged users."""
+
+
+class Writes:
+    """Watches a connection from the start of its transaction."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = weakref.ref(connection)
+        """Weak, so that a session that is dropped still returns its connection to the pool."""
+        self._query = _QUERIES.get(connection.dialect.name)
+        self._at_start = [(False,)] if connection.dialect.name == "postgresql" else self._ask()
+        self._is_reported = False
+        self._is_executing = False
+        self.is_async = connection.dialect.is_async
+        event.listen(connection, "before_cursor_execute", self._before_statement, named=True)
+        event.listen(connection, "after_cursor_execute", self._after_statement, named=True)
+
+    @property
+    def are_known(self) -> bool:
+        """Whether the driver has reported a write, or a statement has failed. It runs no query."""
+        return self._is_reported or self._is_executing
+
+    def exist(self) -> bool:
+        """Return False only if the database confirms that the transaction has only read."""
+        return self.are_known or not self._at_start or self._ask() != self._at_start
+
+    def _before_statement(self, statement: str, **_others: object) -> None:
+        self._is_reported = self.are_known or (self._query == _MYSQL and bool(_ROW_LOCK.search(statement)))
+        self._is_executing = True
+
+    def _after_statement(self, cursor: DBAPICursor, context: DefaultExecutionContext | None, **_others: object) -> None:
+        self._is_executing = False
+        # A statement such as SET has the row count 0 on MySQL, and -1 elsewhere.
+        has_row_count = not cursor.description and cursor.rowcount >= (1 if self._query == _MYSQL else 0)
+        self._is_reported |= has_row_count or (context is not None and (context.is_crud or context.isddl))
+
+    def _ask(self) -> list[tuple[object, ...]]:
+        """Return the query's rows, or none. The driver's own cursor keeps it from the application's listeners."""
+        if self._query is None or (connection := self._connection()) is None:
+            return []
+        try:
+            with closing(connection.connection.cursor()) as cursor:
+                cursor.execute(self._query)
+                return [tuple(row) for row in cursor.fetchall()]
+        except Exception as error:  # noqa: BLE001 - any driver's
+            log.info("The database cannot tell whether a session has written: %s", type(error).__name__)
+            return []

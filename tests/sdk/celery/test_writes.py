@@ -1,0 +1,103 @@
+"""A session that is closed without a commit sends its tasks only if the database confirms that it has only read."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from sqlalchemy import create_engine, event, text
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import sessionmaker
+
+from tallymq import Tally
+from tallymq.databases.schema import statements
+from tests.sdk.celery.test_sessions import Shop
+
+ASYNC_DRIVERS = {"sqlite": "aiosqlite", "postgresql": "asyncpg", "mysql": "aiomysql"}
+DEBIT = "UPDATE funds SET amount = amount - 1"
+FUNCTIONS = {
+    "postgresql": f"CREATE FUNCTION spend() RETURNS int LANGUAGE sql AS '{DEBIT}; SELECT 1'",
+    "mysql": f"CREATE FUNCTION spend() RETURNS int BEGIN {DEBIT}; RETURN 1; END",
+}
+READS = ["/* report */ SELECT amount FROM funds GROUP BY amount", "SELECT 'no UPDATE here'"]
+WRITES = ["SELECT spend()", f"{DEBIT} WHERE amount < 0", "UPDATE funds SET amount = NULL"]
+
+
+@pytest.fixture(
+    scope="module",
+    params=[
+        "sqlite",
+        pytest.param("postgresql", marks=[pytest.mark.long, pytest.mark.needs_postgres]),
+        pytest.param("mysql", marks=[pytest.mark.long, pytest.mark.needs_mariadb]),
+    ],
+)
+def engine(request, tmp_path_factory):
+    if request.param == "sqlite":
+        made = create_engine(f"sqlite:///{tmp_path_factory.mktemp('writes')}/funds.db")
+        event.listen(made, "connect", lambda db, _: db.create_function("spend", 0, lambda: db.execute(DEBIT).rowcount))
+    elif request.param == "mysql":
+        made = create_engine(f"mysql+pymysql://root@127.0.0.1:{request.getfixturevalue('mariadb').port}/bank")
+    else:
+        made = create_engine(f"postgresql+psycopg://bank@127.0.0.1:{request.getfixturevalue('postgres').port}/postgres")
+    with made.begin() as connection:
+        own = ["CREATE TABLE funds (amount int NOT NULL)", "INSERT INTO funds VALUES (9)", FUNCTIONS.get(request.param)]
+        for sql in filter(None, [*statements(request.param), *own]):
+            connection.exec_driver_sql(sql)
+    yield made
+    made.dispose()
+
+
+@pytest.fixture
+def tally(place, engine):
+    with Tally(place.url, group="shop", checker=engine) as made:
+        yield made
+
+
+@pytest.fixture
+def shop(place, tally, engine):
+    made = Shop(place, tally, sessionmaker(engine))
+    with made.app, made.connection:
+        yield made
+
+
+def test_a_write_before_or_after_the_task_withholds_it_with_a_warning(shop, engine, caplog):
+    writes = WRITES if engine.name == "sqlite" else [*WRITES, "SELECT amount FROM funds FOR UPDATE"]
+    for sql in [*writes, *READS]:
+        with shop.sessions() as session:
+            with suppress(DBAPIError):
+                session.connection().execute(text(sql)).close()
+            shop.app.send_task(sql)
+        with suppress(DBAPIError), shop.sessions() as session:
+            session.scalar(text("SELECT 1"))
+            shop.app.send_task(sql)
+            session.execute(text(sql)).close()
+    assert shop.sent() == sorted(READS * 2)
+    assert caplog.text.count("1 tasks were not sent") == 2 * len(writes)
+
+
+def test_a_task_joins_the_session_that_has_written_although_another_has_read_since(shop):
+    with shop.sessions() as writer, shop.sessions() as reader:
+        writer.scalar(text("SELECT spend()"))
+        reader.scalar(text("SELECT 1"))
+        shop.app.send_task("rolled back")
+    assert shop.sent() == []
+
+
+def test_a_database_that_cannot_answer_withholds_the_task(shop, caplog):
+    with shop.sessions() as session:
+        session.scalar(text("SELECT 1"))
+        shop.app.send_task("unknown")
+        session.connection().invalidate()
+    assert (shop.sent(), caplog.text.count("1 tasks were not sent")) == ([], 1)
+
+
+async def test_an_async_session_asks_too(place, tally, engine):
+    other = create_async_engine(engine.url.set(drivername=f"{engine.name}+{ASYNC_DRIVERS[engine.name]}"))
+    shop = Shop(place, tally, async_sessionmaker(other))
+    with shop.app, shop.connection:
+        for sql in (f"{DEBIT} RETURNING amount" if engine.name == "sqlite" else "SELECT spend()", READS[0]):
+            async with shop.sessions() as session:
+                await session.execute(text(sql))
+                shop.app.send_task(sql)
+        assert (await asyncio.to_thread(shop.take)).headers["task"] == READS[0]
+    await other.dispose()
