@@ -18,6 +18,7 @@ from django.utils import timezone
 
 from tallymq._consume.handlers import describe_error
 from tallymq.django.client import alias, consumer
+from tallymq.django.tasks.attempts import Attempt, running
 from tallymq.django.tasks.backend import TallyBackend
 from tallymq.django.tasks.framework import (
     DEFAULT_TASK_QUEUE_NAME,
@@ -55,28 +56,32 @@ def register(queue_names: Collection[str] = ()) -> list[str]:
     for backend in task_backends.all():
         if not isinstance(backend, TallyBackend):
             continue
-        options = Options.of(backend.options)
-        subscription: dict[str, Any] = {
-            "group": backend.group,
-            "concurrency": options.concurrency,
-            # A task that waits in this worker could be neither overtaken nor run by an idle one.
-            "prefetch": options.concurrency,
-            "retry": options.retry(),
-            "lease_s": options.lease_s,
-        }
-        runner = Runner(backend, options)
         for name in sorted(set(queue_names) or backend.queues or [DEFAULT_TASK_QUEUE_NAME]):
             if not backend.queues or name in backend.queues:
-                topics.append(backend.topic(name))
-                consumer(topics[-1], **subscription)(runner.handle)
+                topics.append(register_queue(backend, name))
                 missing.discard(name)
     if missing:
         raise ConfigurationError(f"No TallyMQ backend in settings.TASKS has the queue {min(missing)!r}.")
     return topics
 
 
+def register_queue(backend: TallyBackend, name: str) -> str:
+    """Register the consumer of a queue, and return its topic. Raises ConfigurationError."""
+    options, topic = Options.of(backend.options), backend.topic(name)
+    consumer(
+        topic,
+        group=backend.group,
+        concurrency=options.concurrency,
+        # A task that waits in this worker could be neither overtaken nor run by an idle one.
+        prefetch=options.concurrency,
+        retry=options.retry(),
+        lease_s=options.lease_s,
+    )(Runner(backend, options).handle)
+    return topic
+
+
 class Runner:
-    """Runs the tasks of one backend, in several threads."""
+    """Runs the tasks of one queue, in several threads."""
 
     def __init__(self, backend: TallyBackend, options: Options) -> None:
         self._backend = backend
@@ -91,8 +96,11 @@ class Runner:
         if record.status == TaskResultStatus.FAILED:
             self._give_up(record)
         try:
-            record = self._run(record)
+            with running(record) as attempt:
+                record = self._run(attempt)
         except BaseException as error:
+            if attempt.is_interrupted:
+                raise
             record = self._record_failure(record.id, error)
             if record.status == TaskResultStatus.READY:
                 raise
@@ -121,14 +129,18 @@ class Runner:
                 record.add_worker(f"{socket.gethostname()[:48]}-{os.getpid()}")
         return record
 
-    def _run(self, started: TaskRecord) -> TaskRecord:
+    def _run(self, attempt: Attempt) -> TaskRecord:
         """Call the task and store its return value: with ATOMIC, in one transaction that holds the row's lock."""
+        started = attempt.record
         result = started.result(started.task())
         signals.task_started.send_robust(type(self._backend), task_result=result)
         returned = None if self._options.atomic else _call(result)
         with _locked(started.id) as record:
             if record.status != TaskResultStatus.SUCCESSFUL:
-                record.return_value = returned or _call(result)
+                if returned is None:
+                    with attempt.interruptible():
+                        returned = _call(result)
+                record.return_value = returned
                 record.status, record.finished_at = TaskResultStatus.SUCCESSFUL, timezone.now()
         return record
 

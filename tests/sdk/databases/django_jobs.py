@@ -1,11 +1,14 @@
 """The tasks of test_django_tasks.py. A task needs configured settings, so the tests import this module late."""
 
+import threading
+
 from django.db import connections
 from django_tasks import task
 
 from tallymq.django.client import alias
 
 calls = []
+gate = threading.Event()
 
 
 def _take() -> None:
@@ -42,6 +45,13 @@ def unencodable():
 def break_connection():
     connections[alias()].ensure_connection()
     connections[alias()].connection.close()
+
+
+@task
+def export():
+    _take()
+    calls.append("started")
+    gate.wait(300)
 
 
 def plain():

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 import pytest
+from celery import Celery
 from django.core import checks
 from django.core.management import CommandError, call_command
 from django.db import connections, transaction
@@ -259,3 +260,44 @@ def test_a_task_that_was_committed_before_its_topic_existed_runs_when_a_worker_s
     wait_for("the rejection", lambda: refusals() == [("UNKNOWN_TOPIC",)])
     shop.work()
     wait_for("the task ran", lambda: shop.advance(0, early) == ["SUCCESSFUL"])
+
+
+def test_a_commit_hook_sends_its_task_while_another_database_has_a_block_open(shop: Shop) -> None:
+    options = {"broker_transport_options": {"transactional": "django"}, "set_as_current": False, "fixups": []}
+    with Celery(broker=f"tally+{shop.place.url}", **options) as app, transaction.atomic(using="other"):
+        with transaction.atomic():
+            transaction.on_commit(shop.jobs.echo.enqueue)
+            transaction.on_commit(lambda: app.send_task("receipt"))
+        with pytest.raises(ConfigurationError, match="open on the database 'other'"):
+            app.send_task("receipt")
+        assert (shop.records.count(), app.control.purge()) == (1, 1)
+
+
+@ALL_DATABASES
+@pytest.mark.parametrize("atomic", [False, True])
+def test_a_task_that_outlasts_an_orderly_stop_loses_no_worker(shop: Shop, atomic: bool) -> None:
+    from tallymq.django.tasks import attempts
+    from tallymq.django.tasks.worker import register_queue
+
+    shop.jobs.gate.clear()
+    result = shop.jobs.export.enqueue()
+    with backend(ATOMIC=atomic):
+        register_queue(shop.jobs.export.get_backend(), "default")
+    shop.tally.start()
+    wait_for("its start", lambda: shop.jobs.calls)
+    attempts.interrupt_all()
+    assert (shop.records.get().status, shop.balance()) == ("READY", 1_000 if atomic else 900)
+    shop.jobs.gate.set()
+    assert (shop.advance(7, result), result.errors, shop.balance()) == (["SUCCESSFUL"], [], 900)
+
+
+def test_without_listed_queues_a_worker_finds_those_that_have_tasks(shop: Shop) -> None:
+    from tallymq.django.tasks import discovery
+    from tallymq.django.tasks.worker import register
+
+    with override_settings(TASKS={"default": {"BACKEND": "tallymq.django.tasks.backend.TallyBackend", "QUEUES": []}}):
+        results = [shop.jobs.echo.using(queue_name=name).enqueue() for name in ("default", "reports")]
+        register()
+        for _ in range(2):
+            discovery.serve_new_queues(*discovery.open_backends())
+        assert (shop.advance(0, *results), len(shop.tally.consumers)) == (["SUCCESSFUL"] * 2, 2)

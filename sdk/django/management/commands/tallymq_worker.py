@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any
 
 from django.apps import apps
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.utils.module_loading import autodiscover_modules
 
+from tallymq._runtime.signals import on_sigterm
+from tallymq.client import Tally
 from tallymq.django.client import tally
 from tallymq.django.tasks.topics import create_topic
-from tallymq.exceptions import TallyError
+from tallymq.exceptions import OutcomeUnknown, Refused, TallyError, Unavailable
+
+PROBE_S = 2.0
 
 
 class Command(BaseCommand):
@@ -44,13 +51,49 @@ class Command(BaseCommand):
             ]
             if not client.consumers:
                 raise CommandError("No consumer is registered: put @consumer functions into an app's consumers.py.")
+            if not self._wait_for_broker(client):
+                return
             for spec in client.consumers:
                 if spec.topic in task_topics:
                     create_topic(client, spec.topic)
                 self.stdout.write(f"{spec.topic}: group {spec.group}, {spec.concurrency} at once")
-            client.run()
+            with _serving_tasks(client, all_queues=not (topics or queues)) if task_topics else nullcontext():
+                client.run()
         except TallyError as error:
             raise CommandError(str(error)) from error
+
+    def _wait_for_broker(self, client: Tally) -> bool:
+        """Wait until the broker answers. Return False after SIGTERM or Ctrl-C."""
+        stop, reported = threading.Event(), ""
+        with on_sigterm(stop.set), suppress(KeyboardInterrupt):
+            while not stop.is_set():
+                try:
+                    with suppress(Refused):
+                        client.admin.list_groups(timeout_s=PROBE_S)
+                    return not stop.is_set()
+                except (Unavailable, OutcomeUnknown) as error:
+                    if error.message != reported:
+                        self.stderr.write(f"Waiting for the broker: {error.message}")
+                    reported = error.message
+                    stop.wait(PROBE_S / 4)
+        return False
+
+
+@contextmanager
+def _serving_tasks(client: Tally, *, all_queues: bool) -> Iterator[None]:
+    """Look for new queues while the worker runs, and give the unfinished tasks back at its end."""
+    from tallymq.django.tasks import attempts, discovery
+
+    stop = threading.Event()
+    try:
+        if all_queues and (backends := discovery.open_backends()):
+            # First, so that two threads never start the same consumer.
+            client.start()
+            threading.Thread(target=discovery.watch, args=(backends, stop), name="tallymq-queues", daemon=True).start()
+        yield
+    finally:
+        stop.set()
+        attempts.interrupt_all()
 
 
 def _register_tasks(queues: list[str]) -> list[str]:
