@@ -38,19 +38,16 @@ class Broker:
 
     def __init__(self, endpoint: Endpoint, options: Options) -> None:
         self.options = options
-        self._client = (
-            options.client
-            or (options.transactional and options.transactional.client())
-            or Tally(
-                endpoint.url,
-                client="tallymq-python-celery",
-                tls=endpoint.tls,
-                credential=endpoint.credential,
-                shutdown_timeout_s=SHUTDOWN_TIMEOUT_S,
-            )
+        given = options.client if options.transactional is None else options.transactional.client()
+        if given is not None:
+            endpoint.require_match(given)
+        self._client = given or Tally(
+            endpoint.url,
+            client="tallymq-python-celery",
+            tls=endpoint.tls,
+            credential=endpoint.credential,
+            shutdown_timeout_s=SHUTDOWN_TIMEOUT_S,
         )
-        if options.client or options.transactional:
-            endpoint.require_match(self._client)
         self.routing = Routing()
         self.topics = Topics(self.client, options.namespace)
         self.reset()

@@ -19,7 +19,7 @@ from tallymq.types import Tls
 
 _PREFIX = f"{SCHEME}://"
 _VERIFYING = (ssl.CERT_REQUIRED, "required", "CERT_REQUIRED", True, "true")
-_UNUSED = (
+_UNUSED: tuple[tuple[str, str, list[object], str], ...] = (
     ("virtual_host", "broker_vhost", ["/"], 'the transport option "namespace" separates projects'),
     ("login_method", "broker_login_method", [], "the client presents its certificate and its credential"),
     ("heartbeat", "broker_heartbeat", [120], 'the client has its own keepalive; see the transport option "lease_s"'),
@@ -63,7 +63,8 @@ def endpoint_of(connection: Connection) -> Endpoint:
     for attribute, setting, defaults, reason in _UNUSED:
         if (value := getattr(connection, attribute, None)) and value not in defaults:
             no_effect(setting, reason)
-    addresses, parameters, login = [], {}, ""
+    parameters: dict[str, str] = {}
+    addresses, login = [], ""
     for given in connection.alt or [connection.hostname or "localhost"]:
         url, own_login = split_login(str(given))
         if "://" in url and not url.strip().startswith(_PREFIX) and not connection.alt:

@@ -161,6 +161,6 @@ def test_the_worker_of_django_waits_for_the_broker_and_can_be_stopped_meanwhile(
         stopped, patient = (processes.python("-u", MANAGE, "shell", "-c", program) for _ in range(2))
         for each in (stopped, patient):
             each.wait_for_output("Waiting for the broker")
-        stopped.stop()
+        assert "Traceback" not in stopped.stop()
         cluster.start()
         patient.wait_for_output("orders: group mail")
