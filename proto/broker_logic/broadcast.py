@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated
 
 import msgspec
@@ -179,7 +179,7 @@ def start_offsets(view: View, options: ReadOptions, topic_id: int, queues: Itera
 class ShardReader:
     """Reads queues of one shard into `page`, within the limits of `options`. The first record always fits.
 
-    With a `group_number`, it also reads what was redriven for that group.
+    With a `group_number`, it also reads what was redriven for that group. It passes over the runs that `wants` rejects.
     """
 
     def __init__(
@@ -190,7 +190,9 @@ class ShardReader:
         topic_id: int,
         matcher: Matcher | None,
         group_number: int = 0,
+        wants: Callable[[LeasedRun], bool] | None = None,
     ) -> None:
+        self._wants = wants
         self._group_number = group_number
         self.page = ShardPage()
         self._view = view
@@ -240,6 +242,8 @@ class ShardReader:
 
     def _take(self, run: LeasedRun) -> int:
         """Add the matching messages of a run while they fit, and return how many of its offsets are passed."""
+        if self._wants is not None and not self._wants(run):
+            return run.count
         try:
             matching = self._batches.matching(run, self._matcher)
         except Exception:  # noqa: BLE001 - the batch is damaged, or was trimmed between two steps

@@ -14,6 +14,8 @@ from tallymq.proto.messaging_pb2 import Record
 
 TAGS_BYTES_MAX = 1_024
 WHERE_BYTES_MAX = 2_048
+LONG_WHERE_BYTES_MAX = 32_768
+"""For a filter that is not stored. `WHERE_BYTES_MAX` then limits what it has besides its texts."""
 COMPILED_MAX = 1_024
 ANY_TAG = "*"
 
@@ -50,6 +52,11 @@ def matcher_of(given: Filter | None) -> Matcher | None:
     return None if given is None else _compiled(given).matcher
 
 
+def long_matcher_of(given: Filter | None) -> Matcher | None:
+    """Like `matcher_of`, for a filter that is not stored, and may have long lists of texts."""
+    return None if given is None else _compiled(given, LONG_WHERE_BYTES_MAX).matcher
+
+
 def is_same(first: Filter, second: Filter) -> bool:
     """Return whether two filters differ at most in spacing, the case of keywords and the order of tags."""
     return first == second or _compiled(first).form == _compiled(second).form
@@ -61,15 +68,16 @@ def conflict(group: str, topic: str, current: Filter) -> Refused:
 
 
 @lru_cache(maxsize=COMPILED_MAX)
-def _compiled(given: Filter) -> _Compiled:
+def _compiled(given: Filter, where_bytes_max: int = WHERE_BYTES_MAX) -> _Compiled:
     check_text(given.tags, 0, TAGS_BYTES_MAX, "tags")
-    check_text(given.where, 0, WHERE_BYTES_MAX, "where")
+    check_text(given.where, 0, where_bytes_max, "where")
     tags = _tags(given.tags)
     if not given.where.strip():
         return _Compiled((tags, None), (lambda record: record.tag in tags) if tags else None)
     # Importing the parser and building its tables takes tens of milliseconds.
-    from tallymq.proto.broker_logic.sql import compile_condition
+    from tallymq.proto.broker_logic.sql import compile_condition, without_texts
 
+    check_text(without_texts(given.where), 0, WHERE_BYTES_MAX, "where, without its texts,")
     form, holds = compile_condition(given.where)
     return _Compiled((tags, form), (lambda record: record.tag in tags and holds(record)) if tags else holds)
 

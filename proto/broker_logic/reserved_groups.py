@@ -19,6 +19,11 @@ def reserved_group(topic: str) -> str:
     return topic + SUFFIX
 
 
+def is_reserved(group: str) -> bool:
+    """Return whether a producer group is one of RocketMQ's clients."""
+    return group.endswith((SUFFIX, REMOTING_SUFFIX))
+
+
 def topic_of_reserved(group: str) -> str:
     """Return the topic of a reserved group, or "" for any other group."""
     return group.removesuffix(SUFFIX) if group.endswith(SUFFIX) else ""
@@ -26,7 +31,7 @@ def topic_of_reserved(group: str) -> str:
 
 def check_producer_group(group: str, may_be_reserved: bool) -> None:
     """Reject a missing or invalid producer group."""
-    if may_be_reserved and group.endswith((SUFFIX, REMOTING_SUFFIX)):
+    if may_be_reserved and is_reserved(group):
         if len(group) > NAME_BYTES_MAX:
             raise Refused(Error.ILLEGAL_NAME, "producer_group")
         group = group.rpartition("%")[0]

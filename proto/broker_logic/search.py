@@ -12,6 +12,7 @@ from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.proto.broker_logic.encoding import delivery_message
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.rocketmq_properties import is_found_by
 from tallymq.proto.broker_logic.translation import delivery_of
 from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
@@ -111,7 +112,7 @@ def scan(view: Callable[[], View], read: Callable[[Reference], bytes], search: S
 def _matches(run: LeasedRun, batch: Sliced, key: str) -> Iterator[Delivered]:
     records = messaging_pb2.RecordBatch.FromString(batch.cut(run.selected)).records
     for place, (bit, record) in enumerate(zip(bits.numbers(run.selected), records, strict=True)):
-        if not key or key in record.keys or record.key == key.encode():
+        if not key or is_found_by(record, key):
             yield delivery_of(replace(run, first_offset=run.first_offset + place, count=1, selected=1 << bit), batch)
 
 

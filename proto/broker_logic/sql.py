@@ -15,6 +15,7 @@ from typing import Any, cast
 from lark import Lark, Token, Tree, UnexpectedCharacters, UnexpectedToken
 
 from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.rocketmq_properties import LONG_TAG, NAMES, property_of
 from tallymq.proto.messaging_pb2 import Record
 
 DEPTH_MAX = 32
@@ -23,29 +24,43 @@ NUMBER_BYTES_MAX = 64
 """A longer header is not a number."""
 
 _NUMBER = r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,3})?"
+_TEXT = r"'(?:[^']|'')*'(?!')"
+_TEXTS = rf"{_TEXT}(?:\s*,\s*{_TEXT})+"
+"""A list of texts is one token, so that a long one costs the parser little."""
 _GRAMMAR = rf"""
 ?any: all ("OR"i all)*
 ?all: term ("AND"i term)*
 ?term: "NOT"i term -> negation
      | "(" any ")"
      | value COMPARATOR value -> comparison
+     | value COMPARATOR _HEADER value ")" -> two_headers
      | value [negated] "BETWEEN"i value "AND"i value -> between
-     | value [negated] "IN"i "(" value ("," value)* ")" -> among
+     | value [negated] "IN"i "(" item ("," item)* ")" -> among
      | value [negated] method value -> substring
      | value "IS"i [negated] "NULL"i -> is_null
      | boolean
 negated: "NOT"i
 method: "CONTAINS"i -> contains | "STARTSWITH"i -> starts_with | "ENDSWITH"i -> ends_with
 ?value: NAME -> name | QUOTED_NAME -> name | TEXT -> text | NUMBER -> number | "NULL"i -> null | boolean
+?item: value | TEXTS -> texts
 boolean: "TRUE"i -> true | "FALSE"i -> false
 COMPARATOR: "<=" | ">=" | "<>" | "!=" | "=" | "<" | ">"
 NAME: /[^\W0-9][\w.\-]*/i
 QUOTED_NAME: /"(?:[^"]|"")+"/
-TEXT: /'(?:[^']|'')*'/
-NUMBER: /{_NUMBER}/
+_HEADER.2: /HEADER\s*\(/i
+TEXT: /{_TEXT}/
+TEXTS.2: /{_TEXTS}/
+NUMBER: /[+-]?[0-9]+[lL]\b|{_NUMBER}/
 %ignore /\s+/
 """
-_PARSER = Lark(_GRAMMAR, start="any", parser="lalr", lexer="basic", propagate_positions=True)
+_PARSER = Lark(
+    _GRAMMAR,
+    start="any",
+    parser="lalr",
+    lexer="basic",
+    propagate_positions=True,
+    lexer_callbacks={"TEXTS": lambda token: token.update(value=",".join(re.findall(_TEXT, token)))},
+)
 _IS_NUMBER = re.compile(rf"\s*{_NUMBER}\s*".encode()).fullmatch
 _TAG = ""
 """The tag's key among a record's values. No header has an empty name."""
@@ -81,14 +96,25 @@ def compile_condition(text: str) -> tuple[object, Callable[[Record], bool]]:
             raise _illegal(len(text.rstrip()), "the condition is incomplete") from None
         raise _illegal(error.token.start_pos or 0, f"unexpected {error.token.value[:40]!r}") from None
     test = _test(tree, 0)
+    properties = [name for name in NAMES - {"TAGS"} if name in text]
 
     def holds(record: Record) -> bool:
         values = {header.name: header.value for header in record.headers}
         if tag := record.tag:
             values[_TAG] = tag.encode()
+        elif LONG_TAG in values:
+            values[_TAG] = values[LONG_TAG]
+        for name in properties:
+            if name not in values and (value := property_of(record, name)):
+                values[name] = value
         return test(values) is True
 
     return tree, holds
+
+
+def without_texts(condition: str) -> str:
+    """Return a condition with an empty text for each text or list of texts. Its size bounds the parser's work."""
+    return re.sub(rf'("[^"]*")|{_TEXTS}|{_TEXT}', lambda found: found[1] or "''", condition)
 
 
 def _illegal(index: int, problem: str) -> Refused:
@@ -106,6 +132,8 @@ def _test(node: _Node, depth: int) -> _Test:
         return _operand(node, "boolean")
     if node.data == "comparison":
         return _comparison(*parts)
+    if node.data == "two_headers":
+        return _two_headers(*parts)
     subject, negated, *others = parts
     test = _predicate(node.data, subject, others)
     return test if negated is None else _negation(test)
@@ -116,15 +144,35 @@ def _predicate(kind: str, subject: _Node, others: list[_Node]) -> _Test:
         low, high = others
         return _joined([_comparison(subject, ">=", low), _comparison(subject, "<=", high)], decisive=False)
     if kind == "among":
-        if all(each.data == "text" for each in others):
-            texts = frozenset(_operand(each, "text")({}) for each in others)
-            return _binary(operator.contains, lambda _: texts, _operand(subject, "text"))
-        return _joined([_comparison(subject, "=", each) for each in others], decisive=True)
+        tests = [_among(subject, each) for each in others]
+        return tests[0] if len(tests) == 1 else _joined(tests, decisive=True)
     if kind == "substring":
         _check_constant(subject, others[1])
         return _binary(_METHODS[others[0].data], _operand(subject, "text"), _operand(others[1], "text"))
     value = _operand(subject, _KINDS.get(subject.data, "text"))
     return lambda values: value(values) is None
+
+
+def _among(subject: _Node, item: _Node) -> _Test:
+    if item.data != "texts":
+        return _comparison(subject, "=", item)
+    texts = frozenset(_unquoted(each).encode() for each in re.findall(_TEXT, str(item.children[0])))
+    return _binary(operator.contains, lambda _: texts, _operand(subject, "text"))
+
+
+def _two_headers(left: _Node, comparator: str, right: _Node) -> _Test:
+    """Compare two headers as RocketMQ does: equality is unknown only if the left one alone is missing."""
+    if right.data != "name":
+        raise _illegal(right.meta.start_pos, "expected a name here")
+    if comparator in _ORDERINGS:
+        return _comparison(left, comparator, right)
+    first, second = _operand(left, "text"), _operand(right, "text")
+
+    def is_equal(values: _Values) -> bool | None:
+        one, other = first(values), second(values)
+        return None if one is None and other is not None else bool(one == other)
+
+    return is_equal if comparator == "=" else _negation(is_equal)
 
 
 def _comparison(left: _Node, comparator: str, right: _Node) -> _Test:
@@ -157,7 +205,7 @@ def _operand(node: _Node, kind: str) -> _Operand:
         raise _illegal(node.meta.start_pos, f"expected {kind if kind == 'text' else 'a ' + kind} here")
     constant: object = node.data == "true"
     if kind != "boolean":
-        constant = Decimal(written) if kind == "number" else _unquoted(written).encode()
+        constant = Decimal(written.rstrip("lL")) if kind == "number" else _unquoted(written).encode()
     return lambda _: constant
 
 

@@ -248,7 +248,7 @@ def tail(run: Run, topic: str, lines: int, follow: bool, queue: int | None, sinc
 
 @message.command(examples=("tallymq message find transfers --key order-17 --since 1d",))
 @click.argument("topic", type=valid_text)
-@click.option("--key", type=valid_text, metavar="TEXT", required=True, help="A search key, or the message's key.")
+@click.option("--key", type=valid_text, metavar="TEXT", required=True, help="A key, search key or RocketMQ id.")
 @click.option("--since", type=moment, metavar="TIME", help="Look only at messages from this time on, such as 2h.")
 @click.option("--queue", type=click.IntRange(0, 1023), help="Only this queue.")
 @click.option("--limit", type=click.IntRange(min=1), default=100, show_default=True, help="Stop after this many.")

@@ -151,6 +151,12 @@ async def test_the_timeline_explains_a_transaction_of_an_earlier_epoch(tab, monk
     assert "In doubt at a restore or recovery" in await tab.text(url("transaction", id=half["id"]))
 
 
+async def test_the_id_that_a_rocketmq_client_logs_finds_its_message(tab):
+    await send(tab.http, [{"body": f"body-{n}", "headers": {"rocketmq-message-id": f"7F{n:030X}"}} for n in range(3)])
+    pages = await tab.walk(url("search", q=f"7F{1:030X}"), r"body-(\d+)", "Keep searching")
+    assert [each for page in pages for each in page] == ["1"]
+
+
 async def test_a_key_finds_the_messages_in_doubt_that_the_caller_may_read(tab, monkeypatch):
     async def prepare(topic, *keys):
         messages = [{"topic": topic, "key": key} for key in keys]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tallymq.proto.broker_logic.model import Transaction
+from tallymq.proto.broker_logic.rocketmq_properties import is_found_by
 from tallymq.proto.messaging_pb2 import RecordBatch
 from tallymq.proto.slices import positions_of
 from tallymq.service.core.cluster import Cluster
@@ -47,7 +48,7 @@ async def find_in_doubt(
 
 
 def _matches(half: HalfInfo, body: bytes, key: str) -> list[int]:
-    if (raw := key.encode()) not in body:
+    if key.encode() not in body:
         return []
     records = RecordBatch.FromString(body).records
-    return [each for each in positions_of(half.in_doubt) if records[each].key == raw or key in records[each].keys]
+    return [each for each in positions_of(half.in_doubt) if is_found_by(records[each], key)]
