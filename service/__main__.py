@@ -40,6 +40,7 @@ OPTION_KEYS = (
     "listen_metrics",
     "listen_http",
     "listen_rocketmq_tls",
+    "rocketmq_create_topics",
     *(each.key for each in FEATURE_LISTENERS),
     "insecure",
     "processes",
@@ -189,6 +190,9 @@ def _add_settings_options(parser: argparse.ArgumentParser) -> None:
     for each in FEATURE_LISTENERS:
         meaning = each.meaning[0].lower() + each.meaning[1:].partition(".")[0]
         parser.add_argument(f"--{each.key.replace('_', '-')}", metavar="HOST:PORT", help=meaning)
+    parser.add_argument(
+        "--rocketmq-create-topics", action="store_const", const="true", help="let RocketMQ's producers create topics"
+    )
     parser.add_argument("--processes", metavar="N", help="run a cluster of N node processes on this machine (1)")
     parser.add_argument(
         "--insecure", action="store_const", const="true", help="allow listening beyond loopback without TLS"

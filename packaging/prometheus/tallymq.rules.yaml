@@ -134,6 +134,15 @@ groups:
           description: >-
             An early sign of TallyMQTransactionsUnanswered. `tallymq transaction list --in-doubt --older 10m` shows the
             groups whose producers are down or silent.
+      - alert: TallyMQCommitRejected
+        expr: increase(tallymq_rocketmq_commits_rejected_total[1h]) > 0
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.instance }} rejected the commit of a RocketMQ producer."
+          description: >-
+            A local transaction committed after its message was rolled back. The server's log names the message in the
+            line "a RocketMQ producer's commit was rejected". Send it again, and raise `rocketmq_rollback_hold_ms`.
       - alert: TallyMQResolutionsUntold
         expr: max by (job, shard) (tallymq_resolutions_undelivered_seconds) > 300
         for: 1m

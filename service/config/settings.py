@@ -86,6 +86,7 @@ CORE_SETTINGS: tuple[Setting, ...] = (
     Setting("listen_http", "address", "", "", "Where the HTTP API is served instead, with /metrics and /health."),
     Setting("http_hosts", "hosts", "", "", "Further names by which clients reach the HTTP API, as a load balancer's."),
     Setting("listen_rocketmq_tls", "address", "", "", "A further port for RocketMQ clients, always with TLS."),
+    Setting("rocketmq_create_topics", "flag", False, "", "A RocketMQ client's send creates a missing topic."),
     Setting("advertise", "address", "", "", "Where clients reach this node, if not at `listen`."),
     Setting("members", "members", "", "", "The bootstrap members; they never change. None for a single node."),
     Setting("joins", "flag", False, "", "The node joined later: `members` only locates the cluster."),
@@ -126,6 +127,22 @@ CORE_SETTINGS: tuple[Setting, ...] = (
     Setting("upstream_key", "path", "", "PEM", "Its private key."),
     _integer("gateways_max", 64, "gateways", 0, 1_000, "Gateways that may link to this node; 0 accepts none."),
     _integer("check_after_ms", 6_000, "ms", 1_000, 86_400_000, "Age at which a half message is first checked."),
+    _integer(
+        "rocketmq_check_interval_ms",
+        30_000,
+        "ms",
+        1_000,
+        3_600_000,
+        "Least time before and between the checks of a RocketMQ client's half message.",
+    ),
+    _integer(
+        "rocketmq_rollback_hold_ms",
+        600_000,
+        "ms",
+        0,
+        86_400_000,
+        "Age up to which a check cannot roll it back while its sender is connected.",
+    ),
     _integer("orphan_after_ms", 3_000, "ms", 0, 3_600_000, "Wait for a lost producer before checks go to its group."),
     _integer("checks_per_session", 64, "checks", 1, 10_000, "Checks in flight to one producer."),
     _integer("connections_max", 10_000, "connections", 1, 1_000_000, "Connections of clients; each is an open file."),
@@ -225,6 +242,9 @@ AGREED = (
     "client_certificate_required",
     "operators",
     "check_after_ms",
+    "rocketmq_check_interval_ms",
+    "rocketmq_rollback_hold_ms",
+    "rocketmq_create_topics",
     "orphan_after_ms",
     "dead_letters_kept_ms",
     "audit_kept_ms",
@@ -240,7 +260,7 @@ GATEWAY_KEYS = (
     *("gateway", "node", "cluster", "listen", "listen_metrics", "advertise", "insecure", "drain_ms_max", "log_level"),
     *("server_certificate", "server_key", "client_ca", "client_certificate_required", "login_failures_per_second"),
     *("peer_certificate", "peer_key", "peer_ca"),
-    *("listen_http", "http_hosts", "http_requests_max", "listen_rocketmq_tls"),
+    *("listen_http", "http_hosts", "http_requests_max", "listen_rocketmq_tls", "rocketmq_create_topics"),
     *("connections_max", "sessions_max", "subscriptions_max", "produce_frames_max", "produce_bytes_max"),
     *("request_bytes_max", "memory_alarm_bytes", "grpc_window_bytes"),
 )
@@ -284,6 +304,7 @@ class ServerSettings:
     listen_http: Address | None
     http_hosts: tuple[str, ...]
     listen_rocketmq_tls: Address | None
+    rocketmq_create_topics: bool
     advertise: Address | None
     members: tuple[MemberSetting, ...]
     joins: bool
@@ -316,6 +337,8 @@ class ServerSettings:
     upstream_key: Path | None
     gateways_max: int
     check_after_ms: int
+    rocketmq_check_interval_ms: int
+    rocketmq_rollback_hold_ms: int
     orphan_after_ms: int
     checks_per_session: int
     connections_max: int

@@ -86,6 +86,9 @@ class Messaging:
         found = self._cluster.shard_of_handle(shard)
         if not found.is_leader:
             raise self._cluster.not_leader(found)
+        if any(index > found.applied_index for index, _ in places):
+            # A new leader may not have applied them yet.
+            await self._cluster.catch_up(found)
         return read_halves(found, (group, owner), places, record_bytes_max)
 
     # Consume

@@ -74,6 +74,7 @@ REPEATS: Mapping[str, tuple[Repeat, Callable[[Fields], bool]]] = {
     "RocketMQ.SendMessage": (Repeat.HAS_NEW_ID, _never),
     "RocketMQ.ReceiveMessage": (Repeat.LEASES_OTHERS, _never),
     "Remoting.Send": (Repeat.MAY_DUPLICATE, _never),
+    "Remoting.ResetOffsets": (Repeat.ACTS_AGAIN, _never),
     "Admin.CloseConnections": (Repeat.ACTS_AGAIN, _never),
     "Admin.ResetGroup": (Repeat.ACTS_AGAIN, lambda fields: _has_request_id(fields) or _is_dry_run(fields)),
     "Admin.DeleteDeadLetters": (Repeat.ACTS_AGAIN, lambda fields: bool(fields.get("until_time_ms"))),

@@ -29,6 +29,9 @@ class Metrics(Collector):
             "tallymq_checks_unanswered", "Checks that had no producer to go to, or got no answer"
         )
         self.checks_answered = self._counter("tallymq_checks_answered", "Transactions decided by answers", ("answer",))
+        self.commits_rejected = self._counter(
+            "tallymq_rocketmq_commits_rejected", "Commits of RocketMQ's clients that came after a rollback"
+        )
         self.resolutions_refused = self._counter(
             "tallymq_resolutions_refused", "Coordinator decisions that a participant on this node rejected"
         )

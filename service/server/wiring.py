@@ -65,6 +65,7 @@ from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.cross_shard import Resolvers
 from tallymq.service.core.transactions.producers import Producers
+from tallymq.service.core.transactions.rollback_holds import RollbackHolds
 from tallymq.service.core.transactions.sessions import Sessions
 from tallymq.service.features import admin_handlers
 from tallymq.service.features.interface import Node
@@ -157,7 +158,16 @@ class Parts:
         self.remote_shards = cluster.remote_shards = RemoteShards(cluster, QUERIES, random)
         self.resolution_rpc = ResolutionRpc(cluster, random, metrics)
         grace_ms, budget = settings.orphan_after_ms, settings.checks_per_session
-        self.checks = Checks(cluster, Sessions(), Producers(now_s), metrics, random, grace_ms=grace_ms, budget=budget)
+        self.checks = Checks(
+            cluster,
+            Sessions(),
+            Producers(now_s),
+            metrics,
+            random,
+            grace_ms=grace_ms,
+            budget=budget,
+            reserved_interval_ms=settings.rocketmq_check_interval_ms,
+        )
         self.admission = Admission(cluster, metrics, settings.overload_delay_ms, settings.queue_bytes_max)
         self.pacing = Pacing(cluster, metrics, self.admission.policy)
         self.pacing.wake = self._resume_reads
@@ -174,6 +184,7 @@ class Parts:
         self.audit = Recorder(cluster, self.authorizer, metrics, self.rpc, settings)
         dispatcher = Dispatcher(cluster, self.authorizer, self.verifier, self.audit, metrics, self.draining)
         self.rpc.serve_others = dispatcher.serve
+        dispatcher.add(RollbackHolds(cluster, self.authorizer, self.checks, settings))
         used = self.consumers, self.checks, self.draining, self._absences, self.group_lags
         self.admin = Administration(dispatcher, cluster, settings, self.authorizer, authority, *used)
         self.admin.nodes.overload_stage = lambda: self.admission.policy.stage.value
@@ -186,6 +197,7 @@ class Parts:
             self._traffic,
             validate_records=settings.validate_records,
             check_after_ms=settings.check_after_ms,
+            reserved_check_after_ms=max(settings.check_after_ms, settings.rocketmq_check_interval_ms),
         )
         self.broker = Broker(
             cluster=cluster,

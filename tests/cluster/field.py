@@ -20,6 +20,8 @@ SETTINGS = {
     "free_bytes_min": FREE_BYTES_MIN,
     "balance_interval_ms": 3_000,
     "check_after_ms": 2_000,
+    "rocketmq_check_interval_ms": 2_000,
+    "rocketmq_rollback_hold_ms": 5_000,
     "orphan_after_ms": 2_000,
     "flush_interval_ms": 5_000,
     "segment_bytes": 16 << 20,

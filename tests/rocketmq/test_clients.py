@@ -28,6 +28,7 @@ from tests.support.waiting import wait_for
 pytestmark = pytest.mark.long
 
 SETTINGS = {
+    "rocketmq_check_interval_ms": 1_000, "rocketmq_rollback_hold_ms": 3_000,
     "shards": 2, "check_after_ms": 1_000, "orphan_after_ms": 0, "segment_bytes": 8 << 20, "ballast_bytes": 0,
     "free_bytes_min": 0,
 }  # fmt: skip

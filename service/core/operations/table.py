@@ -50,6 +50,7 @@ from tallymq.service.core.operations.permissions import (
     settle,
 )
 from tallymq.service.core.quotas.topics import TopicQuota
+from tallymq.service.core.transactions.rollback_holds import RollbackHolds
 
 DESCRIBE, CONSUME, BROWSE, ADMINISTER = Action.DESCRIBE, Action.CONSUME, Action.BROWSE, Action.ADMINISTER
 
@@ -79,6 +80,7 @@ OPERATIONS = Table({
         Operation("join_group", Messaging.join_group, SHARD, consume, retry=True),
         Operation("group_usage", Messaging.group_usage, ANY_NODE, may(DESCRIBE, "consumer_group"), retry=True),
     ),
+    RollbackHolds: (Operation("hold_rollback", RollbackHolds.hold_rollback, SHARD, decide, also=FILTERS, retry=True),),
     Leases: (
         Operation("acknowledge", Leases.acknowledge, SHARD, settle, retry=True),
         Operation("negative_acknowledge", Leases.negative_acknowledge, SHARD, settle, retry=True),

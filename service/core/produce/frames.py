@@ -81,6 +81,7 @@ class Frames:
         *,
         validate_records: bool,
         check_after_ms: int,
+        reserved_check_after_ms: int,
     ) -> None:
         self._cluster = cluster
         self._piggyback = piggyback
@@ -91,6 +92,7 @@ class Frames:
         self._stale_routes = StaleRoutes(cluster)
         self._validate_records = validate_records
         self._check_after_ms = check_after_ms
+        self._reserved_check_after_ms = reserved_check_after_ms
 
     async def enable_requests(self, frame: Frame) -> None:
         """Return once the shard of a frame with a request id accepts it. Await this before proposing such a frame."""
@@ -138,7 +140,8 @@ class Frames:
             self._quotas.admit(principal, frame)
         is_tracked = self._admission.admit(frame)
         identity, shard, batches = self._place(frame)
-        check_after_ms = frame.check_after_ms or self._check_after_ms
+        default_ms = self._reserved_check_after_ms if frame.is_reserved else self._check_after_ms
+        check_after_ms = frame.check_after_ms or default_ms
         command = Prepare(identity, frame.producer_group, principal, batches, check_after_ms)
         if frame.is_cross_shard:
             command = cross_shard_command(self._cluster, shard, frame, command)

@@ -34,6 +34,7 @@ from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, R
 from tallymq.service.core.simple.produce import Producer
 from tallymq.service.core.simple.records import received_messages
 from tallymq.service.core.simple.renewals import Renewals
+from tallymq.service.core.simple.reserved_decisions import ReservedDecisions
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.service.core.simple.transactions import TransactionReader
 from tallymq.service.core.transactions.sessions import CLIENT_BYTES_MAX
@@ -48,7 +49,7 @@ LOST_NAMED_MAX = 64
 
 
 class SimpleBroker:
-    """Produces and consumes whole messages, without shards, queues or leaders. Only `renewals` keeps state.
+    """Produces and consumes whole messages, without shards, queues or leaders. Its own methods keep no state.
 
     Every method validates all its arguments before it changes anything, and raises `Refused` if it fails. An error
     after a part of the call took effect is not `definite`. A number that is 0 selects its default.
@@ -63,6 +64,7 @@ class SimpleBroker:
         self._consumer = self._random_id()
         self._acks = Coalescer(self._ack_shared)
         self.dead_letters = DeadLetters(forwarding, self._tokens, self._random)
+        self.reserved_decisions = ReservedDecisions(forwarding, self._tokens, self._producer)
         self.renewals = Renewals(forwarding, self._tokens)
 
     async def send(self, principal: Principal, messages: Sequence[Message], *, request_id: str = "") -> Sent:
@@ -82,7 +84,7 @@ class SimpleBroker:
             return await self._producer.send_one(principal, message, request_id)
 
     async def send_to_queue(self, principal: Principal, messages: Sequence[Message], queue: int) -> tuple[int, int]:
-        """Like `send`, to one queue of one topic. A topic that is ordered by key still places messages by their keys.
+        """Like `send`, for up to 16,384 messages to one queue. A topic ordered by key still places them by key.
 
         Return the queue and offset of the first message. The offset means nothing if that is not visible yet.
         """

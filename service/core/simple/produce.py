@@ -22,9 +22,9 @@ from tallymq.service.core.forwarding.broker import STALE_TOPIC, ForwardingBroker
 from tallymq.service.core.produce.identities import for_producer
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.simple.errors import not_definite, outcomes, without_frames
-from tallymq.service.core.simple.model import Message, Prepared, Sent
+from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Sent
 from tallymq.service.core.simple.placement import Part, place, place_repeatably
-from tallymq.service.core.simple.records import encode_records, message_id
+from tallymq.service.core.simple.records import encode_many_records, encode_records, message_id
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.txn.model.outcomes import HalfBatchStored, StoredBatch
 from tallymq.txn.model.types import Coordinator, Identity, Participant, Request
@@ -235,7 +235,8 @@ class Producer:
         queue: int | None = None,
     ) -> _Result:
         """Validate and place the messages, then `store` them. `group` is empty for a send."""
-        records = encode_records(messages, self._forwarding.directory.clock_ms())
+        now_ms, is_long = self._forwarding.directory.clock_ms(), queue is not None and len(messages) > MESSAGES_MAX
+        records = await encode_many_records(messages, now_ms) if is_long else encode_records(messages, now_ms)
         request = _request(request_id, group, messages, records) if request_id else None
         # Independent of the content, so that a request id that is reused for the same topic meets its first use.
         spread = spread_of(request_id) if request_id else self._random.getrandbits(64)

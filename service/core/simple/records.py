@@ -12,10 +12,11 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.batches import HEADERS_MAX, RECORD_BYTES_MAX, check_record, encoded_size
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import Delivered
-from tallymq.proto.broker_logic.validation import check_items, check_name
+from tallymq.proto.broker_logic.validation import RECORDS_MAX, check_items, check_name
 from tallymq.proto.headers import RESERVED_HEADERS, inbox_id, outbox_id
 from tallymq.service.core.simple.model import MESSAGES_MAX, Extras, Message, Received, StoredMessage
 from tallymq.service.core.simple.tokens import Tokens
+from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.txn.messages.frame import DELIVERY_AHEAD_MS_MAX
 
 PLAIN_BYTES_MAX = 16 << 20
@@ -31,12 +32,27 @@ def message_id(instance: int, sequence: int, position: int) -> str:
 def encode_records(messages: Sequence[Message], now_ms: int) -> list[bytes]:
     """Validate the messages and return each as an encoded Record. Raises Refused, which names the message."""
     check_items(len(messages), 1, MESSAGES_MAX, "messages")
-    records: list[bytes] = []
+    return _within_frame([_encode_nth(message, number, now_ms) for number, message in enumerate(messages)])
+
+
+async def encode_many_records(messages: Sequence[Message], now_ms: int) -> list[bytes]:
+    """Like `encode_records`, in time slices, for as many messages as a frame can hold."""
+    check_items(len(messages), 1, RECORDS_MAX, "messages")
+    records, slices = [], TimeSlices(SLICE_S)
     for number, message in enumerate(messages):
-        try:
-            records.append(_encode(message, now_ms))
-        except Refused as error:
-            raise Refused(error.name, f"messages[{number}]: {error.detail}") from None
+        records.append(_encode_nth(message, number, now_ms))
+        await slices.pause()
+    return _within_frame(records)
+
+
+def _encode_nth(message: Message, number: int, now_ms: int) -> bytes:
+    try:
+        return _encode(message, now_ms)
+    except Refused as error:
+        raise Refused(error.name, f"messages[{number}]: {error.detail}") from None
+
+
+def _within_frame(records: list[bytes]) -> list[bytes]:
     size = encoded_size(list(map(len, records)))
     if size > RECORD_BYTES_MAX:
         raise Refused(Error.BATCH_TOO_LARGE, f"the messages have {size} bytes")

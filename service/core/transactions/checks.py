@@ -44,6 +44,7 @@ class Checks:
         *,
         grace_ms: int,
         budget: int,
+        reserved_interval_ms: int = 0,
     ) -> None:
         self.sessions = sessions
         self.producers = producers
@@ -59,7 +60,8 @@ class Checks:
         self._metrics = metrics
         self._budget = budget
         self.shards = PerShard(
-            cluster.shards, lambda shard: ShardChecks(cluster, shard, producers, metrics, random, grace_ms)
+            cluster.shards,
+            lambda shard: ShardChecks(cluster, shard, producers, metrics, random, grace_ms, reserved_interval_ms),
         )
         producers.on_opened = self._opened
         producers.on_emptied = self._emptied

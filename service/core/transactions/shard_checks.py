@@ -15,6 +15,7 @@ from random import Random
 
 import structlog
 
+from tallymq.proto.broker_logic.reserved_groups import is_reserved
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -66,7 +67,14 @@ class ShardChecks:
     """Decides which half batch of a shard is checked next, and with which session."""
 
     def __init__(
-        self, cluster: Cluster, shard: Shard, producers: Producers, metrics: Metrics, random: Random, orphan_ms: int
+        self,
+        cluster: Cluster,
+        shard: Shard,
+        producers: Producers,
+        metrics: Metrics,
+        random: Random,
+        orphan_ms: int,
+        reserved_interval_ms: int,
     ) -> None:
         self.alarm = Alarm(lambda: shard.clock_ms, self._work, log.bind(work="checks", shard=shard.number))
         self._cluster = cluster
@@ -75,6 +83,7 @@ class ShardChecks:
         self._metrics = metrics
         self._random = random
         self._orphan_ms = orphan_ms
+        self._reserved_interval_ms = reserved_interval_ms
         self._leading_since_ms = shard.clock_ms
         self._due: dict[CheckQueue, int] = {}
         self._full: set[CheckQueue] = set()
@@ -303,6 +312,10 @@ class ShardChecks:
     def _ask(self, half: HalfInfo, check_queue: CheckQueue) -> CheckSent | None:
         """Send or postpone a check. Return what to record, or None if no session has capacity."""
         now_ms = self._shard.clock_ms
+        earliest_ms = half.last_check_ms + self._reserved_interval_ms
+        if half.asked and now_ms < earliest_ms and is_reserved(half.producer_group):
+            # RocketMQ's checkers often count their checks, and give up after a few.
+            return self._postpone(half, earliest_ms)
         if self._misses(half):
             # The previous check is still unanswered. Count this one as sent.
             return self._counted(half, check_queue, now_ms, half.asked)

@@ -11,6 +11,9 @@ from tallymq.service.features.interface import Feature, FeatureSetting
 LISTEN = FeatureSetting[Address | None](
     "listen_rocketmq_remoting", "address", "", "", "Where RocketMQ's remoting clients connect, usually on port 9876."
 )
+LISTEN_VIP = FeatureSetting[Address | None](
+    "listen_rocketmq_vip", "address", "", "", "That port less 2, for clients that use RocketMQ's VIP channel."
+)
 ADVERTISE = FeatureSetting[Address | None](
     "advertise_rocketmq_remoting", "address", "", "", "Where they reach this server through a load balancer or NAT."
 )
@@ -21,7 +24,7 @@ CONNECTIONS_MAX = FeatureSetting[int](
 FEATURE = Feature(
     __name__,
     subjects=("remoting",),
-    settings=(LISTEN, ADVERTISE, CONNECTIONS_MAX),
+    settings=(LISTEN, LISTEN_VIP, ADVERTISE, CONNECTIONS_MAX),
     front_setting=LISTEN,
     connections_setting=CONNECTIONS_MAX,
 )

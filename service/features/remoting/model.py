@@ -34,6 +34,10 @@ class Pull(Struct, frozen=True):
     filter: Filter | None = None
     unfinished: int | None = None
     """A push consumer's lowest unfinished offset. Any other consumer gets its first position by a commit."""
+    connection: int = 0
+    """Identifies a push consumer's connection, if the pull states its progress. It may then get `Pulled.retries`."""
+    overflows_to_end: bool = False
+    """An offset beyond the queue moves to its end, rather than to the group's position or to its start."""
 
 
 class Pulled(Struct, frozen=True):
@@ -45,6 +49,8 @@ class Pulled(Struct, frozen=True):
     end_offset: int
     is_moved: bool = False
     """The consumer must drop what it has read, and continue at `next_offset`."""
+    retries: tuple[Delivered, ...] = ()
+    """Retries from beyond `next_offset`; see `early_retries`."""
 
 
 def delay_ms(level: int) -> int:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 import xxhash
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.broadcast import ReadOptions, ShardReader, check_read, find_queue
-from tallymq.proto.broker_logic.filters import matcher_of
+from tallymq.proto.broker_logic.filters import Matcher, long_matcher_of
+from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, WAIT_MS_MAX, check_name, check_range, check_text
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
@@ -19,6 +22,7 @@ from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.upgrade import require_version
+from tallymq.service.features.remoting.early_retries import EarlyRetries
 from tallymq.service.features.remoting.model import (
     CLIENT_ID_LENGTH_MAX,
     FIRST_RETRY_LEVEL,
@@ -33,7 +37,7 @@ from tallymq.service.observability.traffic import Traffic
 from tallymq.txn.consumption.offsets import awaits_reset, excludes_offsets, is_locked_by_other
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.commands import CommitOffset, LockQueue, SendBack
-from tallymq.txn.model.outcomes import Rejection
+from tallymq.txn.model.outcomes import LeasedRun, Rejection
 from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.queries import lookup, offsets
 from tallymq.txn.queries.offsets import Standing
@@ -41,6 +45,9 @@ from tallymq.txn.queries.offsets import Standing
 RENEWAL_MS = 25_000
 """A claim is renewed when less than this is left. Clients wait for at most 20 s in a pull."""
 OFFSET_MAX = TIME_MS_MAX
+
+_Wants = Callable[[LeasedRun], bool] | None
+_Read = Callable[[int, int, _Wants], Awaitable[tuple[list[Delivered], int]]]
 
 
 class Queues:
@@ -56,6 +63,7 @@ class Queues:
         self._pacing = pacing
         self._traffic = traffic
         self._metrics = metrics
+        self._early = EarlyRetries()
 
     async def pull(self, principal: Principal, place: Place, shard: int, wanted: Pull, wait_ms: int) -> Pulled:
         """Return the matching messages from an offset on, waiting up to `wait_ms` for the queue to grow beyond it."""
@@ -64,12 +72,12 @@ class Queues:
         check_range(wait_ms, 0, WAIT_MS_MAX, "wait_ms")
         check_range(max(wanted.offset, wanted.unfinished or 0), 0, OFFSET_MAX, "offset")
         now_s = asyncio.get_running_loop().time
-        until_s, matcher = now_s() + wait_ms / 1_000, matcher_of(wanted.filter)
+        until_s, matcher = now_s() + wait_ms / 1_000, long_matcher_of(wanted.filter)
         position = Position(shard, place.topic, place.queue, place.group)
         while True:
             led, queue, standing = await self._begin_read(place, shard, wanted)
             ends = queue.first_offset, queue.next_offset
-            if (moved := _moved_to(standing, queue, wanted.offset)) is not None:
+            if (moved := _moved_to(standing, queue, wanted)) is not None:
                 return Pulled([], moved, *ends, is_moved=True)
             is_held = standing.is_paused or (standing.waits_for_parent and wanted.unfinished is not None)
             if wanted.offset < queue.next_offset and not is_held and (allowed := self._pacing.allowance(position)):
@@ -78,19 +86,21 @@ class Queues:
                 return Pulled([], wanted.offset, *ends)
             await self._watches.wait(place.group or NO_GROUP, place.topic, (shard,), left_ms)
         options = replace(options, records_max=min(allowed, wanted.records_max))
-        reader = ShardReader(led.view, led.read, options, place.topic_id, matcher, standing.group_number)
-        for _ in reader.read({place.queue: wanted.offset}):
-            await self._cluster.query_slice.pause()
-        found, next_offset = reader.page.deliveries, reader.page.offsets[place.queue]
-        self._pacing.count(position, count := sum([each.count for each in found]))
+        read = partial(self._read, led, place, options, matcher, standing.group_number)
+        if wanted.connection:
+            found, next_offset, retries = await self._read_with_retries(led, place, wanted, allowed, read)
+        else:
+            (found, next_offset), retries = await read(wanted.offset, options.records_max, None), []
+        self._pacing.count(position, count := sum([each.count for each in found + retries]))
         self._metrics.records_delivered.inc(count)
-        self._metrics.record_bytes_delivered.inc(sum([len(each.records) for each in found]))
-        return Pulled(found, next_offset, queue.first_offset, max(queue.next_offset, next_offset))
+        self._metrics.record_bytes_delivered.inc(sum([len(each.records) for each in found + retries]))
+        return Pulled(found, next_offset, ends[0], max(ends[1], next_offset), retries=tuple(retries))
 
     async def stored_offset(self, principal: Principal, place: Place, shard: int) -> tuple[int | None, int]:
         """Return the group's offset, or None if it has none, and the queue's first offset."""
         await self._cluster.catch_up(self._cluster.shard_of_handle(shard))
         led, queue, (_, cursor, *_) = self._look(place, shard)
+        self._early.interrupt(place)
         position = lookup.group_queue(led.view, place.group, place.topic, place.queue)
         if cursor is None or position is None:
             return None, queue.first_offset
@@ -140,6 +150,37 @@ class Queues:
             return False
         return True
 
+    async def _read(
+        self,
+        led: Shard,
+        place: Place,
+        options: ReadOptions,
+        matcher: Matcher | None,
+        group_number: int,
+        offset: int,
+        count: int,
+        wants: _Wants,
+    ) -> tuple[list[Delivered], int]:
+        """Return up to `count` messages from an offset on, and the offset to continue from."""
+        limits = replace(options, records_max=count)
+        reader = ShardReader(led.view, led.read, limits, place.topic_id, matcher, group_number, wants)
+        for _ in reader.read({place.queue: offset}):
+            await self._cluster.query_slice.pause()
+        return reader.page.deliveries, reader.page.offsets[place.queue]
+
+    async def _read_with_retries(
+        self, led: Shard, place: Place, wanted: Pull, allowed: int, read: _Read
+    ) -> tuple[list[Delivered], int, list[Delivered]]:
+        """Like `_read`, and also return the due retries that are stored further on."""
+        reading, retries = self._early.begin(place, wanted, led.term), list[Delivered]()
+        found, next_offset = await read(wanted.offset, min(allowed, wanted.records_max), reading.is_due)
+        start = max(next_offset, reading.handed.stop)
+        if (room := reading.room(wanted)) and start < lookup.redriven_until(led.view, place.topic, place.queue):
+            retries, end = await read(start, min(room, allowed), lambda run: run.attempt > 0)
+            reading.hand(range(start, end), wanted, len(retries))
+        reading.next_offset = next_offset
+        return found, next_offset, retries
+
     async def _begin_read(self, place: Place, shard: int, wanted: Pull) -> tuple[Shard, QueueInfo, Standing]:
         """Like `_look`, after storing what the read changes: a new position, a followed reset or a renewed claim."""
         led, queue, standing = self._look(place, shard)
@@ -154,7 +195,7 @@ class Queues:
             raise _conflict(place.group, place.topic)
         start = wanted.offset if wanted.unfinished is None else wanted.unfinished
         if cursor is not None and awaits_reset(cursor):
-            start, is_needed = wanted.offset, _moved_to(standing, queue, wanted.offset) is None
+            start, is_needed = wanted.offset, _moved_to(standing, queue, wanted) is None
         else:
             is_needed = _committed(standing) is None or not _is_claimed(standing, led)
         if not is_needed:
@@ -190,15 +231,15 @@ class Queues:
             raise from_outcome(result)
 
 
-def _moved_to(standing: Standing, queue: QueueInfo, offset: int) -> int | None:
-    """Return where a consumer must continue if that is not `offset`: after a reset, or if the queue ends before it.
-
-    The topic was then created again or restored, so a consumer without a stored offset begins anew.
-    """
-    cursor = standing.cursor
+def _moved_to(standing: Standing, queue: QueueInfo, wanted: Pull) -> int | None:
+    """Return where a consumer must continue if not at its offset: after a reset, or if the queue ends before it."""
+    cursor, offset = standing.cursor, wanted.offset
     stored = max(0 if cursor is None else cursor.next_offset, queue.first_offset)
-    is_reset = cursor is not None and awaits_reset(cursor) and max(offset, queue.first_offset) != stored
-    return stored if is_reset or offset > queue.next_offset else None
+    if cursor is not None and awaits_reset(cursor) and max(offset, queue.first_offset) != stored:
+        return stored
+    if offset <= queue.next_offset:
+        return None
+    return queue.next_offset if wanted.overflows_to_end else stored
 
 
 def _committed(standing: Standing) -> int | None:

@@ -18,6 +18,7 @@ from tallymq.service.fronts.grpc.calls import Writer, read_first, serialize
 from tallymq.service.fronts.grpc.fields import READ_REQUEST_BYTES_MAX
 from tallymq.service.fronts.rocketmq.calls import Call
 from tallymq.service.fronts.rocketmq.messages import delivered, milliseconds, timestamp
+from tallymq.service.fronts.rocketmq.selectors import filter_for
 from tallymq.service.fronts.rocketmq.status import OK, Rejected, status_of
 
 SIMPLE, PUSHED, DEAD = "S", "P", "D"
@@ -194,11 +195,11 @@ def _wait_ms(request: pb.ReceiveMessageRequest) -> int:
 
 def _filter(given: pb.FilterExpression) -> tuple[str, str]:
     """Return the tags and the condition. A consumer always states its filter, so that `*` removes a stored one."""
-    text = given.expression.strip()
     if given.type not in (pb.FILTER_TYPE_UNSPECIFIED, pb.TAG, pb.SQL):
         raise Rejected(pb.ILLEGAL_FILTER_EXPRESSION, f"The filter type {given.type} is unknown.")
-    stated = (ANY_TAG, text) if given.type == pb.SQL and text != ANY_TAG else (text or ANY_TAG, "")
     try:
+        selected = filter_for(given.expression, is_sql=given.type == pb.SQL)
+        stated = selected.tags or ANY_TAG, selected.where
         filter_of(*stated)
     except Refused as error:
         raise Rejected(pb.ILLEGAL_FILTER_EXPRESSION, status_of(error).message) from None

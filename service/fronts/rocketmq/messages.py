@@ -8,23 +8,34 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Sequence
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.proto.broker_logic.batches import HEADERS_MAX, PRIORITY_MAX, RECORD_BYTES_MAX
+from tallymq.proto.broker_logic.batches import (
+    HEADERS_MAX,
+    PRIORITY_MAX,
+    RECORD_BYTES_MAX,
+    SEARCH_KEY_BYTES_MAX,
+    SEARCH_KEYS_MAX,
+    TAG_BYTES_MAX,
+)
+from tallymq.proto.broker_logic.rocketmq_properties import ALL_KEYS, DEAD_ATTEMPTS, HEADERS, ID, LONG_TAG, TYPE
 from tallymq.service.core.simple.compression import decompressed
 from tallymq.service.core.simple.model import Message, Received, StoredMessage
 from tallymq.service.fronts.rocketmq.names import resource_of
 from tallymq.service.fronts.rocketmq.status import Rejected
 
-ID, TYPE, BORN_HOST = "rocketmq-message-id", "rocketmq-type", "rocketmq-born-host"
+BORN_HOST = "rocketmq-born-host"
 ENCODING, DELIVERY_TIME, TRACE = "rocketmq-body-encoding", "rocketmq-delivery-time-ms", "rocketmq-trace-context"
-OWN_HEADERS = frozenset((ID, TYPE, BORN_HOST, ENCODING, DELIVERY_TIME, TRACE))
+OWN_HEADERS = frozenset((TYPE, BORN_HOST, ENCODING, DELIVERY_TIME, TRACE, DEAD_ATTEMPTS, *HEADERS.values()))
 COMPRESSION = "tallymq-compression"
 """The property of a message whose body the Python SDK compressed, and that is delivered as it is stored."""
-PROPERTIES_MAX = HEADERS_MAX - len(OWN_HEADERS)
+PROPERTIES_MAX = HEADERS_MAX - 6
+"""It leaves room for the headers that `decoded` usually adds."""
+KEYS_MAX = 4_096
 BODY_BYTES_MAX = RECORD_BYTES_MAX - (64 << 10)
 """It leaves room for the largest properties and keys."""
 TIME_MS_MAX = 253_402_300_799_999
@@ -72,9 +83,18 @@ def decoded(given: pb.Message, topic: str) -> Message:
     )
     headers.update([(name, value) for name, value in own if value])
     priority, born_ms = min(system.priority, PRIORITY_MAX), _time_or(milliseconds(system.born_timestamp), 0)
-    return Message(
-        topic, given.body, system.message_group, system.tag, headers, delivery_ms, priority, system.keys, born_ms
-    )
+    tag, keys = fitted(system.tag, system.keys, headers)
+    return Message(topic, given.body, system.message_group, tag, headers, delivery_ms, priority, keys, born_ms)
+
+
+def fitted(tag: str, keys: Sequence[str], headers: dict[str, str]) -> tuple[str, Sequence[str]]:
+    """Return the tag and the search keys for a record, and add to `headers` what does not fit there."""
+    if len(tag.encode()) > TAG_BYTES_MAX:
+        tag, headers[LONG_TAG] = "", tag
+    fitting = [each for each in keys[:SEARCH_KEYS_MAX] if len(each.encode()) <= SEARCH_KEY_BYTES_MAX]
+    if len(fitting) < len(keys):
+        headers[ALL_KEYS] = " ".join(keys)
+    return tag, fitting
 
 
 def _check_content(given: pb.Message) -> None:
@@ -89,6 +109,8 @@ def _check_content(given: pb.Message) -> None:
         raise Rejected(pb.ILLEGAL_MESSAGE_ID, "The message id must have 1 to 128 ASCII characters, without spaces.")
     if system.tag and (_is_illegal(system.tag) or "|" in system.tag):
         raise Rejected(pb.ILLEGAL_MESSAGE_TAG, "A tag must not be blank, or contain | or a control character.")
+    if len(system.keys) > KEYS_MAX:
+        raise Rejected(pb.ILLEGAL_MESSAGE_KEY, f"A message has at most {KEYS_MAX} keys.")
     if any(map(_is_illegal, system.keys[:HEADERS_MAX])):
         raise Rejected(pb.ILLEGAL_MESSAGE_KEY, "A key must not be blank, or contain a control character.")
     if system.message_group and _is_illegal(system.message_group):
@@ -127,8 +149,8 @@ def encoded(stored: StoredMessage, stored_ms: int) -> pb.Message:
     delivery = headers.get(DELIVERY_TIME, "")
     delivery_ms = _time_or(int(delivery), 0) if re.fullmatch(r"[0-9]{1,15}", delivery) else 0
     system = pb.SystemProperties(
-        tag=stored.tag or None,
-        keys=stored.extras.keys,
+        tag=stored.tag or headers.get(LONG_TAG),
+        keys=headers[ALL_KEYS].split(" ") if ALL_KEYS in headers else stored.extras.keys,
         message_id=headers.get(ID) or stored.id,
         body_digest=pb.Digest(type=pb.MD5, checksum=hashlib.md5(body, usedforsecurity=False).hexdigest().upper()),
         body_encoding=pb.GZIP if headers.get(ENCODING) == "gzip" else pb.IDENTITY,

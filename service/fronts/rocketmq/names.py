@@ -10,10 +10,10 @@ from tallymq.service.fronts.rocketmq.status import Rejected
 DEAD_LETTERS = "%DLQ%"
 """Followed by a consumer group, it names a topic that holds the group's dead letters."""
 TOPIC_LENGTH_MAX = 127
-GROUP_LENGTH_MAX = 120
+GROUP_LENGTH_MAX = 255
 NAMESPACE_LENGTH_MAX = 100
 
-_NAME = re.compile(r"[A-Za-z0-9._-]+")
+_NAME = re.compile(r"(?!%RETRY%|%DLQ%)[A-Za-z0-9._%|-]+")
 
 
 class Names:
@@ -41,17 +41,27 @@ class Names:
         _check(name, code, kind, length_max)
         namespace = given.resource_namespace or self._namespace
         if not namespace:
-            return name
+            return escaped(name)
         _check(namespace, code, "namespace", NAMESPACE_LENGTH_MAX)
-        return f"{namespace}/{name}"
+        return escaped(f"{namespace}/{name}")
+
+
+def escaped(name: str) -> str:
+    """Replace the characters that only RocketMQ allows. Its names have no dots, so no two get the same result."""
+    return name.replace("%", ".x25").replace("|", ".x7C")
+
+
+def unescaped(name: str) -> str:
+    """Undo `escaped`."""
+    return name.replace(".x25", "%").replace(".x7C", "|")
 
 
 def resource_of(name: str) -> pb.Resource:
     """Return the resource for a topic's name."""
-    namespace, _, own = name.rpartition("/")
+    namespace, _, own = unescaped(name).rpartition("/")
     return pb.Resource(resource_namespace=namespace, name=own)
 
 
 def _check(name: str, code: pb.Code, kind: str, length_max: int) -> None:
     if len(name) > length_max or not _NAME.fullmatch(name):
-        raise Rejected(code, f"The {kind} must have 1 to {length_max} letters, digits, dots, underscores or hyphens.")
+        raise Rejected(code, f"The {kind} must have 1 to {length_max} of A-Z a-z 0-9 . _ - % |, and no system prefix.")

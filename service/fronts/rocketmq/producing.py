@@ -9,22 +9,27 @@ import xxhash
 
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.broker_logic.reserved_groups import reserved_group
+from tallymq.proto.broker_logic.rocketmq_properties import ID
 from tallymq.proto.broker_logic.validation import CHECK_AFTER_MS_MAX, CHECK_AFTER_MS_MIN, check_items
 from tallymq.service.core.api import Core
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message
+from tallymq.service.core.simple.reserved_decisions import Verdict
 from tallymq.service.fronts.rocketmq.calls import Call
-from tallymq.service.fronts.rocketmq.messages import ID, MESSAGE_ID, decoded, milliseconds
+from tallymq.service.fronts.rocketmq.messages import MESSAGE_ID, decoded, milliseconds
 from tallymq.service.fronts.rocketmq.status import OK, Rejected
+from tallymq.service.fronts.rocketmq.topics import QUEUES_DEFAULT, ensure_topic
 
 _RECALL_HANDLE = re.compile(rf"([0-9a-f]{{32}}):([^:]+):({MESSAGE_ID.pattern})")
 """The core's id of the message, its topic, and the client's id of it."""
+_COMMITS: dict[int, bool | None] = {0: None, pb.COMMIT: True, pb.ROLLBACK: False}
 
 
 class Producing:
     """Handles SendMessage, RecallMessage and EndTransaction. `on_prepare` gets the topic of each half message."""
 
-    def __init__(self, core: Core, on_prepare: Callable[[Call, str], None]) -> None:
+    def __init__(self, core: Core, on_prepare: Callable[[Call, str], None], *, creates_topics: bool) -> None:
         self._core = core
+        self._creates_topics = creates_topics
         self._simple = core.simple
         self._on_prepare = on_prepare
 
@@ -63,12 +68,10 @@ class Producing:
         topic, identifier = call.names.topic(request.topic), request.transaction_id
         if not identifier.strip() or self._simple.group_of_transaction(identifier) != reserved_group(topic):
             raise Rejected(pb.INVALID_TRANSACTION_ID, f"The transaction id is not that of a half message of {topic}.")
-        if request.resolution == pb.COMMIT:
-            await self._simple.commit(call.principal, identifier)
-        elif request.resolution == pb.ROLLBACK:
-            await self._simple.rollback(call.principal, identifier)
-        elif request.resolution:
+        if request.resolution not in _COMMITS:
             raise Rejected(pb.BAD_REQUEST, f"The resolution {request.resolution} is unknown.")
+        verdict = Verdict(_COMMITS[request.resolution], request.source == pb.SOURCE_SERVER_CHECK, request.message_id)
+        await self._simple.reserved_decisions.decide(call.principal, identifier, verdict)
         return pb.StatusResponse(status=OK)
 
     async def _admit(self, call: Call, messages: Sequence[Message]) -> None:
@@ -76,7 +79,11 @@ class Producing:
             with call.connection(self._core) as connection:
                 await connection.try_admit()
                 connection.check()
-        topic = await self._core.forwarding.topic(call.principal, messages[0].topic)
+        name, is_fifo = messages[0].topic, bool(messages[0].key)
+        if self._creates_topics:
+            topic = await ensure_topic(self._core, call.principal, name, QUEUES_DEFAULT, ordered_by_key=is_fifo)
+        else:
+            topic = await self._core.forwarding.topic(call.principal, name)
         if any(bool(each.key) != topic.ordered_by_key for each in messages):
             rule = "is ordered by key, so every message needs a message group"
             if not topic.ordered_by_key:

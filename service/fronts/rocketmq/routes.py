@@ -9,6 +9,7 @@ from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.service.core.api import Core
 from tallymq.service.fronts.rocketmq.calls import Call
 from tallymq.service.fronts.rocketmq.status import OK, Rejected
+from tallymq.service.fronts.rocketmq.topics import find_topic
 
 _UNORDERED = (pb.NORMAL, pb.DELAY, pb.TRANSACTION, pb.PRIORITY)
 
@@ -16,8 +17,9 @@ _UNORDERED = (pb.NORMAL, pb.DELAY, pb.TRANSACTION, pb.PRIORITY)
 class Routes:
     """Handles QueryRoute and QueryAssignment."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, *, creates_topics: bool) -> None:
         self._core = core
+        self._creates_topics = creates_topics
 
     async def route(self, call: Call, request: pb.QueryRouteRequest) -> pb.QueryRouteResponse:
         """Handle QueryRoute."""
@@ -37,9 +39,14 @@ class Routes:
         if call.names.dead_letter_group(request.topic):
             await self._core.forwarding.route(call.principal)
             return pb.MessageQueue(topic=request.topic, permission=pb.READ, broker=broker)
-        name = call.names.topic(request.topic)
+        types = await self._accepted_types(call, call.names.topic(request.topic))
+        return pb.MessageQueue(topic=request.topic, permission=pb.READ_WRITE, broker=broker, accept_message_types=types)
+
+    async def _accepted_types(self, call: Call, name: str) -> tuple[pb.MessageType, ...]:
+        if self._creates_topics and await find_topic(self._core, call.principal, name) is None:
+            # Its first message decides whether it is ordered.
+            return (pb.FIFO, *_UNORDERED)
         topic = await self._core.forwarding.topic(call.principal, name)
         # That may have come from a cache, so a node checks the caller's current grants.
         await self._core.forwarding.route(call.principal, [name])
-        types = (pb.FIFO,) if topic.ordered_by_key else _UNORDERED
-        return pb.MessageQueue(topic=request.topic, permission=pb.READ_WRITE, broker=broker, accept_message_types=types)
+        return (pb.FIFO,) if topic.ordered_by_key else _UNORDERED

@@ -26,8 +26,9 @@ def rocketmq_service(settings: ServerSettings, *, needs_signature: bool = False)
 def _handler(core: Core, settings: ServerSettings, needs_signature: bool) -> GenericHandler:
     limits = {"Telemetry": settings.sessions_max, "ReceiveMessage": settings.subscriptions_max}
     calls = Calls(core, limits, needs_signature=needs_signature)
-    routes, consuming, telemetry = Routes(core), Consuming(core), Telemetry(core, settings.sessions_max)
-    producing = Producing(core, telemetry.prepared)
+    routes = Routes(core, creates_topics=settings.rocketmq_create_topics)
+    consuming, telemetry = Consuming(core), Telemetry(core, settings.sessions_max)
+    producing = Producing(core, telemetry.prepared, creates_topics=settings.rocketmq_create_topics)
     calls.unary("QueryRoute", pb.QueryRouteRequest, routes.route, WAITING_REQUEST_BYTES_MAX)
     calls.unary("QueryAssignment", pb.QueryAssignmentRequest, routes.assignment, WAITING_REQUEST_BYTES_MAX)
     calls.stream("Telemetry", telemetry.serve)

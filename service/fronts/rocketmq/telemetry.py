@@ -125,7 +125,7 @@ class _Stream:
     async def _settle(self, given: pb.Settings) -> None:
         check_items(len(given.publishing.topics) + len(given.subscription.subscriptions), 0, TOPICS_MAX, "topics")
         # A producer uses this stream for nothing else, and its sends report an illegal name.
-        topics = [self._call.names.topic(each) for each in given.publishing.topics if "%" not in each.name]
+        topics = [self._call.names.topic(each) for each in given.publishing.topics if each.name[:1] != "%"]
         command = pb.TelemetryCommand(status=OK, settings=await answer(self._core, self._call, given))
         await self._send(command)
         for topic in topics:

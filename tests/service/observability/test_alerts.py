@@ -222,6 +222,7 @@ OUTAGES = {
     "short of memory": only(memory_alarm="0x10 1x30", fires=["MemoryAlarm"]),
     "silent producers": only(producer_group_unanswered_seconds="0+15x40", fires=["ProducerGroupSilent"]),
     "producers that came back": only(producer_group_unanswered_seconds="0+60x20 stale"),
+    "a late commit": only(rocketmq_commits_rejected_total="0x25 1x15", fires=["CommitRejected"]),
     "unanswered checks": only(
         transactions_unanswered="3x40",
         checks_unanswered_total="0+1x40",

@@ -48,6 +48,10 @@ class Call(NamedTuple):
             raise Rejected(Reply.ILLEGAL_MESSAGE, f"{name} is negative.")
         return number
 
+    def is_set(self, name: str) -> bool:
+        """Return a boolean field. The C++ client writes it as a number."""
+        return self.fields.get(name) in ("true", "1")
+
     def topic(self, given: str) -> str:
         """Return the name of a topic that this request names."""
         return topic_name(given, self.fields.get("ns", ""))

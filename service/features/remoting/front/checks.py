@@ -9,6 +9,7 @@ from functools import partial
 from typing import NamedTuple
 
 from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX
+from tallymq.proto.broker_logic.rocketmq_properties import ID
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
@@ -18,9 +19,8 @@ from tallymq.service.features.remoting.front.call import Call
 from tallymq.service.features.remoting.front.client import Client
 from tallymq.service.features.remoting.front.codes import Code
 from tallymq.service.features.remoting.front.frames import GO
-from tallymq.service.features.remoting.front.names import beside
-from tallymq.service.features.remoting.front.outgoing import Where, encode_half, offset_id
-from tallymq.service.fronts.rocketmq.messages import ID
+from tallymq.service.features.remoting.front.names import beside, on_wire
+from tallymq.service.features.remoting.front.outgoing import encode_half, offset_id
 
 GROUPS_MAX = 256
 """The producer groups of one connection."""
@@ -107,7 +107,7 @@ class Checks:
 
 def _ask(client: Client, group: str, language: str, check: TransactionCheck) -> None:
     stored = check.messages[0]
-    topic = stored.topic.replace("/", "%") if language == GO else beside(stored.topic, group)
+    topic = on_wire(stored.topic) if language == GO else beside(stored.topic, group)
     fields = {
         "topic": topic,
         "tranStateTableOffset": "0",
@@ -116,8 +116,9 @@ def _ask(client: Client, group: str, language: str, check: TransactionCheck) -> 
         "transactionId": check.transaction_id,
         "offsetMsgId": offset_id(client.host, 0),
     }
-    own = {"PGROUP": group, "TRAN_MSG": "true", "TRANSACTION_CHECK_TIMES": str(check.attempt)}
-    # Go's client loses the field "transactionId", and answers with this property.
-    own["__transactionId__"] = check.transaction_id
-    body = encode_half(stored, Where(topic.encode(), client.host), check.prepare_time_ms, own)
+    own = {"PGROUP": group, "TRANSACTION_CHECK_TIMES": str(check.attempt), "REAL_TOPIC": topic, "WAIT": "false"}
+    if language == GO:
+        # It loses the field "transactionId", and answers with this property.
+        own["__transactionId__"] = check.transaction_id
+    body = encode_half(stored, client.where(topic), check.prepare_time_ms, own)
     client.wire.tell(Code.CHECK_TRANSACTION, fields, body)

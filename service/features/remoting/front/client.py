@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from typing import Any, NamedTuple, Protocol
@@ -12,7 +13,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.quotas.connections import Connection
 from tallymq.service.features.remoting.front.codes import Code
-from tallymq.service.features.remoting.front.outgoing import packed_host
+from tallymq.service.features.remoting.front.outgoing import Where, packed_host
 
 PROTOCOL = "remoting"
 """As the list of connections shows it."""
@@ -54,11 +55,14 @@ class Consumer(NamedTuple):
 class Client:
     """`address` is the client's, and `local` the one at which it has reached this server."""
 
-    def __init__(self, wire: Wire, caller: Caller, address: str, local: Address) -> None:
+    def __init__(self, wire: Wire, caller: Caller, address: str, local: Address, cluster: str) -> None:
         self.wire = wire
         self.caller = caller
         self.address = address
         self.local = local
+        self.cluster = cluster
+        self.token = secrets.randbits(62) + 1
+        """Tells this connection from all others, on any server."""
         self.id = ""
         """Known from its first heartbeat on."""
         self.host = packed_host(local.host, local.port)
@@ -79,6 +83,10 @@ class Client:
     def wait_count(self) -> int:
         """How many of its requests are waiting for messages."""
         return len(self._waits)
+
+    def where(self, topic: str, queue: int = 0) -> Where:
+        """Return where the client sees the messages of a queue. `topic` is as on the wire."""
+        return Where(topic.encode(), self.host, queue, self.cluster)
 
     async def check_quota(self) -> None:
         """Raise Refused if the connection is beyond its user's or tenant's quota."""

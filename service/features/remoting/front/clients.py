@@ -7,6 +7,7 @@ from functools import partial
 import msgspec
 
 from tallymq.proto.broker_logic.validation import check_items, check_text
+from tallymq.service.config.settings import Address
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.shares.byte_window import FREE_BYTES
@@ -21,6 +22,7 @@ from tallymq.service.features.remoting.model import CLIENT_ID_LENGTH_MAX
 
 INNER_PRODUCER = "CLIENT_INNER_PRODUCER"
 """The group of the producer that every Java client has for its own use."""
+_STARTS: dict[object, str] = {4: "CONSUME_FROM_FIRST_OFFSET", 5: "CONSUME_FROM_TIMESTAMP"}
 
 
 class _Body(msgspec.Struct, rename="camel"):
@@ -39,18 +41,18 @@ class _Producer(_Body):
 
 class _Consumer(_Body):
     group_name: str
-    consume_type: str = ""
-    message_model: str = ""
-    consume_from_where: str | None = None
+    consume_type: str | int = ""
+    message_model: str | int = ""
+    consume_from_where: str | int | None = None
     subscription_data_set: list[_Subscription] | None = None
 
     def described(self) -> Consumer:
-        """Java writes the names of the models in capitals, and Go does not."""
+        """Java writes the names of the models in capitals, Go does not, and C++ writes the constants' numbers."""
         subscriptions = self.subscription_data_set or ()
         return Consumer(
-            self.message_model.upper() == "BROADCASTING",
-            self.consume_type == "CONSUME_PASSIVELY",
-            self.consume_from_where or "",
+            str(self.message_model).upper() in ("BROADCASTING", "0"),
+            self.consume_type in ("CONSUME_PASSIVELY", 1),
+            _STARTS.get(self.consume_from_where) or str(self.consume_from_where),
             {each.topic: (each.expression_type or "", each.sub_string or "") for each in subscriptions},
         )
 
@@ -68,7 +70,8 @@ class _FilterCheck(_Body):
 class Clients:
     """Handles HEARTBEAT, UNREGISTER, MEMBERS and CHECK_FILTER."""
 
-    def __init__(self, core: Core, checks: Checks, groups: Groups) -> None:
+    def __init__(self, core: Core, checks: Checks, groups: Groups, vip: Address | None) -> None:
+        self._vip_port = vip.port if vip else None
         self._core = core
         self._checks = checks
         self._groups = groups
@@ -112,8 +115,9 @@ class Clients:
         """Return a group's members. After an error, the client keeps its queues."""
         group = call.group(call.fields.get("consumerGroup", ""))
         members = await self._groups.members(call.client, group)
-        if members is None and call.language == GO:
-            # It uses its name servers in turn, so its heartbeats may go to another server than this request.
+        if members is None and (call.language == GO or call.client.local.port == self._vip_port):
+            # Go's client uses its name servers in turn, so its heartbeats may go to another server than this request.
+            # Java sends none over its VIP channel.
             members = await self._groups.members_elsewhere(call.principal, group)
         if members is None:
             raise Rejected(Reply.ERROR, "The client is not a member: it awaits its next heartbeat, or lacks a grant.")

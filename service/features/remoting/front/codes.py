@@ -15,11 +15,15 @@ class Code(IntEnum):
 
     SEND_WITH_LONG_NAMES = 10
     PULL = 11
+    FIND_MESSAGES = 12
     STORED_OFFSET = 14
     COMMIT_OFFSET = 15
+    UPDATE_TOPIC = 17
+    BROKER_STATUS = 28
     OFFSET_AT_TIME = 29
     END_OFFSET = 30
     FIRST_OFFSET = 31
+    MESSAGE_AT_OFFSET = 33
     HEARTBEAT = 34
     UNREGISTER = 35
     SEND_BACK = 36
@@ -31,13 +35,23 @@ class Code(IntEnum):
     UNLOCK = 42
     CHECK_FILTER = 46
     ROUTE = 105
+    CLUSTER = 106
+    TOPIC_STATUS = 202
+    CONSUMERS = 203
+    TOPICS = 206
+    PROGRESS = 208
+    DELETE_TOPIC = 215
+    DELETE_ROUTE = 216
+    RESET_OFFSETS = 222
+    GROUPS_OF_TOPIC = 300
     SEND = 310
     SEND_BATCH = 320
+    TOPIC_SETTINGS = 351
     LITE_PULL = 361
 
 
 class Reply(IntEnum):
-    """Replies. A Java producer retries a send after ERROR and UNAVAILABLE, but not after BUSY."""
+    """Replies. A Java producer retries a send after ERROR, UNAVAILABLE, DENIED and NO_TOPIC, and in 5.3 after BUSY."""
 
     OK = 0
     ERROR = 1
@@ -53,6 +67,7 @@ class Reply(IntEnum):
     NO_OFFSET = 22
     ILLEGAL_FILTER = 23
     NO_SUBSCRIPTION = 24
+    NO_CONSUMERS = 206
 
 
 _BY_NAME: dict[str, Reply] = {

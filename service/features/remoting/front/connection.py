@@ -57,8 +57,11 @@ class _Reserved(NamedTuple):
 class Connection(asyncio.Protocol):
     """Implements `client.Wire`. `opened` returns the requests' server, or None to refuse the connection."""
 
-    def __init__(self, opened: Callable[[Connection], Requests | None], closed: Callable[[Connection], object]) -> None:
+    def __init__(
+        self, opened: Callable[[Connection], Requests | None], closed: Callable[[Connection], object], cluster: str
+    ) -> None:
         self.client: Client
+        self._cluster = cluster
         self._opened, self._closed = opened, closed
         self._requests: Requests
         self._transport: asyncio.Transport
@@ -93,7 +96,7 @@ class Connection(asyncio.Protocol):
             source = ""
         if source:
             reached = Address(local[0].removeprefix("::ffff:"), local[1])
-            self.client = Client(self, caller, address_text(*peer[:2]), reached)
+            self.client = Client(self, caller, address_text(*peer[:2]), reached, self._cluster)
         if not source or (requests := self._opened(self)) is None:
             self._transport.abort()
             return

@@ -8,15 +8,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from itertools import chain
+from itertools import chain, count
 from typing import TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.broadcast import ReadOptions
-from tallymq.proto.broker_logic.filters import ANY_TAG, Filter, filter_of
+from tallymq.proto.broker_logic.filters import Filter, long_matcher_of
 from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX, TIME_MS_MAX, check_items
+from tallymq.service.core.admin.groups.handlers import GroupAdmin
 from tallymq.service.core.api import Core
+from tallymq.service.core.bounded import Bounded
 from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.broker import STALE_TOPIC
@@ -24,22 +27,37 @@ from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.simple.errors import outcomes
 from tallymq.service.features.remoting.front.call import Answer, Call
 from tallymq.service.features.remoting.front.codes import Code, Rejected, Reply
+from tallymq.service.features.remoting.front.dead_letters import move_dead_letters
+from tallymq.service.features.remoting.front.frames import CPP
 from tallymq.service.features.remoting.front.incoming import POSITION, number_of
-from tallymq.service.features.remoting.front.names import RETRY, with_namespace_of
-from tallymq.service.features.remoting.front.outgoing import Where, encode_delivery, split_log_offset
+from tallymq.service.features.remoting.front.names import DEAD_LETTERS, RETRY, on_wire, with_namespace_of
+from tallymq.service.features.remoting.front.outgoing import (
+    MARK_MASK,
+    Where,
+    encode_delivery,
+    split_log_offset,
+    topic_mark,
+)
+from tallymq.service.features.remoting.front.topics import Topics
 from tallymq.service.features.remoting.model import DELAY_LEVELS_S, Place, Pull, Pulled
 from tallymq.service.features.remoting.operations import OPERATIONS
 from tallymq.service.features.remoting.queues import Queues
+from tallymq.service.fronts.rocketmq.selectors import filter_for
 
-HAS_COMMIT, MAY_WAIT, HAS_FILTER = 1, 2, 4
+HAS_COMMIT, MAY_WAIT, HAS_FILTER, IS_LITE = 1, 2, 4, 16
 PULLS_MAX = 4_096
 """Open pulls of one connection."""
 PULL_MESSAGES_MAX = 1_000
+OWN_PULL_MESSAGES_MAX = 32
+"""RocketMQ's limit, on which an application that pulls by itself may rely."""
 PULL_BYTES_MAX = 1 << 20
 """Stored bytes in a reply, unless its first message is larger."""
 REPLY_BYTES_MAX = 4 << 20
 """The same after decompression."""
 WAIT_MS_MAX = 20_000
+DEAD_LETTER_WAIT_MS_MAX = 1_000
+"""Dead letters are looked for at the start of each pull."""
+REMEMBERED_MAX = 65_536
 LATE_S = 4.0
 """A pull ends so long after its wait, even if its leader is silent or has changed. Clients wait for 30 s."""
 RETRIES_DEFAULT, RETRIES_MAX = 16, (1 << 31) - 1
@@ -61,18 +79,20 @@ class _Locks(msgspec.Struct, rename="camel"):
 
 def filter_in(kind: str, text: str) -> Filter | None:
     """Return the filter of a subscription. Raises Refused or Rejected."""
-    if kind == "SQL92":
-        return filter_of("", "" if text.strip() == ANY_TAG else text)
-    if kind not in ("", "TAG"):
+    if kind not in ("", "TAG", "SQL92"):
         raise Rejected(Reply.ILLEGAL_FILTER, "A filter's type must be TAG or SQL92.")
-    # The clients accept an empty tag, as in `a ||`.
-    return None if text == ANY_TAG else filter_of("||".join(filter(str.strip, text.split("||"))), "")
+    selected = filter_for(text, is_sql=kind == "SQL92")
+    return None if long_matcher_of(selected) is None else selected
 
 
 class Consuming:
     """Handles the requests of consumers about queues."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, topics: Topics) -> None:
+        self._core = core
+        self._topics = topics
+        self._topic_ids = Bounded[tuple[int, str, str, int], int](REMEMBERED_MAX)
+        """By connection, group, topic and queue: the id that the topic had at the last read."""
         self._forwarding = core.forwarding
         queues = core.forwarding.call.using(OPERATIONS)
         self._pull = queues.bind(Queues.pull)
@@ -93,14 +113,14 @@ class Consuming:
             return _pulled(Reply.NOTHING_NEW, offset, 0, offset)
         await client.check_quota()
         group, wanted = _wanted(call, offset, flags)
-        read = partial(self._pull, call.principal, wanted=wanted, wait_ms=wait_ms)
+        read = partial(self._read, call, wanted, wait_ms)
         try:
             with deadline(wait_ms / 1_000 + LATE_S):
                 async with asyncio.timeout(wait_ms / 1_000 + LATE_S):
                     found = await self._on(call, group, call.fields["topic"], call.number("queueId"), read)
         except TimeoutError:
             return _pulled(Reply.NOTHING_NEW, offset, 0, offset)
-        if found.deliveries and client.wire.is_congested:
+        if (found.deliveries or found.retries) and client.wire.is_congested:
             # Reading them again costs less than keeping them for a client that may never take them.
             found = Pulled([], offset, found.first_offset, found.end_offset)
             await client.wire.drained()
@@ -148,7 +168,9 @@ class Consuming:
         """Retry a message that has failed, or make it a dead letter."""
         group, level = call.fields.get("group", ""), call.number("delayLevel", 0)
         retries_max = 0 if level < 0 else _retries_max(call)
-        await self._fail(call, group, call.fields.get("originTopic", ""), call.number("offset"), level, retries_max)
+        given, position = call.fields.get("originTopic"), call.number("offset")
+        for topic in [given] if given else await self._marked_topics(call, call.group(group), position & MARK_MASK):
+            await self._fail(call, group, topic, position, level, retries_max)
         return Answer()
 
     async def send_copy_back(self, call: Call, group: str, properties: Mapping[str, str]) -> None:
@@ -178,8 +200,33 @@ class Consuming:
         lost = {each for each, result in zip(real, results, strict=True) if result is not True}
         return Answer(body=msgspec.json.encode({"lockOKMQSet": [each for each in queues if each not in lost]}))
 
+    async def _read(self, call: Call, wanted: Pull, wait_ms: int, place: Place, shard: int) -> Pulled:
+        if call.fields["topic"].startswith(DEAD_LETTERS):
+            wait_ms = min(wait_ms, DEAD_LETTER_WAIT_MS_MAX)
+            await move_dead_letters(self._core, call.principal, place.topic)
+        if wanted.unfinished is not None:
+            # A push consumer cannot seek. It is beyond the end only if the topic was restored or created again.
+            return await self._pull(call.principal, place, shard, wanted, wait_ms)
+        key = call.client.token, _group(call), place.topic, place.queue
+        is_same_topic = self._topic_ids.get(key) in (None, place.topic_id)
+        found = await self._pull(call.principal, place, shard, replace(wanted, overflows_to_end=is_same_topic), wait_ms)
+        if not found.is_moved:
+            self._topic_ids.put(key, place.topic_id)
+        return found
+
+    async def _marked_topics(self, call: Call, group: str, mark: int) -> list[str]:
+        """Return a group's topics with a mark. Should two share it, a needless retry is better than a missing one."""
+        if consumer := call.client.consumers.get(group):
+            topics = {each for each in consumer.filters if not each.startswith(RETRY)}
+        else:
+            status = await self._forwarding.call(GroupAdmin.get_group, call.principal, group)
+            topics = {on_wire(queue.topic) for queue, _ in status.queues}
+        if not (marked := [each for each in topics if topic_mark(each) == mark]):
+            raise Rejected(Reply.NO_TOPIC, "The request names no topic of the group.")
+        return marked
+
     async def _fail(self, call: Call, group: str, topic: str, position: int, level: int, retries_max: int) -> None:
-        queue, offset = split_log_offset(position)
+        queue, offset = split_log_offset(position & ~MARK_MASK if call.language == CPP else position)
         level = min(max(level, 0), len(DELAY_LEVELS_S))
         fail = partial(self._send_back, call.principal, offset=offset, level=level, retries_max=retries_max)
         await self._on(call, call.group(group), with_namespace_of(topic, group), queue, fail)
@@ -191,7 +238,7 @@ class Consuming:
         self, call: Call, group: str, given: str, queue: int, run: Callable[[Place, int], Awaitable[_Result]]
     ) -> _Result:
         """Run an operation with the place and the shard of a queue. `given` is its topic's name on the wire."""
-        topic = await self._forwarding.topic(call.principal, call.topic(given))
+        topic = await self._topics.find(call, given)
         try:
             if not 0 <= queue < len(topic.queue_shards):
                 raise Refused(Error.UNKNOWN_QUEUE, f"{topic.name} has {len(topic.queue_shards)} queues")
@@ -226,20 +273,24 @@ def _wanted(call: Call, offset: int, flags: int) -> tuple[str, Pull]:
         stated = consumer.filters[topic]
     else:
         raise Rejected(Reply.NO_SUBSCRIPTION, "This server learns the subscription from the client's next heartbeat.")
-    unfinished = None
+    unfinished, connection = None, 0
     if consumer is not None and consumer.is_broadcast:
         group = ""
     elif consumer is not None and consumer.is_push:
         unfinished = min(call.number("commitOffset"), offset) if flags & HAS_COMMIT else offset
-    count = min(max(call.number("maxMsgNums"), 1), PULL_MESSAGES_MAX)
+        connection = call.client.token if flags & HAS_COMMIT else 0
+    is_buffered = call.code == Code.LITE_PULL or flags & IS_LITE or (consumer is not None and consumer.is_push)
+    most = min(max(call.number("maxMsgNums"), 1), PULL_MESSAGES_MAX if is_buffered else OWN_PULL_MESSAGES_MAX)
     size = call.number("maxMsgBytes", 0)
     return group, Pull(
-        offset, count, size if 0 < size < PULL_BYTES_MAX else PULL_BYTES_MAX, filter_in(*stated), unfinished
+        offset, most, size if 0 < size < PULL_BYTES_MAX else PULL_BYTES_MAX, filter_in(*stated), unfinished, connection
     )
 
 
 def _answer(call: Call, asked: int, found: Pulled) -> Answer:
-    where = Where(call.fields["topic"].encode(), call.client.host, call.number("queueId"))
+    where = call.client.where(call.fields["topic"], call.number("queueId"))
+    if call.language == CPP:
+        where = where._replace(mark=topic_mark(call.fields["topic"]))
     encoded: list[bytes] = []
     size, next_offset = 0, found.next_offset
     numbered = (enumerate(encode_delivery(each, where), each.first_offset) for each in found.deliveries)
@@ -248,11 +299,28 @@ def _answer(call: Call, asked: int, found: Pulled) -> Answer:
             next_offset = offset
             break
         encoded.append(message)
+    if found.retries:
+        retries = _early_retries(found, where, min(call.number("commitOffset"), asked))
+        if retries is None:
+            # The leader takes the repeated pull for a lost reply, and adds no retries to it.
+            return _pulled(Reply.PULL_AGAIN, asked, found.first_offset, found.end_offset)
+        # Clients warn of a first message below the offset that they asked for, and take the last for the highest.
+        encoded[1:1] = retries
     if found.is_moved or encoded:
         code = Reply.OFFSET_MOVED if found.is_moved else Reply.OK
     else:
         code = Reply.NOTHING_NEW if next_offset == asked else Reply.PULL_AGAIN
     return _pulled(code, next_offset, found.first_offset, found.end_offset, b"".join(encoded))
+
+
+def _early_retries(found: Pulled, where: Where, unfinished: int) -> list[bytes] | None:
+    """Encode them under the offsets just below `unfinished`. Return None if they are too large once decompressed."""
+    shown, encoded, size = count(unfinished - sum([each.count for each in found.retries])), [], 0
+    for message in chain.from_iterable(encode_delivery(each, where, shown) for each in found.retries):
+        if (size := size + len(message)) > REPLY_BYTES_MAX:
+            return None
+        encoded.append(message)
+    return encoded
 
 
 def _pulled(code: Reply, next_offset: int, first: int, end: int, body: bytes = b"") -> Answer:

@@ -18,7 +18,7 @@ SMALL_BODY_BYTES = 64 << 10
 FIELDS_MAX = 64
 VERSION = 400
 """The broker version that clients see. Java refuses SQL filters below that of 4.1."""
-GO = "GO"
+GO, CPP = "GO", "CPP"
 
 _PREFIX = struct.Struct(">II")
 _FIXED = struct.Struct(">hBhiiI")
@@ -50,7 +50,13 @@ class Frame(msgspec.Struct):
     body: bytes | None
 
 
-_json_header = msgspec.json.Decoder(Header)
+class _LooseHeader(Header, rename={"fields": "extFields"}):
+    """The C++ client writes some fields as numbers."""
+
+    fields: dict[str, str | int | bool | None] | None = None  # type: ignore[assignment]
+
+
+_strict_header, _loose_header = msgspec.json.Decoder(Header), msgspec.json.Decoder(_LooseHeader)
 
 
 class Decoder:
@@ -110,12 +116,22 @@ class Decoder:
         raw = bytes(buffer[_PREFIX.size : end])
         del buffer[:end]
         try:
-            header = _json_header.decode(raw) if encoding == JSON else _binary_header(raw)
+            header = _json_header(raw) if encoding == JSON else _binary_header(raw)
         except (ValueError, struct.error, RecursionError):
             raise Violation("its header cannot be decoded") from None
         if len(header.fields or ()) > FIELDS_MAX or not -(1 << 31) <= header.opaque < 1 << 31:
             raise Violation("its header has too many fields, or a number that is too large")
         return header, encoding, size
+
+
+def _json_header(raw: bytes) -> Header:
+    try:
+        return _strict_header.decode(raw)
+    except msgspec.ValidationError:
+        loose = _loose_header.decode(raw)
+    given = [(name, value) for name, value in (loose.fields or {}).items() if value is not None]
+    fields = {name: value if isinstance(value, str) else str(value).lower() for name, value in given}
+    return Header(loose.code, loose.language, loose.version, loose.opaque, loose.flag, loose.remark, fields)
 
 
 def _binary_header(raw: bytes) -> Header:

@@ -14,7 +14,7 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.features.remoting import ADVERTISE, CONNECTIONS_MAX, LISTEN
+from tallymq.service.features.remoting import ADVERTISE, CONNECTIONS_MAX, LISTEN, LISTEN_VIP
 from tallymq.service.features.remoting.front.connection import Connection
 from tallymq.service.features.remoting.front.requests import Requests
 from tallymq.service.fronts.listener import Listener
@@ -32,7 +32,8 @@ class RemotingFront:
     def __init__(self, settings: ServerSettings, connections_max: int) -> None:
         self._settings = settings
         self._connections_max = connections_max
-        self._listener = Listener(settings, LISTEN.key, self._protocol, HANDSHAKE_S)
+        keys = [each.key for each in (LISTEN, LISTEN_VIP) if each.of(settings)]
+        self._listeners = [Listener(settings, key, self._protocol, HANDSHAKE_S) for key in keys]
         self._requests: Requests | None = None
         self._open: set[Connection] = set()
         self._newest: dict[Connection, str] = {}
@@ -45,24 +46,26 @@ class RemotingFront:
         advertised = ADVERTISE.of(self._settings)
         if advertised and (not advertised.port or advertised.host in ANYWHERE):
             raise SettingsError(f"{ADVERTISE.key} is {advertised}, which no client can dial")
-        await self._listener.bind()
+        for listener in self._listeners:
+            await listener.bind()
 
     def follow_certificates(self, files: FileGroup, /) -> None:
         """Use reloaded certificates for new connections."""
-        self._listener.follow_certificates(files)
+        for listener in self._listeners:
+            listener.follow_certificates(files)
 
     async def start(self, core: Core, /) -> None:
         """Serve clients."""
-        advertised, needs_identity = ADVERTISE.of(self._settings), self._settings.client_certificate_required
-        self._requests = Requests(core, self._tasks, advertised, self._connections_max, needs_identity=needs_identity)
+        self._requests = Requests(core, self._tasks, self._settings, self._connections_max)
         core.metrics.gauge(
             "tallymq_remoting_connections", "Open connections of remoting clients", lambda: [({}, len(self._open))]
         )
-        log.info("serving RocketMQ's remoting protocol", port=self._listener.port, tls=self._listener.has_tls)
+        log.info("serving RocketMQ's remoting protocol", port=self._listeners[0].port, tls=self._listeners[0].has_tls)
 
     async def drain(self) -> None:
         """Answer the requests in progress and close all connections, so that their clients move to another server."""
-        self._listener.close()
+        for listener in self._listeners:
+            listener.close()
         self._all_closed = asyncio.get_running_loop().create_future()
         if self._open and self._requests is not None:
             self._requests.core.draining.wait_for(self._all_closed)
@@ -71,7 +74,8 @@ class RemotingFront:
 
     async def stop(self, grace_s: float, /) -> None:
         """Close what remains within `grace_s`."""
-        await self._listener.wait_closed()
+        for listener in self._listeners:
+            await listener.wait_closed()
         if self._open and self._all_closed is not None:
             await asyncio.wait({self._all_closed}, timeout=grace_s)
         for connection in list(self._open):
@@ -80,7 +84,7 @@ class RemotingFront:
         await self._tasks.wait()
 
     def _protocol(self) -> asyncio.BaseProtocol:
-        return Connection(self._opened, self._closed)
+        return Connection(self._opened, self._closed, self._settings.cluster)
 
     def _opened(self, connection: Connection) -> Requests | None:
         """Take a connection, if need be at the cost of one that has not identified itself."""

@@ -16,11 +16,13 @@ import lz4.frame  # type: ignore[import-untyped]
 import zstandard
 
 from tallymq.proto.broker_logic.batches import HEADERS_MAX, PRIORITY_MAX, RECORD_BYTES_MAX
-from tallymq.service.core.simple.model import MESSAGES_MAX, Message
+from tallymq.proto.broker_logic.rocketmq_properties import ID, KEPT, TYPE
+from tallymq.proto.broker_logic.validation import RECORDS_MAX
+from tallymq.service.core.simple.model import Message
 from tallymq.service.core.simple.placement import queue_of_key
 from tallymq.service.features.remoting.front.codes import Rejected, Reply
 from tallymq.service.features.remoting.model import delay_ms
-from tallymq.service.fronts.rocketmq.messages import BORN_HOST, DELIVERY_TIME, ID, OWN_HEADERS, TIME_MS_MAX, TRACE, TYPE
+from tallymq.service.fronts.rocketmq.messages import BORN_HOST, DELIVERY_TIME, OWN_HEADERS, TIME_MS_MAX, TRACE, fitted
 from tallymq.txn.model.answers import TopicInfo
 
 FLAG = "rocketmq-flag"
@@ -34,13 +36,14 @@ LZ4, ZSTD, ZLIB = 1, 2, 3
 GZIP = 8
 """Not a number of the protocol: a gRPC producer's compression."""
 
+CONSUMED = frozenset(("MIN_OFFSET", "MAX_OFFSET", "CONSUME_START_TIME", "MSG_REGION", POSITION))
+"""Each of these shows that an application sends on a message that it has consumed, here or from RocketMQ."""
+
 _NOT_STORED = frozenset(
     {
-        *("WAIT", "TRAN_MSG", "PGROUP", "__transactionId__", "CHECK_IMMUNITY_TIME_IN_SECONDS", "SHARDING_KEY"),
-        *("DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS", "UNIQ_KEY", "TAGS", "KEYS"),
-        *("TRACE_CONTEXT", SHARDING_KEY, PRIORITY),
-        # A consumer's client adds these, and the application may send the message on.
-        *("MIN_OFFSET", "MAX_OFFSET", "CONSUME_START_TIME", "RETRY_TOPIC", POSITION),
+        *("WAIT", "TRAN_MSG", "__transactionId__", "UNIQ_KEY", "TAGS", "KEYS", "SHARDING_KEY", "TRACE_CONTEXT"),
+        *("CLUSTER", "TRACE_ON", "RETRY_TOPIC", "REAL_TOPIC", "REAL_QID", "TRANSACTION_CHECK_TIMES"),
+        *(SHARDING_KEY, PRIORITY, *KEPT, *CONSUMED),
     }
 )
 _BATCHED, _SHORT = struct.Struct(">I8xiI"), struct.Struct(">H")
@@ -84,7 +87,7 @@ def unbatched(body: bytes) -> Iterator[Sent]:
     """Yield the messages of a batch. Raises Rejected."""
     at = 0
     try:
-        for _ in range(MESSAGES_MAX):
+        for _ in range(RECORDS_MAX):
             size, flag, body_bytes = _BATCHED.unpack_from(body, at)
             body_end, end = at + _BATCHED.size + body_bytes, at + size
             if body_end + _SHORT.size + _SHORT.unpack_from(body, body_end)[0] != end or end > len(body):
@@ -95,7 +98,7 @@ def unbatched(body: bytes) -> Iterator[Sent]:
                 return
     except (struct.error, UnicodeDecodeError):
         pass
-    raise Rejected(Reply.ILLEGAL_MESSAGE, f"The batch is malformed, or has more than {MESSAGES_MAX} messages.")
+    raise Rejected(Reply.ILLEGAL_MESSAGE, f"The batch is malformed, or has more than {RECORDS_MAX} messages.")
 
 
 def plain(body: bytes, system_flag: int) -> bytes:
@@ -132,7 +135,10 @@ def message_of(sent: Sent, origin: Origin, *, is_half: bool = False) -> Message:
     headers = {name: value for name, value in properties.items() if name not in _NOT_STORED}
     if FLAG in headers or not OWN_HEADERS.isdisjoint(headers):
         raise Rejected(Reply.ILLEGAL_MESSAGE, f"The property {min({FLAG, *OWN_HEADERS} & {*headers})} is reserved.")
+    if "REPLY_TO_CLIENT" in headers and "CORRELATION_ID" in headers:
+        raise Rejected(Reply.NOT_SUPPORTED, "Request and reply is not supported. The request was not stored.")
     delivery_ms = _delivery_ms(properties, origin.now_ms)
+    headers.update([(KEPT[name], properties[name]) for name in KEPT.keys() & properties])
     own = (
         (ID, properties.get("UNIQ_KEY")),
         (TYPE, "TRANSACTION" if is_half else "DELAY" if delivery_ms else ""),
@@ -146,11 +152,9 @@ def message_of(sent: Sent, origin: Origin, *, is_half: bool = False) -> Message:
     if topic.ordered_by_key and not key:
         key = key_of_queue(origin.queue % len(topic.queue_shards), len(topic.queue_shards))
     priority = min(max(number_of(properties[PRIORITY], PRIORITY), 0), PRIORITY_MAX) if PRIORITY in properties else 0
-    keys = [each for each in properties.get("KEYS", "").split(" ") if each]
+    tag, keys = fitted(properties.get("TAGS", ""), [*filter(None, properties.get("KEYS", "").split(" "))], headers)
     born_ms = origin.born_ms if 0 < origin.born_ms <= TIME_MS_MAX else 0
-    return Message(
-        topic.name, sent.body, key, properties.get("TAGS", ""), headers, delivery_ms, priority, keys, born_ms
-    )
+    return Message(topic.name, sent.body, key, tag, headers, delivery_ms, priority, keys, born_ms)
 
 
 @lru_cache(4_096)

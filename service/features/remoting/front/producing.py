@@ -7,18 +7,21 @@ again. A repeated half message must be a new transaction, because a check may ha
 from __future__ import annotations
 
 import secrets
-
-import structlog
+from collections.abc import Iterable, Mapping
 
 from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX
 from tallymq.proto.broker_logic.validation import CHECK_AFTER_MS_MAX, CHECK_AFTER_MS_MIN
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.simple.model import Message
+from tallymq.service.core.simple.reserved_decisions import Verdict
+from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.features.remoting.front.call import Answer, Call
 from tallymq.service.features.remoting.front.checks import Checks
 from tallymq.service.features.remoting.front.codes import Code, Rejected, Reply
 from tallymq.service.features.remoting.front.consuming import Consuming
 from tallymq.service.features.remoting.front.incoming import (
+    CONSUMED,
     Origin,
     Sent,
     message_of,
@@ -29,22 +32,26 @@ from tallymq.service.features.remoting.front.incoming import (
 )
 from tallymq.service.features.remoting.front.names import RETRY
 from tallymq.service.features.remoting.front.outgoing import log_offset, offset_id
+from tallymq.service.features.remoting.front.tickets import Ticket, Tickets
+from tallymq.service.features.remoting.front.topics import Topics
 
 UNKNOWN, COMMIT, ROLLBACK = 0, 8, 12
+COMMITS = {UNKNOWN: None, COMMIT: True, ROLLBACK: False}
 IMMUNITY = "CHECK_IMMUNITY_TIME_IN_SECONDS"
 
 _LONG_NAMES = {
     "a": "producerGroup", "b": "topic", "e": "queueId", "f": "sysFlag", "g": "bornTimestamp", "h": "flag",
     "i": "properties", "j": "reconsumeTimes", "l": "maxReconsumeTimes", "m": "batch", "ns": "ns",
+    "d": "defaultTopicQueueNums",
 }  # fmt: skip
-
-log = structlog.get_logger("tallymq.service.features.remoting.front")
 
 
 class Producing:
     """Handles the sends and END_TRANSACTION."""
 
-    def __init__(self, core: Core, checks: Checks, consuming: Consuming) -> None:
+    def __init__(self, core: Core, checks: Checks, consuming: Consuming, topics: Topics) -> None:
+        self._topics = topics
+        self._tickets = Tickets(core)
         self._core = core
         self._simple = core.simple
         self._checks = checks
@@ -58,9 +65,9 @@ class Producing:
         given, properties = call.fields.get("topic", ""), properties_of(call.fields.get("properties", ""))
         if given.startswith(RETRY):
             await self._consuming.send_copy_back(call, given.removeprefix(RETRY), properties)
-            return _stored(call, 0, 0, 1)
+            return _stored(call, properties, 0, 0, [0])
         await call.client.check_quota()
-        topic = await self._core.forwarding.topic(call.principal, call.topic(given))
+        topic = await self._topics.for_send(call, given)
         queue, now_ms = max(call.number("queueId", 0), 0), self._core.forwarding.directory.clock_ms()
         origin = Origin(topic, queue, call.principal.source, call.number("bornTimestamp", 0), now_ms)
         body = plain(call.body, call.number("sysFlag", 0))
@@ -72,28 +79,36 @@ class Producing:
 
     async def end_transaction(self, call: Call) -> Answer:
         """Commit or roll back. The client waits for no reply, so a check repairs a decision that is lost."""
-        identifier, decision = call.fields.get("transactionId", ""), call.number("commitOrRollback")
-        if decision not in (UNKNOWN, COMMIT, ROLLBACK):
+        if (decision := call.number("commitOrRollback")) not in COMMITS:
             raise Rejected(Reply.ERROR, f"The decision {decision} is unknown.")
-        try:
-            if decision != UNKNOWN:
-                await (self._simple.commit if decision == COMMIT else self._simple.rollback)(call.principal, identifier)
-        except Refused as error:
-            if error.name in (Error.ALREADY_COMMITTED, Error.ALREADY_ROLLED_BACK):
-                group = self._simple.group_of_transaction(identifier)
-                log.warning("a producer contradicted a decision", group=group, error=error.name, detail=error.detail)
-            raise
+        verdict = Verdict(COMMITS[decision], call.is_set("fromTransactionCheck"), call.fields.get("msgId", ""))
+        await self._simple.reserved_decisions.decide(call.principal, await self._transaction_id(call, verdict), verdict)
         return Answer()
 
+    async def _transaction_id(self, call: Call, verdict: Verdict) -> str:
+        if not call.number("tranStateTableOffset", 0):
+            # A check carries the core's id, where applications do not see it.
+            return call.fields.get("transactionId", "")
+        ticket = Ticket(call.number("tranStateTableOffset"), call.number("commitLogOffset"))
+        if found := self._tickets.recall(ticket):
+            return found
+        group = call.producer_group(call.fields.get("producerGroup", "")) + REMOTING_SUFFIX
+        if found := await self._tickets.look_up(call.principal, group, ticket):
+            return found
+        if verdict.commit:
+            self._simple.reserved_decisions.report_rejected_commit(group, verdict, error=Error.HANDLE_EXPIRED)
+        raise Refused(Error.HANDLE_EXPIRED)
+
     async def _store(self, call: Call, sent: Sent, origin: Origin) -> Answer:
-        is_batch = call.code == Code.SEND_BATCH or call.fields.get("batch") == "true"
-        if not is_batch and _is_half(sent):
+        if call.code == Code.SEND_BATCH or call.is_set("batch"):
+            messages = await _batch(call, sent, origin)
+        elif _is_half(call, sent):
             return await self._prepare(call, sent, origin)
-        parts = list(unbatched(sent.body)) if is_batch else [sent]
-        if is_batch and any(map(_is_half, (sent, *parts))):
-            raise Rejected(Reply.ILLEGAL_MESSAGE, "A batch cannot be transactional.")
-        messages = [message_of(each, origin) for each in parts]
-        return _stored(call, *await self._simple.send_to_queue(call.principal, messages, origin.queue), len(parts))
+        else:
+            messages = [message_of(sent, origin)]
+        queue, offset = await self._simple.send_to_queue(call.principal, messages, origin.queue)
+        first = log_offset(queue, offset)
+        return _stored(call, sent.properties, queue, offset, range(first, first + len(messages)))
 
     async def _prepare(self, call: Call, sent: Sent, origin: Origin) -> Answer:
         properties, message = sent.properties, message_of(sent, origin, is_half=True)
@@ -112,13 +127,29 @@ class Producing:
             queue=origin.queue,
         )
         self._checks.open(call, given, has_prepared=True)
-        return _stored(call, origin.queue % len(origin.topic.queue_shards), 0, 1, transactionId=transaction_id)
+        ticket, queue = self._tickets.issue(transaction_id), origin.queue % len(origin.topic.queue_shards)
+        return _stored(call, properties, queue, ticket.queue_offset, [ticket.log_offset])
 
 
-def _is_half(sent: Sent) -> bool:
-    return sent.properties.get("TRAN_MSG") == "true"
+async def _batch(call: Call, sent: Sent, origin: Origin) -> list[Message]:
+    messages, slices = [], TimeSlices(SLICE_S)
+    for part in unbatched(sent.body):
+        if _is_half(call, sent) or (_is_half(call, part) and CONSUMED.isdisjoint(part.properties)):
+            raise Rejected(Reply.ILLEGAL_MESSAGE, "A batch cannot be transactional.")
+        messages.append(message_of(part, origin))
+        await slices.pause()
+    return messages
 
 
-def _stored(call: Call, queue: int, offset: int, count: int, **more: str) -> Answer:
-    ids = ",".join([offset_id(call.client.host, log_offset(queue, offset + nth)) for nth in range(count)])
-    return Answer({"msgId": ids, "queueId": str(queue), "queueOffset": str(offset), "TRACE_ON": "false", **more})
+def _is_half(call: Call, sent: Sent) -> bool:
+    """A consumed message keeps the marks of its transaction. A new transaction would name the sender's own group."""
+    properties = sent.properties
+    if properties.get("TRAN_MSG") != "true":
+        return False
+    return properties.get("PGROUP") == call.fields.get("producerGroup") or CONSUMED.isdisjoint(properties)
+
+
+def _stored(call: Call, properties: Mapping[str, str], queue: int, offset: int, log_offsets: Iterable[int]) -> Answer:
+    ids = ",".join([offset_id(call.client.host, each) for each in log_offsets])
+    place = {"msgId": ids, "queueId": str(queue), "queueOffset": str(offset)}
+    return Answer(place | {"transactionId": properties.get("UNIQ_KEY", ""), "TRACE_ON": "false"})

@@ -7,13 +7,17 @@ from typing import NamedTuple
 
 import structlog
 
-from tallymq.service.config.settings import Address
+from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.retries import for_call
 from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.remoting import ADVERTISE, LISTEN_VIP
+from tallymq.service.features.remoting.front.admin.groups import GroupRequests
+from tallymq.service.features.remoting.front.admin.messages import MessageRequests
+from tallymq.service.features.remoting.front.admin.topics import TopicRequests
 from tallymq.service.features.remoting.front.call import Answer, Call
 from tallymq.service.features.remoting.front.checks import Checks
 from tallymq.service.features.remoting.front.client import PROTOCOL, Client
@@ -25,6 +29,7 @@ from tallymq.service.features.remoting.front.groups import Groups
 from tallymq.service.features.remoting.front.producing import Producing
 from tallymq.service.features.remoting.front.routes import Routes
 from tallymq.service.features.remoting.front.signatures import Signatures
+from tallymq.service.features.remoting.front.topics import Topics
 
 REQUEST_BYTES = 4 << 10
 """About what a request in progress takes besides its frame."""
@@ -42,20 +47,19 @@ class _Row(NamedTuple):
 class Requests:
     """Serves the requests of all connections. `tasks` gets the work that outlasts a request."""
 
-    def __init__(
-        self, core: Core, tasks: Tasks, advertised: Address | None, connections_max: int, *, needs_identity: bool
-    ) -> None:
+    def __init__(self, core: Core, tasks: Tasks, settings: ServerSettings, connections_max: int) -> None:
         self.core = core
-        self.signatures = Signatures(core, needs_identity=needs_identity)
+        self.signatures = Signatures(core, needs_identity=settings.client_certificate_required)
         self._shares = TenantShares(connections_max, "remoting connections", Error.TOO_MANY_STREAMS)
         core.pools.by_name["remoting_connections"] = self._shares
-        checks, consuming = Checks(core, tasks, connections_max), Consuming(core)
-        producing, clients = (
-            Producing(core, checks, consuming),
-            Clients(core, checks, Groups(core, tasks, connections_max)),
-        )
+        routes = Routes(core, ADVERTISE.of(settings), sends_create=settings.rocketmq_create_topics)
+        topics = Topics(core, sends_create=settings.rocketmq_create_topics)
+        checks, groups = Checks(core, tasks, connections_max), Groups(core, tasks, connections_max)
+        consuming, clients = Consuming(core, topics), Clients(core, checks, groups, LISTEN_VIP.of(settings))
+        producing = Producing(core, checks, consuming, topics)
         self._rows: dict[int, _Row] = {
-            Code.ROUTE: _Row("Route", Routes(core, advertised).route),
+            **_admin_rows(routes, TopicRequests(core), GroupRequests(core, groups), MessageRequests(core)),
+            Code.ROUTE: _Row("Route", routes.route),
             Code.HEARTBEAT: _Row("Heartbeat", clients.heartbeat),
             Code.UNREGISTER: _Row("Unregister", clients.unregister, finishes_work=True),
             Code.MEMBERS: _Row("Members", clients.members),
@@ -127,3 +131,24 @@ class Requests:
         client.held.callback(self.core.clients.remove, client.address, PROTOCOL)
         client.principal = principal
         client.wire.read_on()
+
+
+def _admin_rows(
+    routes: Routes, topics: TopicRequests, groups: GroupRequests, messages: MessageRequests
+) -> dict[int, _Row]:
+    return {
+        Code.CLUSTER: _Row("Cluster", routes.cluster),
+        Code.BROKER_STATUS: _Row("BrokerStatus", routes.broker_status),
+        Code.UPDATE_TOPIC: _Row("UpdateTopic", topics.update),
+        Code.DELETE_TOPIC: _Row("DeleteTopic", topics.delete),
+        Code.DELETE_ROUTE: _Row("DeleteRoute", topics.delete_route),
+        Code.TOPICS: _Row("Topics", topics.names),
+        Code.TOPIC_STATUS: _Row("TopicStatus", topics.status),
+        Code.TOPIC_SETTINGS: _Row("TopicSettings", topics.settings),
+        Code.PROGRESS: _Row("Progress", groups.progress),
+        Code.CONSUMERS: _Row("Consumers", groups.consumers),
+        Code.GROUPS_OF_TOPIC: _Row("GroupsOfTopic", groups.of_topic),
+        Code.RESET_OFFSETS: _Row("ResetOffsets", groups.reset),
+        Code.FIND_MESSAGES: _Row("FindMessages", messages.find),
+        Code.MESSAGE_AT_OFFSET: _Row("MessageAtOffset", messages.at_offset),
+    }

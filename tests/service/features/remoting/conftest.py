@@ -23,8 +23,9 @@ def settings():
 async def node(tmp_path, port, settings):
     (tmp_path / "secrets.key").write_text("k" * 32)
     common = {"shards": "2", "orphan_after_ms": "0", "secrets_key": str(tmp_path / "secrets.key")}
+    common["rocketmq_check_interval_ms"] = "1000"
     async with running(
-        tmp_path, instant=True, listen_rocketmq_remoting=f"127.0.0.1:{port}", **common, **settings
+        tmp_path, instant=True, listen_rocketmq_remoting=f"127.0.0.1:{port}", **common | settings
     ) as started:
         topics = admin_of(started.node.parts.broker).topics
         await topics.create_topic(SYSTEM, "orders", 2)

@@ -57,6 +57,15 @@ def stored_in(data):
     return found
 
 
+def naming(sent):
+    """Return the fields by which a decision names the transaction of a send's reply, or of a check."""
+    fields = sent.fields
+    if "tranStateTableOffset" in fields:
+        return {"transactionId": fields["transactionId"], "msgId": fields["msgId"], "fromTransactionCheck": "true"}
+    offsets = {"tranStateTableOffset": fields["queueOffset"], "commitLogOffset": int(fields["msgId"][16:], 16)}
+    return {"producerGroup": "shop", "msgId": fields["transactionId"], **offsets}
+
+
 class Raw:
     """One connection. With `key`, as `KEYID:SECRET`, it signs its requests."""
 
@@ -128,7 +137,7 @@ class Raw:
     def pull(self, offset=0, wait_ms=0, where=None, **named):
         stated = {} if where is None else {"expressionType": "SQL92", "subscription": where}
         fields = {"queueOffset": offset, "maxMsgNums": 32, "suspendTimeoutMillis": wait_ms} | stated | named
-        return self.on_queue(Code.PULL, sysFlag=6 if stated else 2, **fields)
+        return self.on_queue(Code.PULL, sysFlag=(6 if stated else 2) | ("commitOffset" in named), **fields)
 
     async def read(self, offset=0, **named):
         reply = await self.pull(offset, 20_000, **named)

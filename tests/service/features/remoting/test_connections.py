@@ -54,7 +54,7 @@ async def test_a_bad_frame_closes_only_its_connection_and_an_unknown_request_non
     ):
         (other := await connect()).writer.write(wrong)
         await closed(other)
-    for code in (17, 400, 200_050, Code.CHECK_TRANSACTION):
+    for code in (370, 400, 200_050, Code.CHECK_TRANSACTION):
         reply = await client.call(code)
         assert (reply.code, "not supported" in reply.remark) == (Reply.NOT_SUPPORTED, True)
     await client.fill(b"still served")
@@ -291,3 +291,21 @@ async def test_where_certificates_are_required_a_caller_needs_one_or_a_signature
             codes.append((await client.call(Code.ROUTE, topic="TBW102")).code)
             client.close()
     assert codes == [Reply.DENIED, Reply.OK, Reply.OK]
+
+
+@pytest.mark.parametrize("settings", [{"rocketmq_create_topics": "true"}])
+async def test_creating_topics_and_the_requests_of_mqadmin_need_grants_and_obey_quotas(node, admin, connect):
+    await admin.tenants.create_tenant(SYSTEM, "acme", {"topics": 1})
+    publish, administer = (Grant(each, "tenant", "acme") for each in ("publish", "administer"))
+    keys = [await new_user(admin, "acme/shop", publish), await new_user(admin, "acme/owner", publish, administer)]
+    await Users(node).enforce()
+    shop, owner = [await connect(each) for each in keys]
+    assert (await shop.send(topic="acme%first")).code == Reply.DENIED
+    await owner.fill(b"a", topic="acme%first")
+    assert "QUOTA" in (await owner.send(topic="acme%second")).remark
+    fields = {"topic": "acme%first", "group": "acme%g", "consumerGroup": "g", "key": "k", "offset": 0, "timestamp": 1}
+    changes = (Code.UPDATE_TOPIC, Code.DELETE_TOPIC, Code.RESET_OFFSETS)
+    for code in (*changes, Code.FIND_MESSAGES, Code.MESSAGE_AT_OFFSET, Code.PROGRESS, Code.CONSUMERS):
+        assert (await shop.call(code, readQueueNums=8, writeQueueNums=8, **fields)).code == Reply.DENIED, code
+    assert (await shop.ok(Code.TOPICS)).body == b'{"topicList":["acme%first"]}'
+    assert (await owner.pull(topic="%DLQ%readers", group="acme%g", where="")).code == Reply.DENIED

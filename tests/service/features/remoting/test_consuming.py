@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import closing
 
 import pytest
 import zstandard
@@ -20,8 +21,9 @@ from tallymq.service.features.remoting.members import Members
 from tallymq.service.features.remoting.operations import OPERATIONS
 from tallymq.txn.model.commands import TrimQueue, UpdateGroup
 from tallymq.txn.model.types import GroupOptions
-from tests.service.features.remoting.raw import stored_in
+from tests.service.features.remoting.raw import Raw, stored_in
 from tests.service.running import SECONDS, batch
+from tests.support.ports import free_port
 from tests.support.waiting import until
 
 
@@ -257,3 +259,48 @@ async def test_a_queue_is_locked_for_one_client_of_a_group_on_any_connection(con
     await first.lock(0, code=Code.UNLOCK)
     assert await second.lock(0) == [0]
     assert stored_in((await second.pull(topic="%RETRY%readers")).body) == []
+
+
+async def test_a_consumer_that_seeks_beyond_the_end_moves_there_unless_its_topic_was_recreated(admin, client):
+    await client.fill(b"a", b"b")
+    await client.read(where="")
+    assert (await client.pull(9, where="")).fields["nextBeginOffset"] == "2"
+    await admin.topics.delete_topic(SYSTEM, "orders")
+    await admin.topics.create_topic(SYSTEM, "orders", 1)
+    await client.fill(b"new")
+    assert (await client.pull(2, where="")).fields["nextBeginOffset"] == "0"
+
+
+async def test_every_group_that_reads_a_dead_letter_topic_gets_each_dead_letter(node, client):
+    await client.ok(Code.ROUTE, topic="%DLQ%readers")
+    assert (await client.pull(topic="%DLQ%readers", group="alerts", where="")).code == Reply.NOTHING_NEW
+    await client.fill(b"bad", UNIQ_KEY="A", DELAY="1", region="eu")
+    await client.beat()
+    await client.send_back(*await client.read(), level=-1)
+    for group in ("alerts", "archive"):
+        (found,) = await client.read(topic="%DLQ%readers", group=group, where="region = 'eu'")
+        assert (found.body, found.topic, found.retries) == (b"bad", "%DLQ%readers", 1)
+        assert (found.properties["UNIQ_KEY"], found.properties["RETRY_TOPIC"]) == ("A", "orders")
+    assert (await status(node)).dead_letters == 0
+
+
+async def test_a_dead_letter_stays_if_its_copy_cannot_be_stored(node, client):
+    await client.fill(b"full", **{f"p{number}": "v" for number in range(126)})
+    await client.fill(b"usual")
+    await client.beat()
+    for each in await client.read():
+        await client.send_back(each, level=-1)
+    assert [each.body for each in await client.read(topic="%DLQ%readers", group="alerts", where="")] == [b"usual"]
+    assert (await status(node)).dead_letters == 1
+
+
+@pytest.fixture
+def vip_port(settings):
+    settings["listen_rocketmq_vip"] = f"127.0.0.1:{(port := free_port())}"
+    return port
+
+
+async def test_the_vip_channel_gives_the_members_without_a_heartbeat(vip_port, client):
+    await client.beat()
+    with closing(await Raw.open(vip_port)) as vip:
+        assert [await client.members(), await vip.members()] == [[client.id]] * 2

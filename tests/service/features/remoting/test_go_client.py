@@ -46,13 +46,14 @@ async def test_an_error_that_the_client_would_take_for_a_success_is_not_sent(con
     assert [each.cancel() for each in failing] == [True, True]
 
 
-async def test_a_check_can_be_answered_from_the_properties_of_its_message(client):
-    await client.send(b"half", **HALF)
+async def test_a_check_can_be_answered_from_the_properties_of_its_message(connect):
+    client = await connect(encoding=BINARY)
+    await as_go(client, Code.SEND, b"half", b="orders", i=properties_text(HALF | {"UNIQ_KEY": "A"}))
     (asked,) = stored_in((await client.next(Code.CHECK_TRANSACTION)).body)
     await client.ok(Code.END_TRANSACTION, transactionId=asked.properties["__transactionId__"], commitOrRollback=COMMIT)
     await client.beat()
     (message,) = await client.read()
-    assert (message.body, "__transactionId__" in message.properties) == (b"half", False)
+    assert (message.body, message.properties["__transactionId__"]) == (b"half", "A")
 
 
 async def test_a_tenants_producer_group_needs_no_namespace(node, admin, connect):

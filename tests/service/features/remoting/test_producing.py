@@ -14,11 +14,12 @@ from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
+from tallymq.service.features.remoting.front import tickets
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.service.features.remoting.front.frames import BINARY
 from tallymq.service.features.remoting.front.incoming import Origin, Sent, message_of
 from tallymq.service.features.remoting.front.outgoing import OMITTED
-from tests.service.features.remoting.raw import batch_of, stored_in
+from tests.service.features.remoting.raw import batch_of, naming, stored_in
 from tests.service.fronts.rocketmq import support as grpc_front
 
 HALF = {"TRAN_MSG": "true", "PGROUP": "shop", "CHECK_IMMUNITY_TIME_IN_SECONDS": "1"}
@@ -27,16 +28,14 @@ COMPRESSORS = {0x1: zlib.compress, 0x301: zlib.compress, 0x101: lz4.frame.compre
 
 
 async def decide(client, sent, decision):
-    return await client.call(
-        Code.END_TRANSACTION, transactionId=sent.fields["transactionId"], commitOrRollback=decision
-    )
+    return await client.call(Code.END_TRANSACTION, **naming(sent), commitOrRollback=decision)
 
 
 async def test_a_route_names_the_address_that_was_dialled_and_the_real_queues(client, port):
     routes = [json.loads((await client.ok(Code.ROUTE, topic=each)).body) for each in ("accounts", "TBW102")]
     assert [each["brokerDatas"][0]["brokerAddrs"] for each in routes] == [{"0": f"127.0.0.1:{port}"}] * 2
     assert [[queues["readQueueNums"] for queues in each["queueDatas"]] for each in routes] == [[4], []]
-    for topic in ("missing", "%DLQ%readers", "a/b", "a%b%c", "x" * 128, ""):
+    for topic in ("missing", "%DLQ%", "a/b", "a%b%c", "x" * 128, ""):
         assert (await client.call(Code.ROUTE, topic=topic)).code == Reply.NO_TOPIC
 
 
@@ -98,7 +97,7 @@ async def test_an_illegal_send_is_refused_with_a_reason_and_stores_nothing(node,
     for refused, reason in (
         (client.send(DELAY="soon"), "DELAY is missing or is not a number"),
         (client.send(TIMER_DELAY_SEC=1 << 62), "DELIVERY_TIME_TOO_FAR"),
-        (client.send(KEYS=" ".join("abcdefghijklmnopq")), "ILLEGAL_SEARCH_KEYS"),
+        (client.send(KEYS="key " * 9_000), "HEADERS_TOO_LARGE"),
         (client.send(**{"rocketmq-type": "FIFO"}), "is reserved"),
         (client.send(**{f"p{number}": "v" for number in range(300)}), "at most 128 properties"),
         (client.send(bytes(4 << 20)), "BATCH_TOO_LARGE"),
@@ -125,15 +124,14 @@ async def test_the_first_decision_on_a_half_message_is_final(client):
     steps = ((dropped, ROLLBACK), (dropped, COMMIT), (first, COMMIT), (first, COMMIT))
     assert [(await decide(client, *each)).code for each in steps] == [Reply.OK, Reply.ERROR, Reply.OK, Reply.OK]
     (found,) = await client.read(where="")
-    assert (found.body, "TRAN_MSG" in found.properties) == (b"kept", False)
+    assert (found.body, found.properties["TRAN_MSG"], found.properties["PGROUP"]) == (b"kept", "true", "shop")
+    assert found.properties["UNIQ_KEY"] == first.fields["transactionId"]
 
 
 async def test_a_decision_counts_although_its_client_closes_at_once(connect):
     producer, consumer = await connect(), await connect()
     sent = await producer.send(**HALF)
-    producer.writer.write(
-        producer.frame(Code.END_TRANSACTION, transactionId=sent.fields["transactionId"], commitOrRollback=COMMIT)
-    )
+    producer.writer.write(producer.frame(Code.END_TRANSACTION, **naming(sent), commitOrRollback=COMMIT))
     producer.close()
     assert len(await consumer.read(where="")) == 1
 
@@ -178,8 +176,51 @@ async def test_messages_cross_to_the_grpc_front_and_back(node, client):
 
 
 async def test_properties_that_the_protocol_cannot_carry_are_left_out_and_counted(node, client):
-    headers = {"binary": "a\x02TAGS\x01b", "large": "x" * 32_700, "small": "kept", "rocketmq-flag": "9" * 11}
+    headers = {"binary": "a\x02TAGS\x01b", "large": "x" * 32_680, "small": "kept", "rocketmq-flag": "9" * 11}
+    headers["rocketmq-dead-letter-attempts"] = "-1"
     await node.node.parts.core.simple.send_to_queue(SYSTEM, [Message("orders", b"a", headers=headers)], 0)
     (found,) = await client.read(where="")
     assert (found.properties[OMITTED], found.properties["small"], found.flag) == ("2", "kept", 0)
     assert "TAGS" not in found.properties
+
+
+async def test_a_consumed_transactional_message_is_sent_on_as_a_plain_one_unless_it_begins_a_transaction(client):
+    await decide(client, await client.send(**HALF), COMMIT)
+    (consumed,) = await client.read(where="")
+    await client.fill(b"half", group="bridge", **consumed.properties | {"PGROUP": "bridge"})
+    await client.fill(b"plain", group="bridge", **consumed.properties)
+    await client.ok(Code.SEND_BATCH, batch_of(b"batched", **consumed.properties), a="shop", b="orders")
+    assert [each.body for each in await client.read(1, where="")] == [b"plain", b"batched"]
+
+
+@pytest.fixture
+def forgetful(monkeypatch):
+    monkeypatch.setattr(tickets, "REMEMBERED_MAX", 0)
+
+
+async def test_a_server_that_did_not_prepare_a_message_finds_its_transaction(forgetful, client):
+    sent = await asyncio.gather(*(client.send(b"%d" % number, **HALF) for number in range(4)))
+    wrong = naming(sent[0]) | {"commitLogOffset": naming(sent[0])["commitLogOffset"] ^ 1}
+    assert (await client.call(Code.END_TRANSACTION, commitOrRollback=COMMIT, **wrong)).code != Reply.OK
+    assert (await decide(client, sent[2], COMMIT)).code == Reply.OK
+    assert [each.body for each in await client.read(where="")] == [b"2"]
+
+
+async def test_system_properties_are_delivered_and_filtered_as_they_were_sent(client):
+    given = {"TAGS": "t" * 10_000, "KEYS": "k " * 20 + "x" * 300, "DELAY": "0", "TIMER_DELAY_MS": "1", "UNIQ_KEY": "A"}
+    await client.fill(b"a", **given)
+    (found,) = await client.read(where=" AND ".join(f"{name} = '{value}'" for name, value in given.items()))
+    assert given.items() <= found.properties.items()
+    await client.beat(tags=given["TAGS"])
+    assert len(await client.read()) == 1
+
+
+async def test_a_batch_may_have_more_than_a_thousand_messages(client):
+    await client.ok(Code.SEND_BATCH, batch_of(*[b"a"] * 1_500), b="orders")
+    assert await client.offset(Code.END_OFFSET) == 1_500
+    assert len(await client.read(where="", maxMsgNums=50)) == 32
+
+
+async def test_a_request_for_a_reply_is_refused_before_a_consumer_can_act_on_it(client):
+    reply = await client.send(CORRELATION_ID="1", REPLY_TO_CLIENT=client.id, TTL="3000")
+    assert (reply.code, await client.offset(Code.END_OFFSET)) == (Reply.NOT_SUPPORTED, 0)

@@ -9,10 +9,15 @@ from tests.support.operations import admin_of
 
 
 @pytest.fixture
-async def node(tmp_path):
+def settings():
+    return {}
+
+
+@pytest.fixture
+async def node(tmp_path, settings):
     (tmp_path / "secrets.key").write_text("k" * 32)
-    settings = {"shards": "2", "orphan_after_ms": "0", "secrets_key": str(tmp_path / "secrets.key")}
-    async with running(tmp_path, instant=True, **settings) as started:
+    common = {"shards": "2", "orphan_after_ms": "0", "secrets_key": str(tmp_path / "secrets.key")}
+    async with running(tmp_path, instant=True, rocketmq_check_interval_ms="1000", **common | settings) as started:
         topics = admin_of(started.node.parts.broker).topics
         await topics.create_topic(SYSTEM, "orders", 2)
         await topics.create_topic(SYSTEM, "accounts", 2, ordered_by_key=True)

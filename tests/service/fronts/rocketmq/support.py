@@ -59,8 +59,10 @@ class Client:
         assert reply.status.code == pb.OK, reply
         return reply.entries[0]
 
-    async def end(self, transaction_id, resolution, topic="orders"):
-        request = pb.EndTransactionRequest(topic=named(topic), transaction_id=transaction_id, resolution=resolution)
+    async def end(self, transaction_id, resolution, topic="orders", **fields):
+        request = pb.EndTransactionRequest(
+            topic=named(topic), transaction_id=transaction_id, resolution=resolution, **fields
+        )
         return (await self.call("EndTransaction", request)).status.code
 
     async def poll(self, topic="orders", group="readers", wait_ms=0, invisible_ms=600_000, **fields):

@@ -44,11 +44,11 @@ async def test_settings_that_cannot_be_served_get_their_codes(client):
 
 async def test_illegal_receives_get_their_codes_and_change_nothing(node, client):
     await client.store(message())
-    filters = ({"expression": "a | b"}, {"type": pb.SQL, "expression": "a >"}, {"type": 9}, {"expression": "t" * 1_025})
+    filters = ({"type": pb.SQL, "expression": "a >"}, {"type": 9}, {"expression": "t" * 2_049})
     cases = [
         (pb.ILLEGAL_TOPIC, {"topic": "%DLQ%"}),
         (pb.TOPIC_NOT_FOUND, {"topic": "missing"}),
-        *[(pb.ILLEGAL_CONSUMER_GROUP, {"group": each}) for each in ("", "a b", "g" * 121)],
+        *[(pb.ILLEGAL_CONSUMER_GROUP, {"group": each}) for each in ("", "a b", "g" * 256)],
         *[(pb.ILLEGAL_INVISIBLE_TIME, {"invisible_ms": each}) for each in (-1, 999, 43_200_001)],
         *[(pb.ILLEGAL_FILTER_EXPRESSION, {"filter_expression": each}) for each in filters],
         (pb.ILLEGAL_FILTER_EXPRESSION, {"topic": DEAD, "filter_expression": {"expression": "paid"}}),

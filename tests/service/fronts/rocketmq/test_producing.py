@@ -101,8 +101,8 @@ async def test_illegal_messages_get_their_codes_and_change_nothing(node, client)
         (pb.MESSAGE_BODY_EMPTY, message(body=b"")),
         (pb.MESSAGE_BODY_TOO_LARGE, message(body=bytes(BODY_BYTES_MAX + 1))),
         *[(pb.ILLEGAL_MESSAGE_ID, message(message_id=each)) for each in ("", "a\n", "i" * 129)],
-        *[(pb.ILLEGAL_MESSAGE_TAG, message(tag=each)) for each in ("a|b", " ", "a\0", "t" * 256)],
-        *[(pb.ILLEGAL_MESSAGE_KEY, message(keys=each)) for each in ([" "], ["k" * 256], ["k"] * 17)],
+        *[(pb.ILLEGAL_MESSAGE_TAG, message(tag=each)) for each in ("a|b", " ", "a\0")],
+        *[(pb.ILLEGAL_MESSAGE_KEY, message(keys=each)) for each in ([" "], ["k"] * 4_097)],
         *[(pb.ILLEGAL_MESSAGE_GROUP, message("accounts", message_group=each)) for each in (" ", "g" * 1_025)],
         (pb.ILLEGAL_MESSAGE_GROUP, message("accounts", message_type=pb.FIFO)),
         (pb.MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, message("accounts")),
@@ -218,3 +218,24 @@ async def test_a_draining_node_ends_the_telemetry_stream(node, client):
     node.node.parts.core.draining.begun.set()
     assert (await stream.read()).status.code == pb.HA_NOT_AVAILABLE
     assert await stream.read() is grpc.aio.EOF
+
+
+async def test_a_checks_rollback_does_not_beat_the_commit_of_a_connected_sender(client):
+    stream = await client.producer("orders")
+    identifier = (await client.store(half())).transaction_id
+    assert await client.end(identifier, pb.ROLLBACK, source=pb.SOURCE_SERVER_CHECK) == pb.OK
+    assert await client.end(identifier, pb.COMMIT, source=pb.SOURCE_CLIENT) == pb.OK
+    stream.cancel()
+
+
+@pytest.mark.parametrize("settings", [{"rocketmq_create_topics": "true"}])
+async def test_a_first_send_creates_a_topic_of_its_type_with_any_name_keys_and_tag(client):
+    async def types():
+        return set((await client.route("a%b")).message_queues[0].accept_message_types)
+
+    assert await types() > {pb.FIFO, pb.NORMAL}
+    sent = {"tag": "t" * 300, "keys": list("abcdefghijklmnopqrst")}
+    await client.store(message("a%b", message_type=pb.FIFO, message_group="lilei", **sent))
+    (got,) = await client.receive("a%b", "c|d", filter_expression=pb.FilterExpression(expression=sent["tag"]))
+    assert (await types(), got.topic.name) == ({pb.FIFO}, "a%b")
+    assert {"tag": got.system_properties.tag, "keys": got.system_properties.keys} == sent

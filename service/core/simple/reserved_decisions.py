@@ -1,0 +1,78 @@
+"""Applies what RocketMQ's senders and checkers say about a transaction, on either of their protocols."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import structlog
+
+from tallymq.proto.broker_logic.errors import Error, Refused, clipped
+from tallymq.service.core.access import Principal
+from tallymq.service.core.bounded import Bounded
+from tallymq.service.core.forwarding.broker import ForwardingBroker
+from tallymq.service.core.produce.model import Handle
+from tallymq.service.core.simple.errors import hints
+from tallymq.service.core.simple.produce import Producer
+from tallymq.service.core.simple.records import message_id
+from tallymq.service.core.simple.tokens import Tokens
+from tallymq.service.core.transactions.rollback_holds import RollbackHolds
+
+LEFT_TO_CHECKS_MAX = 16_384
+LOGGED_BYTES_MAX = 255
+
+log = structlog.get_logger("tallymq.service.core.simple.reserved_decisions")
+
+
+class Verdict(NamedTuple):
+    """`commit` is None for UNKNOWN. `message` is the client's id of the message."""
+
+    commit: bool | None
+    is_from_check: bool
+    message: str
+
+
+class ReservedDecisions:
+    """The decisions that reach one server."""
+
+    def __init__(self, forwarding: ForwardingBroker, tokens: Tokens, producer: Producer) -> None:
+        self._forwarding = forwarding
+        self._tokens = tokens
+        self._producer = producer
+        self._left_to_checks = Bounded[tuple[str, Handle], bool](LEFT_TO_CHECKS_MAX)
+        """Transactions whose sender has ended with UNKNOWN, so that no commit will follow."""
+
+    async def decide(self, principal: Principal, transaction_id: str, verdict: Verdict) -> None:
+        """Commit or roll back, unless the verdict is UNKNOWN or a rollback that is held back. Raises Refused."""
+        if verdict.commit or await self._rolls_back(principal, transaction_id, verdict):
+            try:
+                with hints():
+                    await self._producer.decide(principal, transaction_id, commit=bool(verdict.commit))
+            except Refused as error:
+                self._report(error, transaction_id, verdict)
+                raise
+
+    def report_rejected_commit(self, group: str, verdict: Verdict, **details: str) -> None:
+        """Raise the alarm for a local transaction that has committed, while its message may never be delivered."""
+        self._forwarding.metrics.commits_rejected.inc()
+        message = clipped(verdict.message, LOGGED_BYTES_MAX)
+        log.error("a RocketMQ producer's commit was rejected", group=group, message_id=message, **details)
+
+    async def _rolls_back(self, principal: Principal, transaction_id: str, verdict: Verdict) -> bool:
+        group, handle = self._tokens.transaction(transaction_id)
+        if verdict.commit is None:
+            if not verdict.is_from_check:
+                self._left_to_checks.put((principal.name, handle), True)
+            return False
+        if not verdict.is_from_check or self._left_to_checks.pop((principal.name, handle)):
+            return True
+        return not await self._forwarding.leader(handle.shard)(RollbackHolds.hold_rollback, principal, group, handle)
+
+    def _report(self, error: Refused, transaction_id: str, verdict: Verdict) -> None:
+        if error.name not in (Error.ALREADY_COMMITTED, Error.ALREADY_ROLLED_BACK, Error.HANDLE_EXPIRED):
+            return
+        group, handle = self._tokens.transaction(transaction_id)
+        details = {"transaction": message_id(handle.instance, handle.sequence, handle.record), "error": error.name}
+        if verdict.commit:
+            self.report_rejected_commit(group, verdict, **details)
+        else:
+            log.warning("a RocketMQ producer's rollback was rejected", group=group, **details)

@@ -1,0 +1,1 @@
+"""The requests of `mqadmin` about `topics`, `groups` and `messages`, as calls of the core's operations."""
