@@ -63,11 +63,11 @@ def tallymq(folder: Path, is_remoting: bool) -> Iterator[Servers]:
 
 
 @contextmanager
-def rocketmq(folder: Path, is_remoting: bool) -> Iterator[Servers]:
+def rocketmq(folder: Path, is_remoting: bool, replicas: int = 3) -> Iterator[Servers]:
     (folder / "conf").mkdir(parents=True)
     proxy = {"rocketMQClusterName": "bench", "namesrvAddr": NAME_SERVER, "grpcServerPort": PROXY_PORT}
     (folder / "conf" / "rmq-proxy.json").write_text(json.dumps(proxy))
-    files = [broker_file(folder, number) for number in range(3)]
+    files = [broker_file(folder, number, replicas) for number in range(replicas)]
     programs = [
         (9876, "org.apache.rocketmq.namesrv.NamesrvStartup"),
         *[
@@ -97,7 +97,7 @@ def create_topic(folder: Path) -> bool:
     return "success" in subprocess.run(admin, stdout=subprocess.PIPE, text=True, timeout=START_S, check=True).stdout
 
 
-def broker_file(folder: Path, number: int) -> str:
+def broker_file(folder: Path, number: int, replicas: int) -> str:
     """Write the settings of the master, which is number 0, or of a slave, and return the file's path."""
     settings = {
         "brokerClusterName": "bench",
@@ -105,8 +105,8 @@ def broker_file(folder: Path, number: int) -> str:
         "brokerId": number,
         "brokerRole": "SLAVE" if number else "SYNC_MASTER",
         "flushDiskType": "SYNC_FLUSH",
-        "totalReplicas": 3,
-        "inSyncReplicas": 2,
+        "totalReplicas": replicas,
+        "inSyncReplicas": replicas // 2 + 1,
         "namesrvAddr": NAME_SERVER,
         "brokerIP1": "127.0.0.1",
         "brokerIP2": "127.0.0.1",
