@@ -63,7 +63,14 @@ def tallymq(folder: Path, is_remoting: bool) -> Iterator[Servers]:
 
 
 @contextmanager
-def rocketmq(folder: Path, is_remoting: bool, replicas: int = 3) -> Iterator[Servers]:
+def rocketmq(folder: Path, is_remoting: bool) -> Iterator[Servers]:
+    with brokers(folder, is_remoting, 3) as servers:
+        wait_for("RocketMQ to create the topic", lambda: create_topic(folder), START_S)
+        yield servers
+
+
+@contextmanager
+def brokers(folder: Path, is_remoting: bool, replicas: int) -> Iterator[Servers]:
     (folder / "conf").mkdir(parents=True)
     proxy = {"rocketMQClusterName": "bench", "namesrvAddr": NAME_SERVER, "grpcServerPort": PROXY_PORT}
     (folder / "conf" / "rmq-proxy.json").write_text(json.dumps(proxy))
@@ -86,7 +93,6 @@ def rocketmq(folder: Path, is_remoting: bool, replicas: int = 3) -> Iterator[Ser
             wait_for(f"port {port}", lambda: is_listening(port) or process.poll() is not None, START_S)  # noqa: B023 - called at once
             assert process.poll() is None, (folder / "output.txt").read_text()[-4_000:]
             processes.append(psutil.Process(process.pid))
-        wait_for("RocketMQ to create the topic", lambda: create_topic(folder), START_S)
         yield [NAME_SERVER if is_remoting else f"127.0.0.1:{PROXY_PORT}"] * 3, processes
 
 

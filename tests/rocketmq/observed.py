@@ -3,11 +3,14 @@
 import json
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from benchmarks.rocketmq.__main__ import java, rocketmq
+from benchmarks.rocketmq.__main__ import START_S, brokers, java
 from tests.support.programs import program_path
 from tests.support.toolchains import QUICK_JVM
+from tests.support.waiting import wait_for
 
 PROGRAM = Path(__file__).parent / "remoting" / "Observe.java"
 SECONDS = 400
@@ -19,7 +22,15 @@ def observed_at(name_server: str, folder: Path) -> dict[str, dict[str, str]]:
     return json.loads(ran.stdout.splitlines()[-1])
 
 
-if __name__ == "__main__":
+@contextmanager
+def real_broker(folder: Path) -> Iterator[str]:
+    """Run RocketMQ in this process's own network namespace, and yield its name server."""
     subprocess.run([program_path("ip"), "link", "set", "lo", "up"], check=True)
-    with rocketmq(Path(sys.argv[1]), is_remoting=True, replicas=1) as (endpoints, _):
-        print(json.dumps(observed_at(endpoints[0], Path(sys.argv[1]))))
+    with brokers(folder, is_remoting=True, replicas=1) as (endpoints, _):
+        wait_for("both servers", lambda: (folder / "output.txt").read_text().count("boot success") == 2, START_S)
+        yield endpoints[0]
+
+
+if __name__ == "__main__":
+    with real_broker(Path(sys.argv[1])) as address:
+        print(json.dumps(observed_at(address, Path(sys.argv[1]))))

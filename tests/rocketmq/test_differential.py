@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.needs_java, pytest.mark.needs_root]
 
 DIFFERENCES = {
     # Where and how a message is stored.
-    ".*": "TALLYMQ_POSITION|getStoreSize|getCommitLogOffset|getPreparedTransactionOffset|TIMER_(ENQUEUE|DEQUEUE|OUT)_MS",
+    ".*": "TALLYMQ_POSITION|getStoreSize|get(CommitLog|PreparedTransaction)Offset|TIMER_(ENQUEUE|DEQUEUE|OUT)_MS",
     "consumed large": "getBodyCRC|getSysFlag",
     "(retried|dead) .*": "REAL_TOPIC|REAL_QID|ORIGIN_MESSAGE_ID",
     "checked .*": "REAL_QID",

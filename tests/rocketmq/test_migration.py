@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.rocketmq.__main__ import HERE, TOPIC, rocketmq
+from benchmarks.rocketmq.__main__ import HERE, TOPIC
 from tallymq import Tally
 from tests.rocketmq.drivers import Driver, command_of
+from tests.rocketmq.observed import real_broker
 from tests.rocketmq.test_remoting import remoting_cluster
-from tests.support.programs import program_path
 from tests.support.toolchains import ROOT, compile_maven
 from tests.support.waiting import wait_for
 
@@ -28,17 +28,18 @@ def send_each_kind(driver, name):
 
 
 def migrate(folder, stack):
-    (old_address, *_), _ = stack.enter_context(rocketmq(folder / "rocketmq", is_remoting=True, replicas=1))
+    old_address = stack.enter_context(real_broker(folder / "rocketmq"))
     # Step 1
     cluster, new_address = stack.enter_context(remoting_cluster(folder / "tallymq", 1))
     stack.enter_context(Tally(cluster.url)).admin.create_topic(TOPIC, queues=8)
     old, new = (stack.enter_context(Driver("java5", folder, True, endpoints=at)) for at in (old_address, new_address))
     for name in ("stays", "moves"):
-        old("producer", name=name, group="shop", topic=TOPIC)
+        old("producer", name=name, group="shop")
+    old("send", name="stays", topic=TOPIC, body="first")
     # Step 2
     new("push", name="new", group="readers", topic=TOPIC)
     # Step 3, with a backlog, a delayed message and transactions in doubt on RocketMQ
-    expected = send_each_kind(old, "moves")
+    expected = {"first"} | send_each_kind(old, "moves")
     old("shutdown", name="moves")
     new("producer", name="moved", group="shop", topic=TOPIC)
     expected |= send_each_kind(new, "moved")
@@ -64,6 +65,5 @@ def test_a_move_loses_no_backlog_retry_delayed_message_or_transaction_in_doubt(t
 
 
 if __name__ == "__main__":
-    subprocess.run([program_path("ip"), "link", "set", "lo", "up"], check=True)
     with ExitStack() as resources:
         migrate(Path(sys.argv[1]), resources)

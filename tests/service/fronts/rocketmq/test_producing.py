@@ -220,7 +220,7 @@ async def test_a_draining_node_ends_the_telemetry_stream(node, client):
     assert await stream.read() is grpc.aio.EOF
 
 
-async def test_a_checks_rollback_does_not_beat_the_commit_of_a_connected_sender(client):
+async def test_a_checkers_rollback_is_held_back_for_a_connected_sender(client):
     stream = await client.producer("orders")
     identifier = (await client.store(half())).transaction_id
     assert await client.end(identifier, pb.ROLLBACK, source=pb.SOURCE_SERVER_CHECK) == pb.OK
