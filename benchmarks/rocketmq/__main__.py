@@ -31,7 +31,7 @@ from tests.support.waiting import wait_for
 HERE = Path(__file__).parent
 TOPIC, NAME_SERVER, PROXY_PORT, BROKER_PORT = "transfers", "127.0.0.1:9876", 8081, 10911
 OPENED = [f"--add-opens=java.base/{each}=ALL-UNNAMED" for each in ("java.nio", "sun.nio.ch", "jdk.internal.ref")]
-START_S = 180
+START_S = 600
 WARM_UP_S_MAX = 1_800
 CLIENTS = {"grpc": "client", "remoting": "remoting"}
 """The project with the load of each protocol."""
