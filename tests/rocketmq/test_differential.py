@@ -36,7 +36,7 @@ VARYING = {
     r"\b[0-9A-F]{32,}\b": "ID",
     r"\b\d{13}\b": "TIME",
     r"(?<=\d):\d+$": ":PORT",
-    r"\b(bench|broker|tallymq)\b": "NAME",
+    r"\b(bench|broker|tests)\b": "NAME",
 }
 
 

@@ -34,7 +34,8 @@ def migrate(folder, stack):
     stack.enter_context(Tally(cluster.url)).admin.create_topic(TOPIC, queues=8)
     old, new = (stack.enter_context(Driver("java5", folder, True, endpoints=at)) for at in (old_address, new_address))
     for name in ("stays", "moves"):
-        old("producer", name=name, group="shop")
+        # The topic has no route before its first send, so the producer warms up on the template.
+        old("producer", name=name, group="shop", topic="TBW102")
     old("send", name="stays", topic=TOPIC, body="first")
     # Step 2
     new("push", name="new", group="readers", topic=TOPIC)

@@ -41,17 +41,17 @@ def test_the_everyday_commands_work(tmp_path, program):
         wait_for("the list", lambda: "TallyMQ-" in mqadmin("clusterList", may_fail=True))
         assert "success" in mqadmin("updateTopic -c DefaultCluster -t orders -r 1 -w 1")
         (identifier,) = re.findall(r"SEND_OK (\w+)", mqadmin("sendMessage -t orders -p paid -k order-7"))
-        assert mqadmin("topicStatus -t orders").count("tallymq 0 0 1") == 1
+        assert mqadmin("topicStatus -t orders").count("tests 0 0 1") == 1
         assert f"{identifier} 0 0" in mqadmin("queryMsgByKey -t orders -k order-7")
         with Driver("java5", tmp_path, endpoints=addresses) as driver:
             driver("push", name="push", topic="orders", group="readers")
             driver.next("pushed", "orders")
             wait_for("the committed offset", lambda: tally.admin.describe_group("readers").lag == 0)
             assert "Keys: [order-7]" in mqadmin(f"queryMsgByUniqueKey -t orders -i {identifier}")
-            assert "orders tallymq 0 1 1 0" in mqadmin("consumerProgress -g readers")
+            assert "orders tests 0 1 1 0" in mqadmin("consumerProgress -g readers")
             assert "readers 1 " in mqadmin("consumerProgress")
-            assert "tallymq 0 0" in mqadmin("resetOffsetByTime -g readers -t orders -s 1")
+            assert "tests 0 0" in mqadmin("resetOffsetByTime -g readers -t orders -s 1")
             assert driver.next("pushed", "orders")["body"] == "paid"
         assert {"orders", "%RETRY%readers"} <= set(mqadmin("topicList").split())
-        assert "from NameServer success" in mqadmin("deleteTopic -c tallymq -t orders")
+        assert "from NameServer success" in mqadmin("deleteTopic -c tests -t orders")
         assert not list(tally.admin.list_topics())
