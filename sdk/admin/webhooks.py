@@ -25,8 +25,8 @@ class Webhook:
         owner: The principal whose grants and quotas apply.
         concurrency: The most requests in flight.
         timeout: The longest that a request may take.
-        state: "starting", "active", "down" (the endpoint), "blocked" (see `last_error`), or "disabled" from a 410
-            response until its next update.
+        state: "starting", "active", "down" (the endpoint), "blocked" (see `last_error`), or until its next update
+            "disabled" by a 410 response or "held" by a restore of the cluster.
         server: The node or gateway that runs it.
         succeeded: Successful requests since it last moved or changed.
         failed: The other requests in that time.

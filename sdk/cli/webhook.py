@@ -184,7 +184,7 @@ def update(
 ) -> None:
     """Change the given settings of the webhook of GROUP. This also resets its circuit breaker.
 
-    Any update, such as --resume alone, enables a webhook that was disabled by the response 410 Gone.
+    Any update, such as --resume alone, enables a webhook that 410 Gone has disabled or a restore has held.
     """
     resumes = group_flags["paused"] is False
     if checks and resumes:
@@ -198,6 +198,18 @@ def update(
     if changes_group:
         _update_group(run, name, group_flags)
     _print(run, changed)
+
+
+@webhook.command(examples=("tallymq webhook resume",))
+@pass_run
+def resume(run: Run) -> None:
+    """Let the webhooks that a restore has held call their URLs again. Do not run it in a drill.
+
+    Paused groups stay paused, and webhooks that answered 410 Gone stay disabled.
+    """
+    held = [each for each in run.reader.list_webhooks() if each.state == "held"]
+    resumed = [item_of(run.writer.update_webhook(each.name, checks=each.checks)) for each in held]
+    run.printer.list(resumed, LIST_COLUMNS, "No webhook is held.")
 
 
 @webhook.command("rotate-secret", examples=("tallymq webhook rotate-secret billing --overlap 1h",))

@@ -40,6 +40,8 @@ from tallymq.service.server.program import FAILURE, OK, USAGE, complain, say
 NODE_FILES = ("starts.json", "starts.json.draft", "node.json")
 """In the order of their deletion: without node.json, the others would count as unrelated files."""
 NODE_FOLDERS = ("log", "state")
+RESTORE_RULES = 2
+"""Raise it when a restore makes another state of the same backup, so that nodes cannot mix the two."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -84,7 +86,7 @@ def run(given: argparse.Namespace, settings: ServerSettings) -> int:
 
 def _token(manifest: Manifest, epoch: int) -> str:
     """Return the value of `--epoch`. Its checksum binds the epoch to one backup, because Raft never compares states."""
-    return f"{epoch}-{hashlib.sha256(b'%d' % epoch + encode_manifest(manifest)).hexdigest()[:8]}"
+    return f"{epoch}-{hashlib.sha256(b'%d %d' % (RESTORE_RULES, epoch) + encode_manifest(manifest)).hexdigest()[:8]}"
 
 
 def _choose_epoch(manifest: Manifest, token: str | None) -> int:
@@ -95,7 +97,7 @@ def _choose_epoch(manifest: Manifest, token: str | None) -> int:
     if not found or found[0] != _token(manifest, int(found[1])):
         raise SettingsError(
             f"--epoch {token} does not belong to backup {manifest.id}: copy both options from the command that the "
-            "first node's restore printed"
+            "first node's restore printed, and use the same version of tallymqd"
         )
     if int(found[1]) > now + AHEAD_MS_MAX:
         raise SettingsError(f"--epoch {token} is in the future: check the clocks of this machine and the first node")

@@ -109,6 +109,7 @@ def check_that_every_feature_continues(archive, tmp_path, *, from_backup):
         for each in (node, *source.nodes):
             each.start()
         node.wait_ready()
+        assert bool(administrator.run("webhook resume")) == from_backup
         for tenant in PHASES:
             keys, output = notes[tenant]["keys"], notes[tenant]["output"]
             assert recorded_part({line: administrator.run(line) for line in output}, output) == output

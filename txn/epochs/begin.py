@@ -11,6 +11,7 @@ from tallymq.txn.consumption.offsets import recalled
 from tallymq.txn.epochs import metadata, nodes, transactions
 from tallymq.txn.epochs.repairs import Repairs
 from tallymq.txn.epochs.shard import PAGE, StoppedShard
+from tallymq.txn.metadata import webhook
 from tallymq.txn.metadata.versioning import raise_version
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import DropMqttServer, RaiseVersion
@@ -30,7 +31,7 @@ def begin(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None) -> Re
         for shard in shards:
             _raise_tokens(shard)
         _end_mqtt_connections(shards[0])
-        _record(shards, survivor)
+        _record(shards, survivor, repairs)
     repairs.in_doubt = sum(inherited_total(shard.view) for shard in shards)
     return repairs
 
@@ -53,13 +54,15 @@ def _end_mqtt_connections(shard: StoppedShard) -> None:
                 drop_server(draft, DropMqttServer(last_number(key), PAGE))
 
 
-def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None) -> None:
+def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, repairs: Repairs) -> None:
     """Store the epoch, in the metadata shard last: its record marks the whole run as complete."""
     for shard in reversed(shards):
         with shard.edit() as draft:
             if shard is shards[0]:
                 draft.index = metadata.highest_index(shards) + 1
                 nodes.rewrite(draft, shard.view, survivor, len(shards))
+                if survivor is None:
+                    repairs.held_webhooks = webhook.hold_all(draft, epoch_of(shard.view))
                 counts = draft.counts()
                 draft.put_counts(replace(counts, topic_id_next=max(counts.topic_id_next, shard.epoch)))
             raise_version(draft, RaiseVersion(STATE_MACHINE_VERSION))

@@ -16,6 +16,7 @@ class Repairs:
     """
 
     in_doubt: int = 0
+    held_webhooks: int = 0
     adopted_topics: list[str] = field(default_factory=list)
     emptied_topics: dict[str, int] = field(default_factory=dict)
     partly_lost: set[str] = field(default_factory=set)
@@ -40,5 +41,10 @@ class Repairs:
             lines.append(
                 f"Half messages in doubt: {self.in_doubt:,}. Producers can commit them, but not roll them back. "
                 "Decide those that remain in `tallymq transaction list --earlier-epoch`."
+            )
+        if self.held_webhooks:
+            lines.append(
+                f"Webhooks that are held: {self.held_webhooks:,}. Unless this is a drill, run `tallymq webhook resume` "
+                "once the cluster is up."
             )
         return lines

@@ -76,6 +76,15 @@ def disable(draft: Draft, command: DisableWebhook) -> Done | Rejection:
     return _put(draft, replace(known, disabled_ms=max(draft.stamped_ms, 1)))
 
 
+def hold_all(draft: Draft, earlier_epoch: int) -> int:
+    """For a restore, which may be a drill: disable the webhooks as of the new epoch, and return how many."""
+    held = [each for each in listed(draft) if each.disabled_ms in (0, earlier_epoch)]
+    for each in held:
+        draft.put(keys.webhook_key(each.id), replace(each, disabled_ms=draft.stamped_ms, revision=draft.index))
+        draft.put(keys.WEBHOOK_SUMMARY, WebhookSummary(draft.index))
+    return len(held)
+
+
 def delete(draft: Draft, command: DeleteWebhook) -> Done | Rejection:
     """Delete a webhook. Its group stays."""
     if find(draft, command.id) is None:

@@ -35,7 +35,7 @@ class Webhook(Struct, frozen=True):
     is_orphaned: bool = False
     """Whether its owner was deleted. It then sends nothing until someone sets its URL."""
     disabled_ms: int = 0
-    """When its endpoint answered 410 Gone; 0 while it is enabled."""
+    """When its endpoint answered 410 Gone, or the epoch of the restore that holds it; 0 while it is enabled."""
 
     @property
     def checks(self) -> bool:

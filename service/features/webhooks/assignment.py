@@ -26,6 +26,7 @@ from tallymq.txn.model.commands import DisableWebhook
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.model.webhook import Webhook
+from tallymq.txn.queries.epoch import epoch_of
 
 SILENCE_S = 4.0
 """A worker without a heartbeat for this long loses its webhooks."""
@@ -141,7 +142,15 @@ class Assigner:
             for worker in self._workers.values()
             for identifier, status in worker.running.items()
         }
-        return [reported.get((each.id, each.revision)) or self._unreported(each) for each in webhooks]
+        return [
+            self._held(each) or reported.get((each.id, each.revision)) or self._unreported(each) for each in webhooks
+        ]
+
+    def _held(self, webhook: Webhook) -> Status | None:
+        if not webhook.disabled_ms or webhook.disabled_ms != epoch_of(self._cluster.metadata.view):
+            return None
+        error = "the cluster was restored; unless this is a drill, run `tallymq webhook resume`"
+        return Status(webhook.revision, state="held", last_error=error, last_error_time_ms=webhook.disabled_ms)
 
     def _unreported(self, webhook: Webhook) -> Status:
         if webhook.disabled_ms or webhook.is_orphaned:

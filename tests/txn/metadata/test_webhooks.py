@@ -6,6 +6,7 @@ from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.webhook import NO_SECRET, Webhook, WebhookSecret
 from tests.support.view import Shard
+from tests.txn.epochs.test_begin import EPOCH, begin_epoch
 
 
 def create(name="g", topic="t", concurrency=1, digest=b"1"):
@@ -43,3 +44,16 @@ def test_a_tenant_cannot_use_up_the_clusters_limits(monkeypatch):
     assert shard.apply(create("a/1", concurrency=1_024), create("a/2")) == (Done(), full)
     assert shard.apply(UpdateWebhook("a/1", "", "", 1_025, 0, NO_SECRET, 0)) == (full,)
     assert shard.apply(create("b/1"), create("c")) == (Done(), full)
+
+
+def test_each_restore_holds_the_webhooks_that_410_has_not_disabled_and_a_recovery_holds_none():
+    shard = Shard()
+    shard.apply(create("gone"), create("live"))
+    shard.apply(DisableWebhook("gone", shard.index))
+    before = webhook.listed(reading(shard.view))
+    begin_epoch(shard)
+    assert webhook.listed(reading(shard.view)) == before
+    for epoch in (EPOCH + 1, EPOCH + 2):
+        assert "tallymq webhook resume" in begin_epoch(shard, survivor=None, epoch=epoch).lines()[0]
+        gone, live = webhook.listed(reading(shard.view))
+        assert (gone, live.disabled_ms, live.revision) == (before[0], epoch, shard.index)
