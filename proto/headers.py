@@ -17,7 +17,13 @@ RELAYED_HEADER = "tallymq-outbox"
 For a message that waited in an outbox, the value is a 32-digit id by which an inbox detects a duplicate. The last 16
 digits are a hash of the content, because services that propagate headers, as for tracing, copy it to other messages.
 """
-RESERVED_HEADERS = frozenset((PG_XACT_HEADER, RELAYED_HEADER))
+DERIVED_HEADER = "tallymq-derived"
+"""The header of a message that a handler has published: 32 digits that stay the same if the handler runs again, and 16
+that bind them to this record, so that a copied header does not count.
+"""
+RESERVED_HEADERS = frozenset((PG_XACT_HEADER, RELAYED_HEADER, DERIVED_HEADER))
+INBOX_TASK_HEADER = "tallymq_inbox"
+"""Among Celery's own headers, which are in the body: the name of a task that was sent as an `InboxTask`."""
 INBOX_PRUNED = "inbox pruned"
 """Begins the reason of a dead letter that may have been applied already. A redrive takes it only if asked by name."""
 _NUMBER = re.compile(r"[0-9a-f]{32}")
@@ -36,8 +42,21 @@ def content_hash(topic: str, record: messaging_pb2.Record) -> str:
     return found.hexdigest()
 
 
+def derived_value(identity: str, topic: str, record: messaging_pb2.Record) -> str:
+    """Return the value of DERIVED_HEADER. The time tells a message from an equal one that its consumer publishes."""
+    return identity + xxhash.xxh64_hexdigest(f"{content_hash(topic, record)} {record.born_time_ms}".encode())
+
+
+def derived_id(topic: str, record: messaging_pb2.Record) -> str:
+    """Return the id that a handler gave the message, or an empty string."""
+    found = header_of(record, DERIVED_HEADER)
+    return found[:32] if _NUMBER.match(found) and found == derived_value(found[:32], topic, record) else ""
+
+
 def outbox_id(topic: str, record: messaging_pb2.Record) -> str:
-    """Return the message's outbox id. Empty if it has none, or if the header was copied from another message."""
+    """Return the derived id or else the outbox's. Empty if there is none, or only another message's header."""
+    if derived := derived_id(topic, record):
+        return derived
     found = header_of(record, RELAYED_HEADER)
     return found if _NUMBER.fullmatch(found) and found[16:] == content_hash(topic, record) else ""
 

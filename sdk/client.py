@@ -15,6 +15,7 @@ from tallymq._base.flows import Flow, run
 from tallymq._base.records import outgoing, published, with_request_id
 from tallymq._base.settings import Forwarding, Mode, OnRejected, settings_of
 from tallymq._consume.options import pull_spec, subscribe_spec
+from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
@@ -211,7 +212,7 @@ class Tally(Registry):
             if not immediate:
                 warn_in_transaction(topic)
             return self._drive(flows.publish(sent, self._timeout(timeout_s)))
-        self._publish_with(session, sent, timeout_s)
+        self._publish_with(session, identified(session, sent), timeout_s)
         return None
 
     def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:

@@ -366,8 +366,9 @@ class Message(_Readable):
             to the group; otherwise 0. To be safe from a paused consumer, store the highest token per key and ignore
             lower ones. A handler's `db` does this for you (see `StaleAttempt`).
         key_hash: XXH64 of the key's bytes.
-        outbox_id: For a message that went through an outbox, 32 digits that stay the same if it is sent twice under two
-            ids; otherwise empty. Deduplicate by this rather than `id` when it is set, as a handler's `db` does.
+        outbox_id: For a message from an outbox or a handler's transaction, 32 digits that stay the same if it is sent
+            twice under two ids; otherwise empty. If set, deduplicate by it rather than `id`, as a handler's `db` does.
+        is_derived: Whether a handler published it. Another copy with its `outbox_id` may then have another body.
         replay_epoch: Not 0 if an operator has reset the group to apply this message again. `inbox_id` and `outbox_id`
             change with it.
         origin: The cluster that a mirror copied it from, with the same `id`; empty if it was published here.
@@ -380,6 +381,7 @@ class Message(_Readable):
     outbox_id: str = ""
     replay_epoch: int = 0
     origin: str = ""
+    is_derived: bool = False
 
     @property
     def inbox_id(self) -> str:

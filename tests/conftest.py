@@ -94,6 +94,7 @@ def missing_release() -> str | None:
 NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_postgres": missing_postgres,
     "needs_mariadb": lambda: missing_program("mariadbd"),
+    "needs_mysql": lambda: None if (ROOT / "build/mysql/bin/mysqld").exists() else "needs `make soak PARTS=mysql`",
     "needs_eatmydata": lambda: missing_program("eatmydata"),
     "needs_go": missing_go,
     "needs_node": lambda: missing_program("node"),

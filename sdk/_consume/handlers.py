@@ -325,7 +325,7 @@ class Worker:
 
     async def probe_inbox(self) -> None:
         """Raise the driver's error if the inbox table is missing."""
-        await self._run(lambda _inbox, _dialect: probe_inbox(), commit=False)
+        await self._run(lambda _inbox, dialect: probe_inbox(dialect), commit=False)
 
     async def probe_key_locks(self) -> None:
         """Raise the driver's error if the table of key locks is missing."""

@@ -1,6 +1,6 @@
 """Messages wait, and use no attempts, while their transaction fails for a reason that is not theirs.
 
-The reasons are an unreachable inbox database, a connection that breaks under the handler, and a service that cannot
+The reasons are an unreachable or unreadable inbox, a connection that breaks in the handler, and a service that cannot
 store what the handler has published. A message may itself break the connection, or crash the database and so break
 those of its neighbours. So one that keeps losing connections runs alone, and from then on each loss uses an attempt.
 """
@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 
 from tallymq._base.backoff import backoff_s
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
+from tallymq._db.visibility import Unreadable
 from tallymq._inbox.horizon import Pruned
 from tallymq._inbox.inbox import ConnectionLost, SendFailed
 from tallymq._inbox.key_locks import SplitBatch
@@ -31,6 +32,8 @@ FREE_LOSSES_MAX = 4
 """How many connections may break under a message's handler before it runs alone."""
 TRACKED_MESSAGES_MAX = 65_536
 """The most messages whose losses are remembered."""
+_NOT_STORED = "What the handler of %s, group %s, published cannot be stored; it runs again: %s"
+_NOT_READABLE = "Messages of %s, group %s, may have been applied before, and wait: %s"
 
 
 class HandlingCancelled(Exception):
@@ -68,8 +71,8 @@ class InboxOutage:
                 is_new = await worker.handle(messages)
             except (SplitBatch, StaleAttempt, Pruned):
                 raise
-            except SendFailed as error:
-                self._warn("What the handler of %s, group %s, published cannot be stored; it runs again: %s", error)
+            except (SendFailed, Unreadable) as error:
+                self._warn(_NOT_STORED if isinstance(error, SendFailed) else _NOT_READABLE, error)
             except ConnectionLost as error:
                 if worker.reached_handler and self._count_loss(messages, error):
                     await self._wait(worker, messages[0], is_lost)

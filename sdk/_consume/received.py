@@ -12,7 +12,7 @@ import xxhash
 from tallymq._base.compression import plain_body
 from tallymq._base.records import message_id, readable
 from tallymq.proto import messaging_pb2
-from tallymq.proto.headers import inbox_id, outbox_id
+from tallymq.proto.headers import derived_id, inbox_id, outbox_id
 from tallymq.types import Message, utc_time
 
 if TYPE_CHECKING:
@@ -25,6 +25,8 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
     positions = delivery.positions
     position = positions[number] if positions else delivery.first_position + number
     facts: Any = readable(record)
+    has_internal = len(facts["headers"]) < len(record.headers)
+    derived = derived_id(delivery.topic, record) if has_internal else ""
     return Message(
         id=message_id(delivery.instance, delivery.sequence, position),
         topic=delivery.topic,
@@ -34,10 +36,8 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         visible_time=utc_time(delivery.visible_time_ms) if delivery.visible_time_ms else datetime.now(UTC),
         attempt_token=delivery.lease if delivery.ordered_by_key else 0,
         key_hash=xxhash.xxh64_intdigest(record.key, 0) if record.key else 0,
-        # Internal headers are hidden, so look for this one only if some header is.
-        outbox_id=inbox_id(outbox_id(delivery.topic, record), delivery.replay_epoch)
-        if len(facts["headers"]) < len(record.headers)
-        else "",
+        outbox_id=inbox_id(derived or outbox_id(delivery.topic, record), delivery.replay_epoch) if has_internal else "",
+        is_derived=bool(derived),
         replay_epoch=delivery.replay_epoch,
         origin=delivery.origin,
         **facts,

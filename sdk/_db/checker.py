@@ -8,6 +8,7 @@ import inspect
 import logging
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from concurrent.futures import Executor
+from functools import partial
 from typing import Any, TypeVar
 
 from tallymq._base import flows
@@ -104,9 +105,9 @@ class Checker:
         for start in range(0, len(ids), schema.IDS_MAX):
             chunk = ids[start : start + schema.IDS_MAX]
             try:
-                known.update(await self.run(lambda dialect, chunk=chunk: steps.committed(dialect, chunk)))  # type: ignore[misc]
+                known.update(await self.run(partial(steps.durably_committed, ids=chunk)))
             except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
-                log.warning("The marker table cannot be read: %s: %s", type(error).__name__, error)
+                log.warning("The marker table cannot be read or written: %s: %s", type(error).__name__, error)
                 return
         await self._fence_all([each for each in ids if each not in known], known)
 

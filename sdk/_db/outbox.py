@@ -21,7 +21,7 @@ import xxhash
 
 from tallymq._base.records import Outgoing
 from tallymq._db.reach import require_all_rows
-from tallymq._db.steps import Plain, Rows, Statement, begin, committed, now_ms, text, write_markers
+from tallymq._db.steps import Plain, Rows, Statement, begin, committed, now_ms, replicate_by_fence, text, write_markers
 from tallymq.databases import schema
 
 Value = TypeVar("Value", int, str)
@@ -368,7 +368,9 @@ def ship(
     transactions = by_transaction(identities)
     if kept.count != 1:
         is_repeated = yield from committed(dialect, list(transactions)[:1], locking=True)
-        yield Statement("ROLLBACK")
+        if is_repeated:
+            yield from replicate_by_fence(dialect)
+        yield Statement("COMMIT")
         return bool(is_repeated)
     yield from _delete(dialect, group, confirmed)
     for identity, numbers in transactions.items():

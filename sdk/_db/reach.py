@@ -7,7 +7,8 @@ import time
 from collections.abc import Generator, Sequence
 
 from tallymq._db.checker import Checker
-from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
+from tallymq._db.steps import Plain, Rows, Statement, begin, text
+from tallymq._db.visibility import rows_shown
 from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")
@@ -16,11 +17,6 @@ CHECK_S = 5.0
 """The shortest interval between two checks."""
 REPEAT_S = 60.0
 """How often a lasting problem is logged."""
-_POLICIES = (
-    "SELECT CAST(polpermissive AS integer), pg_get_expr(polqual, polrelid) FROM pg_policy "
-    "WHERE polrelid = to_regclass(?) AND polcmd IN ('*', 'r') AND polqual IS NOT NULL AND EXISTS "
-    "(SELECT FROM unnest(polroles) AS id WHERE CASE WHEN id = 0 THEN true ELSE pg_has_role(id, 'USAGE') END)"
-)
 
 
 class Demoted(Exception):
@@ -41,17 +37,11 @@ def require_primary(dialect: str) -> Plain:
 
 def require_all_rows(dialect: str, table: str, *, allow_filter: bool = False) -> Plain:
     """Raise ConfigurationError if row-level security may hide rows; with `allow_filter`, only if it hides them all."""
-    if dialect != "postgresql":
-        return
-    if not (yield Statement("SELECT 1 WHERE row_security_active(to_regclass(?))", [table])).rows:
-        return
-    policies = (yield Statement(_POLICIES, [table])).rows
-    permissive = {text(condition) for is_permissive, condition in policies if number(is_permissive)}
-    restrictive = {text(condition) for is_permissive, condition in policies if not number(is_permissive)}
-    if ("true" in permissive and restrictive <= {"true"}) or (allow_filter and permissive):
+    shown = yield from rows_shown(dialect, table)
+    if shown == "all" or (allow_filter and shown == "some"):
         return
     raise ConfigurationError(
-        f"Row-level security {'may hide' if permissive else 'hides all'} rows of {table} from the relay's role.",
+        f"Row-level security {'may hide' if shown == 'some' else 'hides all'} rows of {table} from the relay's role.",
         hint=f"Give the role BYPASSRLS, or run: CREATE POLICY tallymq_relay ON {table} TO the_role USING (true)",
     )
 

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Generator, Mapping
 
 from tallymq._db.checker import Checker
-from tallymq._db.steps import Rows, Statement, text
+from tallymq._db.steps import Rows, Statement, begin, replicate_reads, text
 from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")
@@ -28,6 +28,8 @@ _INCARNATION = (
     "substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8), "
     "coalesce((SELECT extract(epoch FROM stats_reset)::text FROM pg_stat_bgwriter), '')"
 )
+_WRITE = Statement("SELECT CAST(pg_logical_emit_message(true, 'tallymq', CAST('' AS text)) AS text)")
+"""Writes to the WAL without a table."""
 
 
 def current() -> Generator[Statement, Rows, str]:
@@ -63,6 +65,18 @@ def statuses(headers: Mapping[str, str]) -> Generator[Statement, Rows, dict[str,
     return outcomes
 
 
+def durable_statuses(dialect: str, headers: Mapping[str, str]) -> Generator[Statement, Rows, dict[str, bool]]:
+    """Like `statuses`, for transactions whose COMMIT may never have returned."""
+    outcomes = yield from statuses(headers)
+    if committed := {each: headers[each] for each, has_committed in outcomes.items() if has_committed}:
+        yield from begin(dialect)
+        confirmed = yield from statuses(committed)
+        yield from replicate_reads(dialect, _WRITE)
+        yield Statement("COMMIT")
+        return {each: False for each in outcomes if each not in committed} | confirmed
+    return outcomes
+
+
 def probe(dialect: str) -> Generator[Statement, Rows, None]:
     """Run the status query once. Raises ConfigurationError unless the database is PostgreSQL."""
     need_postgresql(dialect)
@@ -84,7 +98,7 @@ class StatusChecker(Checker):
 
         async def find_out() -> None:
             try:
-                known.update(await self.run(lambda _dialect: statuses(headers)))
+                known.update(await self.run(lambda dialect: durable_statuses(dialect, headers)))
             except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
                 log.warning("The status of transactions cannot be read: %s: %s", type(error).__name__, error)
 
@@ -96,5 +110,5 @@ class StatusChecker(Checker):
         await self.run(probe)
 
     async def probe_all(self) -> None:
-        """The same as `probe`, since these checks write nothing."""
+        """The same as `probe`, since these checks need no table."""
         await self.probe()

@@ -122,11 +122,51 @@ def committed(dialect: str, ids: Sequence[str], *, locking: bool = False) -> Ste
     return {text(row[0]): True for row in found.rows if number(row[1]) == schema.COMMITTED}
 
 
+def replicate_reads(dialect: str, write: Statement, undo: Statement | None = None) -> Plain:
+    """Make the open transaction's COMMIT wait until a synchronous replica has all that the transaction has read.
+
+    A restarted primary shows commits that its replica never got, and only a COMMIT that follows a write waits for the
+    replica. So this writes and takes that back. A later transaction would not do: it may reach another primary.
+    """
+    if dialect == "postgresql":
+        # The write stays in the WAL, and logical decoding never shows it.
+        yield Statement("SAVEPOINT tallymq_replicate")
+        yield write
+        yield Statement("ROLLBACK TO SAVEPOINT tallymq_replicate")
+    elif dialect == "mysql":
+        # A savepoint would take the write out of the binary log too.
+        assert undo is not None
+        yield write
+        try:
+            yield undo
+        except Exception as error:
+            if not is_refusal(error):
+                raise
+
+
+def replicate_by_fence(dialect: str) -> Plain:
+    """`replicate_reads` with the rights of a producer."""
+    unused = [secrets.token_hex(16)]
+    undo = Statement(*schema.delete_named(dialect, schema.ABORTED, unused))
+    yield from replicate_reads(dialect, Statement(*schema.insert_fences(dialect, unused)), undo)
+
+
+def durably_committed(dialect: str, ids: Sequence[str]) -> Steps:
+    """Like `committed`, for markers whose COMMIT may never have returned."""
+    found = yield from committed(dialect, ids)
+    if found and dialect != "sqlite":
+        yield from begin(dialect)
+        found = yield from committed(dialect, list(found), locking=True)
+        yield from replicate_by_fence(dialect)
+        yield Statement("COMMIT")
+    return found
+
+
 def fence(dialect: str, ids: Sequence[str]) -> Steps:
     """Fence the ids. Return True for those that committed and False for those that never can; omit unknown ones."""
     yield from begin(dialect)
     sql, parameters = schema.insert_fences(dialect, ids)
-    yield Statement(sql, parameters)
+    inserted = yield Statement(sql, parameters)
     warned = False
     if dialect == "mysql":
         warnings = yield Statement("SHOW WARNINGS")
@@ -136,6 +176,8 @@ def fence(dialect: str, ids: Sequence[str]) -> Steps:
     if warned:
         yield Statement("ROLLBACK")
         return {}
+    if inserted.count < 1:
+        yield from replicate_by_fence(dialect)
     yield Statement("COMMIT")
     states = {text(row[0]): number(row[1]) for row in found.rows}
     outcomes = {each: states[each] == schema.COMMITTED for each in ids if each in states}

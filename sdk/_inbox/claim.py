@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Generator, Sequence
 from typing import Protocol
 
@@ -9,7 +10,8 @@ from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.adapter import Adapter, execute
 from tallymq._db.guard import Guard
-from tallymq._db.steps import Plain, Rows, Statement, now_ms, text
+from tallymq._db.steps import Plain, Rows, Statement, now_ms, replicate_reads, text
+from tallymq._db.visibility import may_have_rows
 from tallymq.databases import schema
 
 _IN_FAILED_TRANSACTION = "25P02"
@@ -60,6 +62,13 @@ class InboxClaim:
         for name in names:
             yield Statement(f"DELETE {_OF_CLAIM}", [self._group, name, self.time_ms])
 
+    def replicate_reads(self, dialect: str, message: Stored) -> Plain:
+        """For a duplicate: make COMMIT wait until a synchronous replica has the earlier row, and so its effect."""
+        unused = secrets.token_hex(16)
+        row = (self._group, unused, message.topic, message.queue, message.offset, self.time_ms)
+        undo = Statement(f"DELETE {_OF_CLAIM}", [self._group, unused, self.time_ms])
+        yield from replicate_reads(dialect, Statement(*schema.insert_inbox(dialect, [row])), undo)
+
     def has_row(self, name: str) -> Generator[Statement, Rows, bool]:
         """Return whether the inbox has this row."""
         return bool((yield Statement(f"SELECT message_id {_OF_CLAIM}", [self._group, name, self.time_ms])).rows)
@@ -93,6 +102,7 @@ class InboxClaim:
         return (yield from self.has_row(name))
 
 
-def probe_inbox() -> Plain:
-    """Query the inbox table, so that the driver raises if it is missing."""
+def probe_inbox(dialect: str) -> Plain:
+    """Query the inbox table, so that the driver raises if it is missing. Raises Unreadable."""
     yield from InboxClaim("").has_row("0" * 32)
+    yield from may_have_rows(dialect, "tallymq_pruned")

@@ -25,7 +25,9 @@ from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
 from tallymq._db.undone import Undone, forbid_commit
+from tallymq._inbox.causes import Cause
 from tallymq._inbox.claim import InboxClaim
+from tallymq._inbox.copies import rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
 from tallymq._inbox.sql import pruning
@@ -98,6 +100,7 @@ class Inbox:
         self._group = group
         self._kept: tuple[Adapter, Any] | None = None
         self._claim = InboxClaim(group)
+        self._cause = Cause()
         self._progress: tuple[InboxClaim, int] | None = None
         """The last successful claim, and how many calls have begun under it."""
         self._expects_rollbacks = False
@@ -138,12 +141,17 @@ class Inbox:
         return asyncio.shield(flows.run_async(flow)) if self._is_async else flows.run(flow)
 
     def _handle(self, messages: Sequence[Message], calls: Sequence[Call]) -> Flow[bool]:
+        is_new = False
+
         def body(adapter: Adapter, connection: object) -> Flow[bool]:
-            if not (yield from execute(adapter, connection, self._admit(adapter.dialect, messages))):
-                return False
+            nonlocal is_new
+            is_new = yield from execute(adapter, connection, self._admit(adapter.dialect, messages))
+            if not is_new:
+                yield from execute(adapter, connection, self._claim.replicate_reads(adapter.dialect, messages[0]))
+                return True
             if has_cursor := len(calls) > 1 and adapter.dialect == "postgresql":
                 yield adapter.execute(connection, steps.Statement(forbid_commit(_GROUP_CURSOR)))
-            guard = yield from self._call(adapter, connection, calls)
+            guard = yield from self._call(adapter, connection, messages, calls)
             if guard.history.has_rolled_back and len(calls) < len(messages):
                 # It may have been meant for one message of the batch, and has undone others.
                 raise SplitBatch
@@ -155,7 +163,7 @@ class Inbox:
 
         self._progress = None
         try:
-            is_new = yield from self._in_transaction(body)
+            yield from self._in_transaction(body)
         except Exception as error:
             if len(calls) > 1 and (yield from self._take_back_committed_claims(messages)):
                 raise EndedByHandler from error
@@ -164,7 +172,9 @@ class Inbox:
             yield from self._renew_rows(time_of(messages[0]))
         return is_new
 
-    def _call(self, adapter: Adapter, connection: object, calls: Sequence[Call]) -> Flow[Guard]:
+    def _call(
+        self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]
+    ) -> Flow[Guard]:
         """Make the calls under a guard. Return the guard, which has stopped."""
         is_single = len(calls) == 1
         guard = Guard(adapter, connection, [], expects_rollbacks=self._expects_rollbacks, allows_procedures=is_single)
@@ -177,6 +187,9 @@ class Inbox:
                     if number:
                         yield adapter.flush(connection, expire=True)
                     self._progress = (self._claim, number + 1)
+                    if len(calls) == len(messages):
+                        # A batch is no cause: its messages may be grouped differently the next time.
+                        self._cause.set(self._group, messages[number].outbox_id or messages[number].inbox_id)
                     yield from guard.call(partial(call, db))
                     if guard.is_rolled_back or guard.is_broken or guard.has_given_up:
                         break
@@ -222,7 +235,7 @@ class Inbox:
 
         def body(adapter: Adapter, connection: object) -> Flow[bool]:
             if has_committed := (yield from execute(adapter, connection, claim.has_row(messages[0].inbox_id))):
-                yield from execute(adapter, connection, claim.delete([name for name, _ in _named(messages[begun:])]))
+                yield from execute(adapter, connection, claim.delete([name for name, _ in rows_of(messages[begun:])]))
             return has_committed
 
         with suppress(Exception):
@@ -246,7 +259,7 @@ class Inbox:
 
     def claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
         """Insert the inbox rows and lock the keys. Return whether all are new. Raises SplitBatch, StaleAttempt."""
-        named, self._claim = _named(messages), InboxClaim(self._group)
+        named, self._claim = rows_of(messages), InboxClaim(self._group)
         claimed = yield from self._claim.insert(dialect, named)
         first = _all_new(messages, claimed - (len(named) - len(messages)))
         if first:
@@ -261,6 +274,7 @@ class Inbox:
         else:
             ids = [name for name in (messages[0].inbox_id, messages[0].outbox_id) if name]
             self._older_rows = yield from pruning.older_than(self._group, ids, time_of(messages[0]))
+            yield from warn_if_different(self._group, messages[0])
         return is_new
 
     def _in_transaction(self, body: Body) -> Flow[bool]:
@@ -289,13 +303,15 @@ class Inbox:
         self._kept = self._published = None
         try:
             yield adapter.begin(connection)
-            done = yield from body(adapter, connection)
-            if not done:
-                yield adapter.rollback(connection)
-            elif self._sender is not None and self._published is not None:
-                yield from self._sender.commit(self._published)
-            else:
-                yield adapter.commit(connection)
+            self._cause.set()
+            with self._cause.on(connection):
+                done = yield from body(adapter, connection)
+                if not done:
+                    yield adapter.rollback(connection)
+                elif self._sender is not None and self._published is not None:
+                    yield from self._sender.commit(self._published)
+                else:
+                    yield adapter.commit(connection)
         except BaseException as error:
             self._explain(error, is_lost=(yield self._shielded(self._discard(adapter, connection))))
             raise
@@ -329,15 +345,6 @@ class Inbox:
             raise ConnectionLost(f"{type(error).__name__}: {error}") from error
         if self._published is not None and isinstance(error, TallyError) and error.retryable:
             raise SendFailed(str(error)) from error
-
-
-def _named(messages: Sequence[Message]) -> list[tuple[str, Message]]:
-    """Return the ids to claim.
-
-    An outbox that lost its progress sends a message again under a new id, so the outbox id is claimed too. The message
-    id is still claimed, because inbox rows of older consumers have only that.
-    """
-    return [(name, each) for each in messages for name in (each.inbox_id, each.outbox_id) if name]
 
 
 def _may_retry(error: Exception) -> bool:

@@ -65,6 +65,7 @@ class Pruner:
 
     async def prune(self, every_ms: int = 0) -> None:
         """Delete the rows, unless a pass has finished within `every_ms`."""
+        await self._database.run(pruning.require_visible)
         await self._take_lease(every_ms)
         is_finished = False
         try:

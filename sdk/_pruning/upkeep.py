@@ -103,7 +103,7 @@ async def _probe(source: Source) -> None:
 
     try:
         async with opened(source) as database:
-            await database.run(lambda _dialect: pruning.probe())
+            await database.run(pruning.probe)
     except Unavailable as error:
         log.info("The tables for pruning cannot be checked now: %s", error)
     except ConfigurationError as error:

@@ -215,7 +215,7 @@ class Runtime:
             finally:
                 await worker.close(wait=False)
         elif source is not None:
-            await probe(Checker(source, self._executor).run(lambda _dialect: probe_inbox()), "tallymq_inbox", timeout_s)
+            await probe(Checker(source, self._executor).run(probe_inbox), "tallymq_inbox", timeout_s)
 
     async def admit(self, own: Identity, timeout_s: float) -> None:
         """Raise ConfigurationError if a transaction's database is not that of the checks. See `Home.admit`."""

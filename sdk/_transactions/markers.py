@@ -155,7 +155,7 @@ class MarkerCleaner:
         try:
             page = await checker.old_markers(self._swept, steps.now_ms() - left_after_ms)
             for identity in page:
-                await self._ask(identity)
+                await self._ask(checker, identity)
                 self._swept = identity
             if not page:
                 self._swept = ""
@@ -164,7 +164,7 @@ class MarkerCleaner:
         except Exception as error:  # noqa: BLE001 - any driver error is retried
             log.info("Old markers cannot be read now: %s: %s", type(error).__name__, error)
 
-    async def _ask(self, identity: str) -> None:
+    async def _ask(self, checker: Checker, identity: str) -> None:
         request = admin_pb2.GetTransactionRequest(transaction_id=message_id_bytes(identity))
         try:
             reply = await self._engine.call_any(
@@ -179,7 +179,8 @@ class MarkerCleaner:
         if found.state == admin_pb2.TRANSACTION_STATE_COMMITTED:
             self.confirmed(identity)
         elif found.state == admin_pb2.TRANSACTION_STATE_IN_DOUBT and not self._engine.is_open(identity):
-            self.commit_soon([handle_of(found, identity)])
+            if await checker.run_in_time(partial(steps.durably_committed, ids=[identity])):
+                self.commit_soon([handle_of(found, identity)])
         elif found.state == admin_pb2.TRANSACTION_STATE_ROLLED_BACK:
             log.error("Transaction %s is committed in the database but was rolled back in the service", identity)
 

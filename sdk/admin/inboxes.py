@@ -63,14 +63,14 @@ class UncheckedRange:
         messages: How many there are in the range.
         reason: "retention" has removed them, or they are before `since`. Or they have no row, but the inbox was
             "pruned" there, or the group may have "skipped" them: by its start, a reset, an earlier filter, or the
-            deletion of a dead letter.
+            deletion of a dead letter. "no_inbox" is for Celery tasks that are not known to be an `InboxTask`.
     """
 
     queue: int
     first_offset: int
     end_offset: int
     messages: int
-    reason: Literal["retention", "since", "pruned", "skipped"]
+    reason: Literal["retention", "since", "pruned", "skipped", "no_inbox"]
 
 
 @result
@@ -228,6 +228,7 @@ class InboxOperations(Caller):
         if topic is not None:
             await call(pb.GetTopicRequest(name=check_name(topic, "Topic")), pb.GetTopicReply)
         async with opened(inbox) as database:
+            await database.run(pruning.require_visible)
             stored = [] if named else await database.run(lambda _dialect: pruning.groups())
             for name in named + stored:
                 try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Callable
+from contextlib import ExitStack
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
@@ -16,17 +17,22 @@ from celery.exceptions import Ignore, Reject, Retry
 from tallymq._base import flows
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import Guard, guard_of
+from tallymq._db.visibility import Unreadable
+from tallymq._inbox.causes import Cause
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.horizon import Horizon, Pruned, time_of
 from tallymq._inbox.sql import pruning
 from tallymq.celery.options import Database, options_of
 from tallymq.celery.payloads import PLACE, Place
 from tallymq.exceptions import ConfigurationError
+from tallymq.proto.headers import INBOX_TASK_HEADER
 
 log = logging.getLogger("tallymq")
 
 SAVED = "SAVED"
 """The state of a saved result. Backends never overwrite SUCCESS, but the attempt that commits must replace it."""
+_ORIGIN = "tallymq_origin"
+"""The header in which a task passes its derived id on to its retry."""
 
 _db: ContextVar[Any] = ContextVar("tallymq inbox", default=None)
 
@@ -56,6 +62,11 @@ class InboxTask(Task):  # type: ignore[misc]
         """The SQLAlchemy session or Django connection of the running task. It commits only when the task returns."""
         return _db.get()
 
+    def apply_async(self, *arguments: object, **options: Any) -> Any:  # noqa: ANN401 - as in Celery
+        """Send the task, with a header that tells reconciliation to expect an inbox row."""
+        options["headers"] = {**(options.get("headers") or {}), INBOX_TASK_HEADER: self.name}
+        return super().apply_async(*arguments, **options)
+
     def __call__(self, *arguments: object, **named: object) -> object:
         """Run the task in a transaction. A task that another calls as a function shares that one's."""
         call = partial(super().__call__, *arguments, **named)
@@ -78,7 +89,8 @@ class InboxTask(Task):  # type: ignore[misc]
                 claim.note_retry(database)
             raise
         except Exception as error:
-            if claim is None or claim.has_called or isinstance(error, Reject | ConfigurationError):
+            is_final = isinstance(error, Reject | ConfigurationError) and not isinstance(error, Unreadable)
+            if claim is None or claim.has_called or is_final:
                 raise
             # The task's own retries cannot apply, since it has not started.
             raise Reject(error, requeue=True) from error
@@ -87,11 +99,12 @@ class InboxTask(Task):  # type: ignore[misc]
         return result
 
     def _in_transaction(self, database: Database, claim: _Claim | None, call: Callable[[], object]) -> object:
-        with database.transaction() as db:
+        with ExitStack() as until_committed, database.transaction() as db:
             token = _db.set(db)
             try:
                 guarded = partial(self._guarded, db, call)
                 if claim is not None:
+                    until_committed.enter_context(claim.cause().on(db))
                     return claim.run_once(db, guarded)
                 outcome, guard = guarded()
                 if guard is not None:
@@ -129,19 +142,32 @@ def _outcome_of(call: Callable[[], object]) -> object:
 
 
 class _Claim:
-    """The two inbox rows of one delivery.
+    """The inbox rows of one delivery.
 
     The task's row decides whether it runs, because Celery sends the next task of a chain again, as a new message, when
-    it repeats the one before. The message's row is the one that reconciliation and pruning look for.
+    it repeats the one before. The message's row is the one that reconciliation and pruning look for. A task that a
+    handler or another InboxTask has sent has a third, because it gets a new task id if its sender runs again.
     """
 
     def __init__(self, task: Task, group: str, place: Place) -> None:
         self._task, self._group, self._place = task, group, place
         request = task.request
-        identity = f"{task.name} {request.id} {request.get('replaced_task_nesting', 0)} {place.replay_epoch}"
-        self._key = hashlib.sha256(identity.encode()).hexdigest()[:32]
+        self._key = self._key_of(request.id)
+        if place.derived_id:
+            request.headers = {**(request.headers or {}), _ORIGIN: f"{request.id} {place.derived_id}"}
+        task_id, _, origin = str((request.headers or {}).get(_ORIGIN, "")).rpartition(" ")
+        self._origin = self._key_of(origin) if task_id == request.id else ""
         self._rows = InboxClaim(group)
         self.has_called = False
+
+    def _key_of(self, name: str) -> str:
+        task, place = self._task, self._place
+        identity = f"{task.name} {name} {task.request.get('replaced_task_nesting', 0)} {place.replay_epoch}"
+        return hashlib.sha256(identity.encode()).hexdigest()[:32]
+
+    def cause(self) -> Cause:
+        """Return what identifies the messages of one run."""
+        return Cause(self._group, self._origin or self._key)
 
     def run_once(self, db: object, call: Callable[[], tuple[object, Guard | None]]) -> object:
         """Return the outcome of the call, or of the earlier one that has committed."""
@@ -152,11 +178,18 @@ class _Claim:
             time_ms = time_of(self._place)
             older = drive(adapter, db, pruning.older_than(self._group, [self._place.inbox_id], time_ms))
             drive(adapter, db, pruning.renew(self._group, older, time_ms))
+            drive(adapter, db, self._rows.replicate_reads(adapter.dialect, self._place))
         if not is_new_task:
             log.info("Task %s[%s] has been applied before, and does not run again", task.name, task.request.id)
             return self._earlier_outcome()
         if not is_new_message:
             # It has sent its retry, which must still run.
+            drive(adapter, db, self._rows.delete([self._key]))
+            return Ignore()
+        if self._origin and not self._insert(db, self._origin):
+            log.warning(
+                "Task %s[%s] does not run: its sender ran twice, and sent it before", task.name, task.request.id
+            )
             drive(adapter, db, self._rows.delete([self._key]))
             return Ignore()
         horizon = Horizon(self._group, self._place.topic)

@@ -54,12 +54,14 @@ class Place(NamedTuple):
     offset: int
     replay_epoch: int
     visible_s: float
+    derived_id: str = ""
 
     @classmethod
     def of(cls, message: Message) -> Place:
         """Return a message's place."""
         position = (message.topic, message.queue, message.offset)
-        return cls(message.id, message.inbox_id, *position, message.replay_epoch, message.visible_time.timestamp())
+        times = (message.replay_epoch, message.visible_time.timestamp())
+        return cls(message.id, message.inbox_id, *position, *times, message.outbox_id if message.is_derived else "")
 
     @property
     def visible_time(self) -> datetime:

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from celery import signals
 from celery.exceptions import Reject
 from celery.worker.request import Request
 
 from tallymq._inbox.horizon import REASON
+from tallymq.celery.revoked import note_revoked
+
+signals.task_revoked.connect(note_revoked)
 
 
 class InboxRequest(Request):  # type: ignore[misc]

@@ -29,6 +29,7 @@ _REASONS = {
     "retention": "removed by retention",
     "since": "before --since",
     "pruned": "the inbox was pruned",
+    "no_inbox": "Celery tasks that are not known to use the inbox",
     "skipped": "perhaps never handled: start position, reset, earlier filter or deleted dead letter",
 }
 _UNCHECKED = (

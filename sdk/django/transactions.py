@@ -29,6 +29,7 @@ from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.control import early_end
 from tallymq._db.guard import guard_of
 from tallymq._db.undone import undone
+from tallymq._inbox.causes import identified
 from tallymq._produce.claims import Claim
 from tallymq._runtime import immediate, sending
 from tallymq._runtime.sending import Work
@@ -300,7 +301,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         client.publish(topic, body, timeout_s=timeout_s, **options)
         return
     sent = outgoing(topic, body, compression=client.settings.compression, encoder=client.settings.encoder, **options)
-    send_with(connection, sent, timeout_s)
+    send_with(connection, identified(connection, sent), timeout_s)
 
 
 def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float | None = None) -> None:

@@ -16,6 +16,7 @@ import json
 from collections.abc import Generator
 
 from tallymq._db.steps import Plain, Rows, Statement, text
+from tallymq._db.visibility import Unreadable, may_have_rows, require_unfiltered
 from tallymq.databases.schema import INSERT_OR_IGNORE
 from tallymq.sagas.protocol import Command, Outcome, Phase, Reply, to_json
 from tallymq.types import Reject
@@ -45,7 +46,7 @@ def _insert(dialect: str, command: Command, state: Outcome, detail: str | None) 
     verb, ending = INSERT_OR_IGNORE[dialect]
     sql = f"{verb} tallymq_barrier (step_id, consumer_group, topic, state, detail) VALUES (?, ?, ?, ?, ?){ending}"
     inserted = yield Statement(sql, [command.step, command.group, command.topic, state.value, detail])
-    if inserted.count and command.step < (yield from _watermark(command.group)):
+    if inserted.count and command.step < (yield from _watermark(dialect, command.group)):
         raise Reject(f"barrier pruned: it is unknown whether the step {command.step} has run")
     return inserted.count == 1
 
@@ -61,6 +62,7 @@ def recorded_reply(dialect: str, command: Command) -> Generator[Statement, Rows,
     ending = " FOR UPDATE" if dialect == "mysql" else ""
     found = yield Statement(f"SELECT state, detail FROM tallymq_barrier WHERE step_id = ?{ending}", [command.step])  # noqa: S608 - constants
     if not found.rows:
+        yield from require_unfiltered(dialect, "tallymq_barrier")
         raise Reject("This database has no record of the step's action.")
     state, detail = found.rows[0]
     return Reply(
@@ -73,6 +75,15 @@ def watermark_id(group: str) -> str:
     return "pruned-" + hashlib.sha256(group.encode()).hexdigest()[:32]
 
 
-def _watermark(group: str) -> Generator[Statement, Rows, str]:
+def _watermark(dialect: str, group: str) -> Generator[Statement, Rows, str]:
     found = yield Statement("SELECT state FROM tallymq_barrier WHERE step_id = ?", [watermark_id(group)])
-    return text(found.rows[0][0]) if found.rows else ""
+    if found.rows:
+        return text(found.rows[0][0])
+    try:
+        yield from require_unfiltered(dialect, "tallymq_barrier")
+    except Unreadable:
+        # A pruner stores a horizon before any watermark.
+        horizon = Statement("SELECT 1 FROM tallymq_pruned WHERE consumer_group = ? LIMIT 1", [group])
+        if (yield from may_have_rows(dialect, "tallymq_pruned")) and (yield horizon).rows:
+            raise
+    return ""

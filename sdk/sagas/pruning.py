@@ -6,15 +6,28 @@ older step that has no barrier is then refused, and neither runs twice nor passe
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 
-from tallymq._db.steps import Plain, Rows, Statement, begin, is_readable, number, text
+from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
+from tallymq._db.visibility import Unreadable, may_have_rows
 from tallymq.databases.schema import IDS_MAX, INSERT_OR_IGNORE
 from tallymq.sagas.barrier import watermark_id
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.progress import DONE, FAILED
 from tallymq.sagas.protocol import REPLIES_ENDING, first_step_id
+
+log = logging.getLogger("tallymq")
+
+
+def _is_prunable(dialect: str, table: str) -> Generator[Statement, Rows, bool]:
+    """Return whether an optional table can be pruned. Rows that stay do no harm, so hidden ones are only logged."""
+    try:
+        return (yield from may_have_rows(dialect, table))
+    except Unreadable as error:
+        log.warning("%s is not pruned: %s", table, error)
+        return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +46,7 @@ class OldRows:
 
     def exist(self, dialect: str) -> Generator[Statement, Rows, bool]:
         """Return whether there are any. The table need not exist."""
-        return (yield from is_readable(dialect, self.table)) and bool((yield self._select("1", " LIMIT 1")).rows)
+        return (yield from _is_prunable(dialect, self.table)) and bool((yield self._select("1", " LIMIT 1")).rows)
 
     def count(self, _dialect: str) -> Generator[Statement, Rows, int]:
         """Return how many there are."""
@@ -45,7 +58,7 @@ class OldRows:
         if not keys:
             return 0
         for each in self.dependents:
-            if (yield from is_readable(dialect, each.table)):
+            if (yield from _is_prunable(dialect, each.table)):
                 yield from each.delete_page(dialect)
         target = f"old FROM {self.table} AS old FORCE INDEX (PRIMARY)" if dialect == "mysql" else f"FROM {self.table}"
         marks = ", ".join("?" * len(keys))

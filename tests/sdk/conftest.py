@@ -1,5 +1,6 @@
 """Fixtures: a real node shared by a file's tests, a topic per test, and SQLite bank databases."""
 
+import os
 import secrets
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -11,7 +12,7 @@ from tallymq._transactions import markers
 from tallymq.databases.schema import statements
 from tallymq.memory import Broker
 from tests.support.nodes import QUICK_CHECKS, Cluster
-from tests.support.servers import MariaDb, Postgres
+from tests.support.servers import MariaDb, MySql, Postgres
 
 Bank = Callable[[str], Path]
 
@@ -49,8 +50,8 @@ def postgres() -> Iterator[Postgres]:
 
 @pytest.fixture(scope="module")
 def mariadb() -> Iterator[MariaDb]:
-    """One MariaDB server per test file."""
-    with MariaDb() as server:
+    """One MariaDB server per test file, or MySQL in its place."""
+    with MySql() if os.environ.get("TEST_ON_MYSQL") else MariaDb() as server:
         yield server
 
 

@@ -246,6 +246,35 @@ class MariaDb(Server):
         return True
 
 
+class MySql(MariaDb):
+    """The MySQL that `make soak PARTS=mysql` installs."""
+
+    PROGRAM = Path(__file__).resolve().parents[2] / "build" / "mysql" / "bin" / "mysqld"
+
+    def __init__(self, *options):
+        super().__init__(*options)
+        # It can run as root, and another user may not reach the build folder.
+        self._user = None
+
+    def set_up(self):
+        self.copy_template(str(self.PROGRAM), self._install)
+        # Each server needs a UUID of its own.
+        (self.folder / "data" / "auto.cnf").unlink()
+
+    def _install(self):
+        script = self.folder / "bank.sql"
+        script.write_text("CREATE DATABASE bank;\n")
+        self.run([*self._common(), "--initialize-insecure", f"--init-file={script}"])
+
+    def _common(self):
+        options = [f"--datadir={self.folder / 'data'}", "--innodb-redo-log-capacity=16M", "--mysqlx=OFF"]
+        return [str(self.PROGRAM), "--no-defaults", *options, *["--user=root"] * (os.geteuid() == 0)]
+
+    def command(self):
+        places = [f"--socket={self.folder / 'socket'}", f"--port={self.port}", "--bind-address=127.0.0.1"]
+        return [*self._common(), *places, *self._options]
+
+
 class PgBouncer(Server):
     """PgBouncer in transaction mode, with a single connection to a PostgreSQL server."""
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import NamedTuple
 
-from tallymq._db.steps import Plain, Rows, Statement, begin, is_readable, number, text
-from tallymq._db.tables import is_missing_table
+from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
+from tallymq._db.visibility import Unreadable, may_have_rows, require_unfiltered
 from tallymq.databases import schema
 
 HORIZON_CACHED_MS = 1_000
@@ -52,29 +52,22 @@ def clock_ms(dialect: str) -> Generator[Statement, Rows, int]:
     return number((yield Statement(f"SELECT {schema.CLOCK_MS[dialect]}")).rows[0][0])
 
 
-def probe() -> Plain:
-    """Query the tables of pruning, so that the driver raises if one is missing."""
+def probe(dialect: str) -> Plain:
+    """Query the tables of pruning, so that the driver raises if one is missing. Raises Unreadable."""
     yield Statement("SELECT 1 FROM tallymq_pruned, tallymq_pruner WHERE 1 = 0")
+    yield from require_visible(dialect)
+
+
+def require_visible(dialect: str) -> Plain:
+    """Raise Unreadable if a policy may hide rows from a pruner, which would report that there are none."""
+    for table in ("tallymq_inbox", "tallymq_pruned", "tallymq_pruner"):
+        yield from require_unfiltered(dialect, table)
 
 
 def horizons(dialect: str, group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
-    """Return the horizon of each queue that was pruned, in Unix milliseconds."""
-    if not (yield from is_readable(dialect, "tallymq_pruned")):
+    """Return the horizon of each queue that was pruned, in Unix milliseconds. Raises Unreadable."""
+    if not (yield from may_have_rows(dialect, "tallymq_pruned")):
         return {}
-    return (yield from _horizons(group, topic))
-
-
-def required_horizons(group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
-    """Like `horizons`, outside a transaction. The driver raises if the table is there but may not be read."""
-    try:
-        return (yield from _horizons(group, topic))
-    except Exception as error:
-        if is_missing_table(error):
-            return {}
-        raise
-
-
-def _horizons(group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
     found = yield Statement(f"SELECT queue, before_ms FROM tallymq_pruned WHERE {_OF_TOPIC}", [group, topic])  # noqa: S608 - a constant
     return {number(queue): number(before_ms) for queue, before_ms in found.rows}
 
@@ -89,7 +82,10 @@ def advance(dialect: str, group: str, topic: str, queue: int, before_ms: int, be
         f"UPDATE tallymq_pruned SET before_ms = ?, before_offset = ? WHERE {_OF_TOPIC} AND queue = ? AND before_ms < ?",  # noqa: S608 - a constant
         [before_ms, before_offset, group, topic, queue, before_ms],
     )
+    stored = yield from horizons(dialect, group, topic)
     yield Statement("COMMIT")
+    if stored.get(queue, 0) < before_ms:
+        raise Unreadable("An update of tallymq_pruned had no effect.", hint="Let its policies allow UPDATE.")
 
 
 def take_lease(dialect: str, group: str, topic: str, owner: str, every_ms: int) -> Generator[Statement, Rows, bool]:

@@ -16,10 +16,12 @@ from itertools import groupby
 from tallymq._base.tasks import stop_tasks
 from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement, text
+from tallymq._db.visibility import require_unfiltered
 from tallymq._inbox.sql import pruning
 from tallymq._pruning.access import END, Call, Database
 from tallymq.admin._reconcile import ledger
 from tallymq.admin._reconcile.sent import sent_keys
+from tallymq.admin._reconcile.tasks import is_task_queue, read_tasks
 from tallymq.databases import schema
 from tallymq.exceptions import Unavailable
 from tallymq.proto import admin_pb2 as pb
@@ -47,6 +49,7 @@ class Comparison:
     def __init__(self, call: Call, inbox: Database, found: ledger.Ledger, request: Request) -> None:
         self._call, self._inbox, self._found, self._request = call, inbox, found, request
         self._topic = pb.Topic()
+        self._has_tasks = False
         self._offsets: dict[int, int] = {}
         """Where each queue goes on."""
         self._done = self._total = 0
@@ -67,9 +70,11 @@ class Comparison:
         await self._read_topic()
         await self._call(pb.GetGroupRequest(name=group), pb.GetGroupReply)
         await self._inbox.run(lambda dialect: _present(dialect, group, ["0" * 32]))
+        await self._inbox.run(lambda dialect: require_unfiltered(dialect, "tallymq_inbox"))
         for queue in range(len(self._topic.queue_shards)):
             state = await self._scan(queue, END)
             self._total += max(state.stop_offset - state.first_offset, 0)
+        self._has_tasks = await is_task_queue(self._call, group, self._topic)
         await self._read_sent(is_late=False)
         await self._walk()
         for _ in range(SETTLE_ROUNDS):
@@ -78,8 +83,10 @@ class Comparison:
                 await self._walk()
         if await self._found.has_any(ledger.UNRECORDED):
             await self._read_sent(is_late=True)
-        horizons = await self._inbox.run(lambda _dialect: pruning.required_horizons(group, topic))
+        horizons = await self._inbox.run(lambda dialect: pruning.horizons(dialect, group, topic))
         await self._found.note_pruned(horizons)
+        if self._has_tasks:
+            await self._found.excuse_plain_tasks()
 
     async def repair(self) -> int:
         """Deliver the lost messages again, in the order of each queue, and return how many."""
@@ -164,10 +171,16 @@ class Comparison:
         self.checked += sum(each.fate in _FINISHED and not each.redriven for each in messages)
         self.redelivering += sum(each.redriven and each.fate == pb.MESSAGE_FATE_UNFINISHED for each in latest)
         missing = await self._without_row(missing, "message_id")
-        # The second copy of an outbox row was skipped, and only the first has a row under its message id.
+        # The second copy of an outbox row was skipped, and a consumer before 0.3.0 kept no row for it.
         await self._add_outbox_ids(queue, missing)
         missing = await self._without_row(missing, "outbox_id")
         await self._found.note(queue, [each.message_id for each in latest if each.redriven], missing)
+        if self._has_tasks and messages:
+            with_row = {each.message_id: each.visible_time_ms for each in latest if each.fate in _FINISHED}
+            for each in missing:
+                del with_row[each.message_id]
+            tasks = await read_tasks(self._call, self._topic.name, queue, messages[0].offset, messages[-1].offset + 1)
+            await self._found.note_tasks(tasks, with_row)
         if self._request.sent is not None:
             await self._found.match(queue, [each for each in messages if not each.redriven])
 

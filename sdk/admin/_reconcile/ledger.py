@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from tallymq._base.threads import DaemonThreads
+from tallymq.admin._reconcile.tasks import Task
 from tallymq.exceptions import Unavailable
 from tallymq.proto import admin_pb2 as pb
 
@@ -17,6 +18,8 @@ PAGE = 1_000
 _TABLES = """
     PRAGMA journal_mode = OFF;
     CREATE TABLE missing (id BLOB PRIMARY KEY, queue, offset, visible_ms, epoch, reason) WITHOUT ROWID;
+    CREATE TABLE task (id BLOB PRIMARY KEY, name, is_marked) WITHOUT ROWID;
+    CREATE TABLE inbox_task (name PRIMARY KEY, since_ms) WITHOUT ROWID;
     CREATE TABLE sent (key BLOB PRIMARY KEY, time_ms, is_matched) WITHOUT ROWID;
     CREATE TABLE unmatched (id BLOB, key BLOB, number, queue, offset, visible_ms, PRIMARY KEY (id, key)) WITHOUT ROWID;
 """
@@ -60,6 +63,23 @@ class Ledger:
         """Excuse the messages from before each queue's horizon."""
         sql = "UPDATE missing SET reason = 'pruned' WHERE queue = ? AND MAX(visible_ms, epoch) < ?"
         await self._write(sql, list(horizons.items()))
+
+    async def note_tasks(self, tasks: Sequence[Task], with_row: Mapping[bytes, int]) -> None:
+        """Add the tasks of a Celery queue. `with_row` has the time of each that has an inbox row."""
+        await self._write("INSERT OR IGNORE INTO task VALUES (?, ?, ?)", tasks)
+        await self._write(
+            "INSERT INTO inbox_task VALUES (?, ?) ON CONFLICT (name) "
+            "DO UPDATE SET since_ms = MIN(since_ms, excluded.since_ms)",
+            [(each.name, with_row[each.message_id]) for each in tasks if each.name and each.message_id in with_row],
+        )
+
+    async def excuse_plain_tasks(self) -> None:
+        """Keep as lost only the tasks that were sent as an InboxTask, or follow one of their name that has a row."""
+        sql = (
+            "UPDATE missing SET reason = 'no_inbox' WHERE reason IS NULL AND NOT EXISTS (SELECT 1 FROM task "
+            "LEFT JOIN inbox_task USING (name) WHERE task.id = missing.id AND (is_marked OR since_ms <= visible_ms))"
+        )
+        await self._write(sql, [()])
 
     async def note_sent(self, keys: Sequence[tuple[bytes, int | None]], *, is_late: bool) -> None:
         """Add the sender's keys and times. Those that are read after the topic need no message."""

@@ -15,6 +15,7 @@ from tallymq._base import times
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.adapter import adapter_of, packages_of
 from tallymq._db.sources import Source
+from tallymq._db.visibility import POLICY_HINT, TRUSTS_POLICIES
 from tallymq._pruning.access import explained
 from tallymq.exceptions import ConfigurationError
 
@@ -50,7 +51,7 @@ def _pages(source: Source, sql: str) -> Generator[Keys, None, None]:
         raise
     except Exception as error:
         problem = str(error).partition("\n")[0]
-        hint = "It is one SELECT of a key and, optionally, its time."
+        hint = POLICY_HINT if "row-level" in problem else "It is one SELECT of a key and, optionally, its time."
         raise ConfigurationError(f"The query for the sent keys failed: {problem}", hint=hint) from error
     finally:
         source.give_back(adapter_of(connection), connection)
@@ -72,6 +73,8 @@ def _cursor(connection: Any) -> Any:  # noqa: ANN401 - a driver's connection and
     connection.rollback()
     connection.autocommit = False
     connection.cursor().execute("SET TRANSACTION READ ONLY")
+    # A query that a policy would filter then fails.
+    connection.cursor().execute(f"SELECT set_config('row_security', 'off', true) WHERE NOT {TRUSTS_POLICIES}")
     return connection.cursor("tallymq_sent")
 
 

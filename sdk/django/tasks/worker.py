@@ -17,6 +17,9 @@ from django.db.models import F
 from django.utils import timezone
 
 from tallymq._consume.handlers import describe_error
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.steps import replicate_by_fence
+from tallymq._inbox.causes import Cause
 from tallymq.django.client import alias, consumer
 from tallymq.django.tasks.attempts import Attempt, running
 from tallymq.django.tasks.backend import TallyBackend
@@ -135,7 +138,7 @@ class Runner:
         result = started.result(started.task())
         signals.task_started.send_robust(type(self._backend), task_result=result)
         returned = None if self._options.atomic else _call(result)
-        with _locked(started.id) as record:
+        with Cause(self._backend.group, started.id).on(connections[alias()]), _locked(started.id) as record:
             if record.status != TaskResultStatus.SUCCESSFUL:
                 if returned is None:
                     with attempt.interruptible():
@@ -210,6 +213,10 @@ def _locked(task_id: str) -> Iterator[TaskRecord]:
         if not row.update(status=F("status")):
             raise Reject("The table has no such task: it was deleted, or the database was restored from a backup.")
         record = row.get()
+        if record.finished_at is not None:
+            # MySQL does not replicate an update that changes nothing.
+            adapter = adapter_of(connection)
+            drive(adapter, connection, replicate_by_fence(adapter.dialect))
         yield record
         record.save(update_fields=STATE_FIELDS)
 

@@ -559,3 +559,17 @@ def test_a_declined_saga_is_refunded(world: World, block: str) -> None:
     world.tally.start()
     world.place.wait_until_idle(WAIT_S)
     assert (world.balance(), world.ask("SELECT state FROM tallymq_saga")) == (1_001, [("failed",)])
+
+
+def test_a_handler_that_runs_again_publishes_under_the_same_outbox_id(world: World) -> None:
+    from tallymq.django import consumer, publish
+
+    consumer("orders", group="shop")(lambda _message, _db: publish("transfers", "payout"))
+    world.tally.start()
+    publish("orders", 1)
+    assert world.bodies() == ["payout"]
+    world.ask("DELETE FROM tallymq_inbox")
+    world.tally.admin.reset_group("shop", "orders", to="earliest")
+    assert world.bodies() == ["payout"] * 2
+    first, second = world.tally.receive("transfers", group="next", limit=2)
+    assert first.outbox_id == second.outbox_id != ""

@@ -318,7 +318,8 @@ def test_a_role_with_few_rights_skips_duplicates_and_never_takes_pruned_rows_for
         tally.admin.reset_group("bank-b", "transfers", to="earliest")
         place.wait_until_idle(60)
         assert ("grant UPDATE" in caplog.text, place.dead_letters("transfers", "bank-b")) == (True, [])
-        with pytest.raises(ConfigurationError, match=r"refuses.*tallymq_pruned"):
+        server.execute("INSERT INTO tallymq_pruned VALUES ('bank-b', 'transfers', 0, 1, 0)")
+        with pytest.raises(ConfigurationError, match="may not read tallymq_pruned"):
             tally.admin.reconcile("bank-b", "transfers", inbox=url, repair=True)
 
 

@@ -62,4 +62,4 @@ def test_an_outbox_message_is_deduplicated_by_row_number_and_by_id(
         seen = consume(tally)
         place.wait_until_idle(WAIT_S)
     assert (balance(path), seen) == (1_000, [])
-    assert ask(path, "SELECT count(*) FROM tallymq_inbox") == [(1,)]
+    assert ask(path, "SELECT count(*) FROM tallymq_inbox") == [(2,)]

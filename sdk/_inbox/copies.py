@@ -1,0 +1,54 @@
+"""The inbox rows of a message, by which a later copy is recognized and compared with it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import xxhash
+
+from tallymq._db.steps import Plain, Statement, number
+from tallymq._inbox.claim import Stored
+from tallymq.types import Message
+
+log = logging.getLogger("tallymq")
+
+
+class _Content(NamedTuple):
+    """The row of a derived id. Its offset is a negative hash of the key and the body, so pruning goes by its time."""
+
+    topic: str
+    queue: int
+    offset: int
+
+    @classmethod
+    def of(cls, message: Message) -> _Content:
+        return cls(message.topic, message.queue, ~(xxhash.xxh64_intdigest(message.body, message.key_hash) >> 2))
+
+
+def rows_of(messages: Sequence[Message]) -> list[tuple[str, Stored]]:
+    """Return the ids to claim.
+
+    An outbox or a handler that lost its progress sends a message again under a new id, so the outbox id is claimed too.
+    The message id is still claimed, because inbox rows of older consumers have only that.
+    """
+    rows: list[tuple[str, Stored]] = [(each.inbox_id, each) for each in messages]
+    rows += [(each.outbox_id, _Content.of(each) if each.is_derived else each) for each in messages if each.outbox_id]
+    return rows
+
+
+def warn_if_different(group: str, duplicate: Message) -> Plain:
+    """Log a duplicate that differs from the copy that was applied."""
+    if not duplicate.is_derived:
+        return
+    sql = "SELECT queue_offset FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND queue_offset < 0"
+    found = yield Statement(sql, [group, duplicate.outbox_id])
+    if found.rows and number(found.rows[0][0]) != _Content.of(duplicate).offset:
+        log.warning(
+            "Group %s skips message %s of %s, which a handler published again, although its key or body differs from "
+            "the copy that was applied",
+            group,
+            duplicate.id,
+            duplicate.topic,
+        )

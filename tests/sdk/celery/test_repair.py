@@ -1,0 +1,71 @@
+"""`reconcile --repair` on a Celery queue repeats only the inbox tasks that were lost."""
+
+import pytest
+from celery.worker.state import revoked
+from sqlalchemy import text
+
+from tallymq.celery import InboxTask
+from tallymq.celery.request import InboxRequest
+from tests.sdk.celery.test_sessions import shop, tally  # noqa: F401 - fixtures
+from tests.sdk.conftest import ask, balance
+from tests.support.waiting import wait_for
+
+pytestmark = pytest.mark.sample(1, rest="long")
+
+
+@pytest.fixture
+def repair(tally, path):  # noqa: F811 - a fixture
+    def run():
+        wait_for("the acknowledgements", lambda: not tally.admin.describe_group("celery").lag)
+        return tally.admin.reconcile("celery", "celery.celery", inbox=f"sqlite:///{path}", repair=True)
+
+    return run
+
+
+def rows(path):
+    return {each for (each,) in ask(path, "SELECT message_id FROM tallymq_inbox")}
+
+
+def lose(sessions, ids):
+    with sessions.begin() as session:
+        session.execute(text("DELETE FROM tallymq_inbox WHERE message_id = :id"), [{"id": each} for each in ids])
+
+
+def test_plain_and_revoked_tasks_are_not_run_again(shop, repair, path):  # noqa: F811 - a fixture
+    @shop.app.task(name="mail", shared=False)
+    def mail():
+        pass
+
+    debit = shop.debit()
+    shop.app.send_task("debit")
+    shop.finish(1)
+    revoked.add(debit.delay().id)
+    message = shop.take()
+    assert InboxRequest(message, on_ack=lambda *_: message.ack(), app=shop.app, task=debit).revoked()
+    kept = rows(path)
+    mail.delay()
+    for name in ("mail", "debit"):
+        shop.app.send_task(name)
+    shop.finish(3)
+    lose(shop.sessions, rows(path) - kept)
+    found = repair()
+    assert (found.repaired, shop.take().headers["task"]) == (1, "debit")
+    assert sum(each.messages for each in found.unchecked if each.reason == "no_inbox") == 2
+
+
+def test_the_task_that_a_repaired_task_sends_again_does_not_run_twice(shop, repair, path):  # noqa: F811 - a fixture
+    debit = shop.debit()
+
+    @shop.app.task(base=InboxTask, name="order", shared=False)
+    def order():
+        debit.delay(retries=0)
+        debit.delay(retries=1)
+
+    order.delay()
+    shop.finish(1)
+    of_order = rows(path)
+    shop.finish(3)
+    lose(shop.sessions, of_order)
+    assert repair().repaired == 1
+    shop.finish(3)
+    assert (balance(path), repair().lost) == (998, 0)

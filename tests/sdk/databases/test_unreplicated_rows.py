@@ -1,0 +1,54 @@
+"""Whoever acts on a row that it has only read first waits for the synchronous replica."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+
+from tallymq._db import outbox, status, steps
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.sources import source_of
+from tallymq._inbox.inbox import Inbox
+from tallymq.databases.schema import statements
+from tests.sdk.adapters import delivered
+from tests.support.replicas import MySqlPair, PostgresPair, ask
+from tests.support.waiting import wait_for
+
+pytestmark = pytest.mark.long
+POSTGRES = pytest.param(PostgresPair, marks=[pytest.mark.needs_postgres, pytest.mark.needs_pgbouncer])
+MYSQL = pytest.param(MySqlPair, marks=[pytest.mark.needs_mysql, pytest.mark.soak])
+CHECKED, FENCED, SHIPPED = "a" * 32, "b" * 32, "c" * 32
+
+
+@pytest.mark.parametrize("kind", [POSTGRES, MYSQL])
+def test_checks_relays_and_duplicates_wait_for_the_replica_and_leave_no_rows(kind):
+    def run(made):
+        with closing(pair.connect()) as connection:
+            return drive(adapter_of(connection), connection, made)
+
+    def is_duplicate():
+        with closing(Inbox(source_of(pair.url), "g", "t")) as inbox:
+            return not inbox.handle([delivered(1, 0)], lambda _db: None)
+
+    with ThreadPoolExecutor(5) as pool, ExitStack() as stack:
+        pair = kind(stack, is_synchronous=True)
+        for sql in statements(dialect := pair.dialect):
+            ask(pair, sql)
+        run(steps.write_markers([CHECKED, FENCED, SHIPPED]))
+        assert not is_duplicate()
+        readers = [
+            is_duplicate,
+            lambda: run(steps.durably_committed(dialect, [CHECKED]))[CHECKED],
+            lambda: run(steps.fence(dialect, [FENCED]))[FENCED],
+            lambda: run(outbox.ship(dialect, "g", "owner", 1, [(1, SHIPPED)])),
+        ]
+        if dialect == "postgresql":
+            header = run(status.current())
+            readers.append(lambda: run(status.durable_statuses(dialect, {CHECKED: header}))[CHECKED])
+        pair.cut_off_replica()
+        reading = [pool.submit(each) for each in readers]
+        wait_for("the commits", lambda: pair.waiting_commits() + sum(each.done() for each in reading) >= len(readers))
+        assert [each.result() for each in reading if each.done()] == []
+        pair.reconnect_replica()
+        assert all(each.result(60) for each in reading)
+        assert [len(ask(pair, f"SELECT 1 FROM tallymq_{name}")) for name in ("txn", "inbox")] == [3, 1]
