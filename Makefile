@@ -164,15 +164,15 @@ long-faults: .venv/installed
 long-simulator:
 	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0 --seeds $(SIMULATED_SEEDS)'
 
-soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product")
+soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product mysql")
 ifdef ARGS
 	@$(PYTEST) -m soak -rA $(ARGS)
 else
-	@$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product))
+	@$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product mysql))
 endif
 
 soak-tests: .venv/installed
-	@$(PYTEST) -m 'soak and not alone' --durations 12 $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+	@$(PYTEST) -m 'soak and not alone and not needs_mysql' --durations 12 $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 soak-python314: .venv/installed
 	@$(NEEDS314); $(INSTALL314) $(SDK_SOAK_TOOLS); \
@@ -182,6 +182,14 @@ soak-faults: .venv/installed
 	@$(PYTEST) -m 'soak and alone' -rA tests/cluster
 
 soak-mutants: mutants
+
+build/mysql/bin/mysqld:
+	@micromamba create -y -q -p '$(CURDIR)/build/mysql' -c conda-forge mysql-server=8.4
+
+.PHONY: soak-mysql
+soak-mysql: .venv/installed build/mysql/bin/mysqld
+	@$(PYTEST) -m needs_mysql tests/sdk/databases tests/workloads
+	@TEST_ON_MYSQL=1 $(PYTEST) -m needs_mariadb tests/sdk/databases/test_slips.py tests/sdk/inbox/test_hidden_rows.py
 
 soak-fuzz:
 	@$(MAKE) --no-print-directory fuzz EXECUTIONS=$(or $(EXECUTIONS),20000)
