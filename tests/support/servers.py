@@ -274,6 +274,11 @@ class MySql(MariaDb):
         places = [f"--socket={self.folder / 'socket'}", f"--port={self.port}", "--bind-address=127.0.0.1"]
         return [*self._common(), *places, *self._options]
 
+    def connect(self):
+        # PyMySQL would load the system's certificates for each connection.
+        place = {"host": "127.0.0.1", "port": self.port, "user": "root", "database": "bank"}
+        return pymysql.connect(**place, autocommit=True, connect_timeout=5, ssl_disabled=True)
+
 
 class PgBouncer(Server):
     """PgBouncer in transaction mode, with a single connection to a PostgreSQL server."""

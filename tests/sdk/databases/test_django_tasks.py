@@ -166,6 +166,16 @@ def test_a_failed_task_is_a_dead_letter_and_only_a_redrive_runs_it_again(shop: S
     assert (shop.advance(7, result), result.attempts, shop.balance()) == (["SUCCESSFUL"], 4, 900)
 
 
+def test_an_atomic_task_whose_commit_was_lost_publishes_under_the_same_outbox_id(shop: Shop) -> None:
+    result = shop.jobs.take.enqueue()
+    shop.work(ATOMIC=True)
+    shop.records.filter(id=result.id).update(status="READY", finished_at=None)
+    shop.tally.admin.reset_group(GROUP, TOPIC, to="earliest")
+    shop.advance(0)
+    _, first, second = sorted(each.outbox_id for each in shop.tally.receive(TOPIC, group="next", limit=3))
+    assert first == second != ""
+
+
 def test_a_task_that_has_lost_three_workers_fails(shop: Shop) -> None:
     from tallymq.django.tasks.worker import WorkerLost
 
