@@ -358,7 +358,7 @@ async def test_postgresql_refuses_a_commit_that_the_guard_cannot_see(kit, place)
 
 @only("pymysql")
 async def test_a_procedure_that_commits_is_reported_and_never_runs_in_a_group(kit, place):
-    kit.bank.ask("CREATE OR REPLACE PROCEDURE finish() COMMIT")
+    kit.bank.ask("CREATE PROCEDURE IF NOT EXISTS finish() COMMIT")
     claimed = []
 
     async def handle(db, credit):

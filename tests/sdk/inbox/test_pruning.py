@@ -1,5 +1,6 @@
 """Old inbox rows are deleted, and nothing is applied twice because of that."""
 
+import asyncio
 import itertools
 import json
 import logging
@@ -289,7 +290,10 @@ async def test_a_client_prunes_by_itself_with_every_database(request, place, tmp
         tally.consumer("transfers", group="bank-b")(handler)
         await tally.publish("transfers", 1)
         await tally.start()
-        await until(lambda: bank.balance() == 1_001 and not bank.ask("SELECT 1 FROM tallymq_inbox"))
+        # Connecting would block the loop, on which an async pruner runs.
+        await asyncio.to_thread(
+            wait_for, "pruning", lambda: bank.balance() == 1_001 and not bank.ask("SELECT 1 FROM tallymq_inbox")
+        )
         found = await tally.admin.reconcile("bank-b", "transfers", inbox=inbox)
         assert (found.lost, [each.reason for each in found.unchecked]) == (0, ["pruned"])
         await tally.admin.reset_group("bank-b", "transfers", to="earliest")
