@@ -37,7 +37,7 @@ COMMANDS = {
     "mqtt": {"sessions", "delete-session", "retained", "delete-retained"},
     "mirror": {"create", "list", "show", "delete"},
     "tenant": {"create", "update", "list", "show", "usage", "delete", "defaults"},
-    "webhook": {"create", "list", "show", "update", "rotate-secret", "delete"},
+    "webhook": {"create", "list", "show", "update", "resume", "rotate-secret", "delete"},
     "dead-letter": {"list", "show", "redrive", "delete"},
     "topic": {"create", "update", "list", "show", "delete"},
     "message": {"find", "publish", "get", "tail", "consume", "list", "cancel"},
