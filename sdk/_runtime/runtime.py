@@ -306,7 +306,7 @@ class Runtime:
         """The database committed: send the commits, and delete the markers once they are confirmed."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
         self.engine.channels.passed("database_commit")
-        self._cleaner.committed(handles)
+        self._cleaner.commit_soon(handles)
         self._maybe_ship(handles)
 
     async def rolled_back(self, handles: Sequence[HalfHandle]) -> None:

@@ -51,12 +51,6 @@ class MarkerCleaner:
         self._engine = engine
         self._checker = checker
         self._confirmed: list[str] = []
-        self._first = ""
-        """The first transaction that committed here. Its marker is used to verify that `checker` is the right database.
-        """
-        self._first_time = 0.0
-        """When it committed, in loop time."""
-        self._is_first_seen = False
         self._swept = ""
         self._wake = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -65,13 +59,6 @@ class MarkerCleaner:
         """Start the deletion and sweep tasks."""
         if self._checker is not None and not self._tasks:
             self._tasks = [asyncio.create_task(each(self._checker)) for each in (self._run, self._sweep)]
-
-    def committed(self, handles: Sequence[HalfHandle]) -> None:
-        """Send the commits of a database transaction of this process."""
-        # Skip the verification with an in-memory broker: a test's database transaction may never really commit.
-        if handles and not self._first and self._engine.settings.broker is None:
-            self._first, self._first_time = handles[0].id, self._engine.loop.time()
-        self.commit_soon(handles)
 
     def commit_soon(self, handles: Sequence[HalfHandle]) -> None:
         """Send commits without waiting, and queue each marker for deletion once its commit is confirmed."""
@@ -123,32 +110,11 @@ class MarkerCleaner:
         while self._confirmed:
             chunk = self._confirmed[:BATCH]
             try:
-                if self._first in chunk and not self._is_first_seen:
-                    await self._verify_first_marker(checker)
                 await checker.run_in_time(partial(steps.clean_markers, ids=chunk))
             except Exception as error:  # noqa: BLE001 - any driver error is retried
                 log.info("Markers could not be deleted now: %s: %s", type(error).__name__, error)
                 return
             del self._confirmed[: len(chunk)]
-
-    async def _verify_first_marker(self, checker: Checker) -> None:
-        """Verify, once, that the first marker is in the checker's database before deleting it.
-
-        A wrong `checker` would otherwise go unnoticed until a process dies with a transaction in doubt.
-        """
-        if self._engine.loop.time() - self._first_time >= LEFT_AFTER_MS / 1000:
-            # The database was unavailable for so long that another process may have swept it. Use the next marker.
-            self._first = ""
-            return
-        found = await checker.run_in_time(partial(steps.committed, ids=[self._first], locking=True))
-        self._is_first_seen = True
-        if not found:
-            log.error(
-                "Transaction %s committed, and has no marker where checker= looks: that is another database or "
-                "schema. Set checker= to the database that you publish from, or messages are lost when a process"
-                " dies",
-                self._first,
-            )
 
     async def sweep_markers(self, checker: Checker, left_after_ms: int = LEFT_AFTER_MS) -> None:
         """Resolve one page of markers left by dead producers. The next call continues after it."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tallymq import Decision, Tally
+from tallymq import Tally
 from tallymq._db import steps
 from tallymq._db.adapter import drive
 from tallymq._db.drivers.sqlite import SqliteAdapter
@@ -72,41 +72,6 @@ def test_a_marker_stays_until_the_service_confirmed_the_commit(
             cluster.nodes[0].wait_ready()
             wait_for("deleted once confirmed", lambda: not ask(path, MARKERS))
     assert balance(path) == 0
-
-
-@pytest.mark.parametrize("is_elsewhere", [True, False])
-def test_a_checker_on_another_database_is_reported_at_the_first_commit(
-    cluster: Cluster, topic: str, bank: Bank, caplog: pytest.LogCaptureFixture, is_elsewhere: bool
-) -> None:
-    """A topic with a check function is not refused, but its markers are never deleted."""
-    path = bank("lilei")
-    looks = bank("another") if is_elsewhere else path
-    with (
-        caplog.at_level(logging.ERROR, "tallymq"),
-        Tally(cluster.url, group="elsewhere", checker=f"sqlite:///{looks}") as tally,
-        contextlib.closing(sqlite3.connect(path, timeout=30)) as connection,
-    ):
-        tally.check(topic)(lambda _half: Decision.UNKNOWN)
-        for _again in range(2):
-            with tally.transaction(connection) as tx:
-                tx.publish(topic, b"")
-    assert caplog.text.count("has no marker where checker= looks") == is_elsewhere
-
-
-def test_a_first_marker_that_another_process_may_have_swept_is_not_missed(
-    cluster: Cluster, topic: str, path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """This happens if no marker could be deleted for a minute, because other clients sweep markers of that age."""
-    monkeypatch.setattr(markers, "LEFT_AFTER_MS", 0)
-    with (
-        caplog.at_level(logging.ERROR, "tallymq"),
-        Tally(cluster.url, group="swept", checker=f"sqlite:///{path}") as tally,
-        contextlib.closing(sqlite3.connect(path, timeout=30)) as connection,
-    ):
-        connection.execute("CREATE TRIGGER swept AFTER INSERT ON tallymq_txn BEGIN DELETE FROM tallymq_txn; END")
-        with tally.transaction(connection) as tx:
-            tx.publish(topic, b"")
-    assert "has no marker" not in caplog.text
 
 
 @pytest.mark.long
