@@ -95,7 +95,8 @@ class Puller:
         self._stop_asked = False
         self._is_closed = False
         self._warned: set[Nack] = set()
-        self._flush_s = max(engine.settings.shutdown_timeout_s, SETTLE_S_MIN)
+        self.flush_s = max(engine.settings.shutdown_timeout_s, SETTLE_S_MIN)
+        """How long it tries to send outcomes at its end. Any thread may set it before then."""
 
     async def start(self) -> None:
         """Join the group and subscribe. Raises TallyError."""
@@ -127,7 +128,7 @@ class Puller:
         finishing = self._stop()
         await self._released.wait()
         if self._holding:
-            await self._buffer.flush(self._flush_s)
+            await self._buffer.flush(self.flush_s)
         else:
             await asyncio.wait([finishing])
         return None
@@ -309,7 +310,7 @@ class Puller:
                 if len(self._buffer.held) > len(self._holding):
                     # Some messages had to stay behind a held one of their key.
                     self._buffer.release(self._buffer.waiting())
-            await self._buffer.close(self._flush_s)
+            await self._buffer.close(self.flush_s)
         finally:
             self._released.set()
             self._on_finished(self)

@@ -89,6 +89,9 @@ class Broker:
             limit=limit,
             idle_timeout_s=idle_timeout_s,
         )
+        if (puller := receiver._puller) is not None:
+            # The application's client has a longer timeout, which is meant for its handlers.
+            puller.flush_s = min(puller.flush_s, SHUTDOWN_TIMEOUT_S)
         if options.transactional is not None:
             client._drive(flows.on_engine(lambda runtime: runtime.keep_inbox(group, topic)))
         return receiver

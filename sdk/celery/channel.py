@@ -8,7 +8,7 @@ import uuid
 import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple, Protocol
 
 from kombu import Connection
@@ -24,7 +24,7 @@ from tallymq.celery.routing import Declared
 from tallymq.celery.subscriptions import Subscription, poll
 from tallymq.celery.topics import POLL_RETRY_S
 from tallymq.celery.window import Window
-from tallymq.exceptions import ConfigurationError, TallyError, Unavailable, UnknownTopic
+from tallymq.exceptions import ConfigurationError, DecodeError, TallyError, Unavailable, UnknownTopic
 
 
 class Owner(Protocol):
@@ -124,19 +124,20 @@ class Channel(StdChannel):  # type: ignore[misc]
         self, queue: str = "", passive: bool = False, arguments: dict[str, Any] | None = None, **options: object
     ) -> QueueDeclared:
         """Note a queue, whose topic is created on first use. With `passive`, count its messages instead."""
-        broker, queue = self._broker, queue or f"amq.gen-{uuid.uuid4()}"
+        ends_with_consumer = bool(options.get("auto_delete") or options.get("exclusive"))
+        broker, queue = self._broker, queue or f"amq.{'tmp' if ends_with_consumer else 'gen'}-{uuid.uuid4()}"
         with _translated():
             if passive:
                 return QueueDeclared(queue, self._count(queue), 0)
             declared = Declared.of(
                 queue,
                 is_durable=bool(options.get("durable")),
-                ends_with_consumer=bool(options.get("auto_delete") or options.get("exclusive")),
+                ends_with_consumer=ends_with_consumer,
                 expires_s=(arguments or {}).get("expires"),
             )
             if not broker.routing.queues.setdefault(queue, declared).is_temporary:
                 _warn_of_arguments(f"queue {queue!r}", arguments)
-            if options.get("auto_delete") and options.get("durable"):
+            if (options.get("auto_delete") and options.get("durable")) or queue.startswith("amq.tmp-"):
                 # A queue of `rpc://` has no binding, and its results may arrive before its consumer starts.
                 broker.mailboxes.open(queue)
         return QueueDeclared(queue, 0, 0)
@@ -172,9 +173,9 @@ class Channel(StdChannel):  # type: ignore[misc]
     def queue_delete(self, queue: str, if_empty: bool = False, **_options: object) -> None:
         """Delete a queue and its topic."""
         broker = self._broker
-        if not broker.routing.is_temporary(queue):
+        if broker.routing.reads_topic(queue, no_ack=True):
             topic = broker.options.topic_of_queue(queue)
-            with _translated():
+            with _translated(), suppress(UnknownTopic):
                 if if_empty and broker.topics.backlog(topic):
                     return
                 broker.topics.delete(topic)
@@ -275,8 +276,10 @@ class Channel(StdChannel):  # type: ignore[misc]
                 return delivery
         if not broker.routing.reads_topic(queue, no_ack=True):
             return None
-        wait_s = broker.topics.poll_wait_s(broker.options.topic_of_queue(queue))
-        return poll(broker.receive(queue, limit=1, idle_timeout_s=wait_s)) if wait_s else None
+        while wait_s := broker.topics.poll_wait_s(broker.options.topic_of_queue(queue)):
+            with suppress(DecodeError):
+                return poll(broker.receive(queue, limit=1, idle_timeout_s=wait_s))
+        return None
 
     def deliver(self) -> bool:
         """Pass one message to its consumer, taking the consumers in turn. Return False if none has arrived."""

@@ -51,8 +51,8 @@ class Django:
         publish(topic, body, timeout_s=timeout_s, **options)
 
     @contextmanager
-    def transaction(self) -> Iterator[BaseDatabaseWrapper]:
-        """Open a transaction."""
+    def transaction(self, start: str = "delivery") -> Iterator[BaseDatabaseWrapper]:
+        """Open a transaction, or a savepoint in the caller's."""
         with atomic():
             yield connections[alias()]
 

@@ -22,7 +22,7 @@ from tallymq._inbox.causes import Cause
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.horizon import Horizon, Pruned, time_of
 from tallymq._inbox.sql import pruning
-from tallymq.celery.options import Database, options_of
+from tallymq.celery.options import Database, Start, options_of
 from tallymq.celery.payloads import PLACE, Place
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.headers import INBOX_TASK_HEADER
@@ -99,7 +99,9 @@ class InboxTask(Task):  # type: ignore[misc]
         return result
 
     def _in_transaction(self, database: Database, claim: _Claim | None, call: Callable[[], object]) -> object:
-        with ExitStack() as until_committed, database.transaction() as db:
+        request = self.request
+        start: Start = "eager" if request.is_eager else "call" if request.called_directly else "delivery"
+        with ExitStack() as until_committed, database.transaction(start) as db:
             token = _db.set(db)
             try:
                 guarded = partial(self._guarded, db, call)
@@ -118,7 +120,9 @@ class InboxTask(Task):  # type: ignore[misc]
         if guard_of(db) is not None:
             return _outcome_of(call), None
         # A session's savepoints fire the application's after_commit listeners, so only a task that needs one gets it.
-        expects_rollbacks = self._rolls_back or not hasattr(db, "flush")
+        # Inside the caller's transaction, a real rollback would take the caller's work too.
+        is_nested = getattr(db, "in_nested_transaction", None)
+        expects_rollbacks = self._rolls_back or is_nested is None or is_nested()
         guard = Guard(adapter_of(db), db, [], expects_rollbacks=expects_rollbacks)
         try:
             outcome = flows.run(guard.call(partial(_outcome_of, call)))

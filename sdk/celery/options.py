@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, fields
-from typing import Any, Protocol, Unpack, runtime_checkable
+from typing import Any, Literal, Protocol, Unpack, runtime_checkable
 
 from tallymq._base.settings import TIMEOUT_S_MAX
 from tallymq.celery.notices import no_effect
@@ -18,6 +18,9 @@ from tallymq.types import MessageOptions, Retry
 NAME_LENGTH_MAX = 128
 _NAMESPACE = re.compile(r"([A-Za-z0-9._-]{1,63}/)?[A-Za-z0-9_-]{1,48}")
 _ILLEGAL = re.compile(r"[^A-Za-z0-9._-]")
+
+Start = Literal["delivery", "eager", "call"]
+"""How a task was started: by a worker, by `delay()` with `task_always_eager`, or as a function."""
 
 
 @runtime_checkable
@@ -35,7 +38,7 @@ class Database(Protocol):
     ) -> None:
         """Publish with that transaction."""
 
-    def transaction(self) -> AbstractContextManager[Any]:
+    def transaction(self, start: Start = "delivery") -> AbstractContextManager[Any]:
         """Open a transaction, and give its connection or session."""
 
 

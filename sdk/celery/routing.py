@@ -17,8 +17,8 @@ from kombu.transport.virtual.exchange import TopicExchange
 from tallymq._kombu import SCHEME
 from tallymq.exceptions import ConfigurationError
 
-_RESULT_QUEUE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-"""The name of a queue of the `rpc://` backend, which the worker publishes to without declaring it."""
+_RESULT_QUEUE = re.compile(r"(amq\.tmp-)?[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+"""The name of a queue of the `rpc://` backend, or of an unnamed temporary one. Senders do not declare it."""
 
 
 @dataclass(slots=True)

@@ -13,7 +13,7 @@ import functools
 import logging
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Unpack
@@ -21,6 +21,7 @@ from typing import Any, Unpack
 from celery import Task, signals
 from sqlalchemy import event
 from sqlalchemy.engine import Connection
+from sqlalchemy.exc import ResourceClosedError
 from sqlalchemy.orm import (
     ORMExecuteState,
     Session,
@@ -31,7 +32,9 @@ from sqlalchemy.orm import (
 )
 
 from tallymq._db.drivers.asyncio_kinds import async_scoped_session, async_sessionmaker
+from tallymq._db.drivers.sqlalchemy_events import listen, release_quietly
 from tallymq.celery.notices import warn_once
+from tallymq.celery.options import Start
 from tallymq.celery.writes import Writes
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
@@ -101,6 +104,9 @@ class Sessions:
         self._tally = tally
         self._sessions = sessions
         self._used: ContextVar[tuple[_Transaction, ...]] = ContextVar("tallymq sessions", default=())
+        self._of_task: ContextVar[Session | None] = ContextVar("tallymq task session", default=None)
+        if isinstance(sessions, scoped_session):
+            self._keep_in_registry(sessions)
         session_class = _class_of(sessions)
         tally.bind(session_class)
         event.listen(session_class, "after_transaction_create", self._after_create)
@@ -117,6 +123,7 @@ class Sessions:
         _call_before(session_class, "close", self._before_close)
         _call_before(session_class, "reset", self._before_close)
         signals.task_prerun.connect(self._before_task, dispatch_uid=f"tallymq {id(self)}")
+        signals.task_postrun.connect(self._after_task, dispatch_uid=f"tallymq {id(self)}")
 
     def client(self) -> Tally:
         """Return the client."""
@@ -137,23 +144,47 @@ class Sessions:
         tasks.append(lambda: self._tally.publish(topic, body, timeout_s=timeout_s, **options))
 
     @contextmanager
-    def transaction(self) -> Iterator[Session]:
-        """Open a transaction. Raises ConfigurationError for async sessions."""
+    def transaction(self, start: Start = "delivery") -> Iterator[Session]:
+        """Open a transaction, or a savepoint in the caller's. Raises ConfigurationError for async sessions."""
         if not isinstance(self._sessions, sessionmaker | scoped_session):
             raise ConfigurationError("An InboxTask needs blocking sessions.", hint="Give the worker a sessionmaker.")
-        with self._sessions() as session:
-            # A scoped session may have a transaction left from an earlier task.
-            session.close()
-            with session.begin():
-                yield session
+        session = self._current() if start == "eager" and self.in_transaction() else self._sessions()
+        with ExitStack() as stack:
+            if start != "delivery" and session.in_transaction() and self._has_work(session):
+                stack.enter_context(_savepoint(session))
+            else:
+                session = self._sessions()
+                if start == "delivery" or isinstance(self._sessions, sessionmaker):
+                    # A scoped session may have a transaction left from an earlier task.
+                    stack.enter_context(session).close()
+                elif session.in_transaction():
+                    # The caller has only read. close() would detach its objects, and so lose its later changes.
+                    session.commit()
+                stack.enter_context(_new_transaction(session))
+            stack.callback(self._of_task.reset, self._of_task.set(session))
+            yield session
+
+    def _keep_in_registry(self, sessions: scoped_session[Session]) -> None:
+        """Keep an InboxTask's session through `remove()`. A new one would commit by itself, on every attempt."""
+        registry: Any = sessions.registry
+        clear = registry.clear
+        registry.clear = lambda: None if registry.has() and registry() is self._of_task.get() else clear()
 
     def _candidates(self) -> list[Session]:
         """Return the caller's sessions that need a commit or have queried, the latest first."""
         sessions = (each.session() for each in reversed(self._used.get()) if not each.has_ended)
         active = (each for each in sessions if each is not None and each.in_transaction())
-        return [each for each in active if self._transaction_of(each).has_queried or self._needs_commit(each)]
+        found = [each for each in active if self._transaction_of(each).has_queried or self._needs_commit(each)]
+        # An InboxTask that has ended its transaction, as with reset(), will fail. Its tasks must not leave.
+        own = self._of_task.get()
+        return found if own is None or own in found else [*found, own]
+
+    def _has_work(self, session: Session) -> bool:
+        return self._needs_commit(session) or self._transaction_of(session).has_written()
 
     def _needs_commit(self, session: Session) -> bool:
+        if session is self._of_task.get():
+            return True
         transaction = self._transaction_of(session)
         return transaction.needs_commit or any(each.are_known for each in transaction.writes) or _has_changes(session)
 
@@ -161,7 +192,7 @@ class Sessions:
         """Return the latest session that needs a commit or has written, or else the latest that has queried."""
         sessions = self._candidates()
         for session in sessions:
-            if len(sessions) == 1 or self._needs_commit(session) or self._transaction_of(session).has_written():
+            if len(sessions) == 1 or self._has_work(session):
                 return session
         if any(each.is_async for each in self._transaction_of(sessions[0]).writes):
             warn_once("Several async sessions are open, and a task joins the latest. Call begin() on the one it is for")
@@ -206,6 +237,13 @@ class Sessions:
         if not task.request.is_eager and any(each.tasks for each in self._used.get()):
             warn_once("A task has left its session open, and the tasks that it sent wait for it. Commit or close it")
 
+    def _after_task(self, task: Task, **_others: object) -> None:
+        """Close the sessions that have only read and hold tasks back. A scoped session is often left open."""
+        for transaction in () if task.request.is_eager else self._used.get():
+            session, is_async = transaction.session(), any(each.is_async for each in transaction.writes)
+            if session is not None and transaction.tasks and not is_async and not self._has_work(session):
+                session.close()
+
     def _before_commit(self, session: Session) -> None:
         if self in session.info:
             session.info[self].needs_commit = session.info[self].is_committing = True
@@ -244,6 +282,32 @@ class Sessions:
                     " although it may have written",
                     len(tasks),
                 )
+
+
+@contextmanager
+def _new_transaction(session: Session) -> Iterator[None]:
+    # No `with`: the task's rollback() replaces the transaction.
+    session.begin()
+    try:
+        yield
+        session.commit()
+    except BaseException:
+        session.rollback()
+        raise
+
+
+@contextmanager
+def _savepoint(session: Session) -> Iterator[None]:
+    # On SQLite, the listeners send BEGIN first. Otherwise releasing the savepoint might commit.
+    listen(session.connection())
+    nested = session.begin_nested()
+    try:
+        yield
+        release_quietly(nested)
+    except BaseException:
+        with suppress(ResourceClosedError):
+            nested.rollback()
+        raise
 
 
 def _has_changes(session: Session) -> bool:

@@ -102,10 +102,15 @@ class Subscription:
 
 
 def poll(receiver: Receiver) -> Delivery | None:
-    """Return the message of a receiver with `limit=1`. Settling it waits for the service, for the next poll's sake."""
+    """Return the message of a receiver with `limit=1`. Settling it waits for the service, for the next poll's sake.
+
+    Raises DecodeError if the message has become a dead letter instead.
+    """
     message = next(receiver, None)
     if message is None or (payload := _payload_of(message)) is None:
         receiver.close()
+        if message is not None:
+            raise DecodeError(f"Message {message.id} is not one of kombu.")
         return None
 
     def settle(outcome: Outcome) -> None:

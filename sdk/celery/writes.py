@@ -24,7 +24,7 @@ _MYSQL = (
 _QUERIES = {
     # A write to a foreign table, or to no row, takes a lock but no transaction id.
     "postgresql": "SELECT txid_current_if_assigned() IS NOT NULL OR EXISTS (SELECT 1 FROM pg_locks"
-    " WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode <> 'AccessShareLock')",
+    " WHERE pid = pg_backend_pid() AND locktype = 'relation' AND mode NOT IN ('AccessShareLock', 'SIReadLock'))",
     "sqlite": "SELECT total_changes()",
     "mysql": _MYSQL,
     "mariadb": _MYSQL,

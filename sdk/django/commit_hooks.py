@@ -4,13 +4,32 @@ from __future__ import annotations
 
 import inspect
 import traceback
+from types import FrameType
+
+from django.db import connections
+
+from tallymq.django.transactions import blocks_of_program
+
+_SENDERS = ("tallymq.", "celery.", "kombu.", "django.tasks.", "django_tasks.")
 
 
 def is_in_commit_hook() -> bool:
-    """Return whether an on_commit callback is running. Django keeps no flag for that.
+    """Return whether an on_commit callback is running, and certainly has no block of its own open.
 
     With ATOMIC_REQUESTS on two databases, the callbacks of one run while the other's block is still open. A task that
-    is sent from there is meant to follow the commit that has just happened.
+    is sent from there is meant to follow the commit that has just happened. Django keeps no flag for that.
     """
-    frames = traceback.walk_stack(inspect.currentframe())
-    return any(frame.f_code.co_name == "run_and_clear_commit_hooks" for frame, _line in frames)
+    frames = [frame for frame, _line in traceback.walk_stack(inspect.currentframe())][1:]
+    names = [frame.f_code.co_name for frame in frames]
+    if "run_and_clear_commit_hooks" not in names:
+        return False
+    depth = names.index("run_and_clear_commit_hooks")
+    if all(each.f_code.co_name == "<lambda>" or _module_of(each).startswith(_SENDERS) for each in frames[:depth]):
+        return True
+    # ATOMIC_REQUESTS uses its blocks as decorators, whose frames show that they enclose the callback.
+    around = [each.f_locals.get("self") for each in frames[depth:] if _module_of(each) == "contextlib"]
+    return all(block in around for each in connections.all(initialized_only=True) for block in blocks_of_program(each))
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))

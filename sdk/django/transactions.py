@@ -118,7 +118,7 @@ class _Written(Stored, Withdrawable):
         If that fails, closing the connection keeps the transaction from committing, whichever block catches the error.
         Tests may have run this callback already, or closed the client before TestCase rolls its own savepoint back.
         """
-        if self._work.xact_header and self._work.claim is not None and _blocks_of_program(self._work.connection):
+        if self._work.xact_header and self._work.claim is not None and blocks_of_program(self._work.connection):
             try:
                 self._work.drive(sending.withdraw(self._work))
             except BaseException:
@@ -324,7 +324,7 @@ def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float 
 def require_no_other_block(connection: BaseDatabaseWrapper) -> None:
     """Raise ConfigurationError if a block is open on another alias: the message would not wait for its commit."""
     for other in connections.all(initialized_only=True):
-        if _blocks_of_program(other):
+        if blocks_of_program(other):
             raise ConfigurationError(
                 f"A transaction is open on the database {other.alias!r}, but messages go out with those of "
                 f"{connection.alias!r}: this one would be visible at once, even after a rollback.",
@@ -343,6 +343,6 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
     transaction.on_commit(_Written(work), using=connection.alias, robust=True)
 
 
-def _blocks_of_program(connection: BaseDatabaseWrapper) -> list[Any]:
+def blocks_of_program(connection: BaseDatabaseWrapper) -> list[Any]:
     """Return the open blocks, except those in which TestCase wraps a test."""
     return [each for each in connection.atomic_blocks if not getattr(each, "_from_testcase", False)]

@@ -41,6 +41,31 @@ for number in itertools.count():
     with contextlib.suppress(ValueError, OperationalError, tallymq.TallyError), block():
         place_order(number % 5)
 """
+TEST_CASE = """
+from django.test import TestCase
+from shop.orders import place_order
+import logging, tallymq.django
+logging.basicConfig()
+def tearDownModule():
+    tallymq.django.tally().close()
+class Orders(TestCase):
+    def test_with_callbacks(self):
+        with self.captureOnCommitCallbacks(execute=True):
+            place_order(1)
+    def test_without_callbacks(self):
+        place_order(1)
+"""
+GATED = """
+import os
+from pathlib import Path
+from celery import Celery
+from tests.support.waiting import wait_for
+app = Celery(broker=os.environ["TALLY"], broker_transport_options={"transactional": "django"})
+@app.task(acks_late=True)
+def gated():
+    print("at the gate")
+    wait_for("the gate", Path("gate").exists, 300)
+"""
 
 
 def configure(processes, url, mode, **more):
@@ -164,3 +189,27 @@ def test_the_worker_of_django_waits_for_the_broker_and_can_be_stopped_meanwhile(
         assert "Traceback" not in stopped.stop()
         cluster.start()
         patient.wait_for_output("orders: group mail")
+
+
+@pytest.mark.soak
+def test_a_test_case_on_a_real_broker_logs_nothing(cluster, processes):
+    configure(processes, cluster.url, "half")
+    (processes.folder / "test_orders.py").write_text(TEST_CASE)
+    output = processes.python("-m", "django", "test", "-v0", "test_orders").finish()
+    assert [line for line in output.splitlines() if line and not line.startswith(("-", "Ran 2", "System"))] == ["OK"]
+
+
+@pytest.mark.soak
+def test_a_worker_that_stops_during_an_outage_does_not_wait_for_its_clients_timeout(processes, tmp_path):
+    (processes.folder / "gated.py").write_text(GATED)
+    with Cluster.create(tmp_path / "node", node_count=1) as cluster:
+        cluster.start()
+        configure(processes, cluster.url, "half", tallymq={"SHUTDOWN_TIMEOUT_S": 5 * WAIT_S})
+        processes.python(MANAGE, "migrate").finish()
+        processes.celery("gated", "call", "gated.gated")
+        worker = processes.worker("gated", "--without-mingle")
+        worker.wait_for_output("at the gate")
+        cluster.nodes[0].kill()
+        (processes.folder / "gate").touch()
+        worker.wait_for_output("succeeded")
+        assert "Traceback" not in worker.stop()

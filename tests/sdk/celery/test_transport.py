@@ -250,3 +250,22 @@ def test_result_queues_share_a_reader_and_their_number_is_limited(connect, monke
     for queue in queues[1:]:
         assert wait_for("its result", queue.get).payload == queue.name
     assert queues[0].get() is None
+
+
+def test_a_poll_goes_past_a_message_that_it_cannot_decode(connect, tally):
+    with connect()[1].SimpleQueue("jobs") as jobs:
+        tally.admin.create_topic("celery.jobs", queues=1)
+        tally.publish("celery.jobs", b"foreign")
+        jobs.put("own")
+        assert jobs.get_nowait().body == b"own"
+
+
+def test_reply_queues_leave_no_topics(connect, tally):
+    connection, stranger = connect()[1], connect(lease_s=9)[1]
+    for name in ("", "replies"):
+        queue = Queue(name, exclusive=True, durable=False)(connection)
+        queue.declare()
+        stranger.Producer().publish("reply", routing_key=queue.name)
+        assert consume(connection, queue, no_ack=True)().body == b"reply"
+    queue.delete()
+    assert [each.name for each in tally.admin.list_topics()] == ["celery-broadcast"]

@@ -101,3 +101,10 @@ async def test_an_async_session_asks_too(place, tally, engine):
                 shop.app.send_task(sql)
         assert (await asyncio.to_thread(shop.take)).headers["task"] == READS[0]
     await other.dispose()
+
+
+def test_a_serializable_read_is_no_write(shop):
+    with shop.sessions() as session:
+        session.connection(execution_options={"isolation_level": "SERIALIZABLE"}).execute(text(READS[0])).close()
+        shop.app.send_task("report")
+    assert shop.sent() == ["report"]

@@ -14,6 +14,7 @@ from django.test.utils import modify_settings, override_settings
 from django.utils import timezone
 
 from tallymq import ConfigurationError, TallyError
+from tallymq.celery import InboxTask
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.databases.test_django import MARIADB, POSTGRES, WAIT_S, World, mariadb, postgres, project  # noqa: F401
 from tests.support.waiting import wait_for
@@ -311,3 +312,32 @@ def test_without_listed_queues_a_worker_finds_those_that_have_tasks(shop: Shop) 
         for _ in range(2):
             discovery.serve_new_queues(*discovery.open_backends())
         assert (shop.advance(0, *results), len(shop.tally.consumers)) == (["SUCCESSFUL"] * 2, 2)
+
+
+def test_a_commit_hook_cannot_send_from_its_own_block_on_another_database(shop: Shop) -> None:
+    def hook():
+        shop.jobs.echo.enqueue()
+        with transaction.atomic(using="other"), pytest.raises(ConfigurationError, match="open on the database"):
+            shop.jobs.echo.enqueue()
+
+    view = transaction.atomic(lambda: transaction.on_commit(hook))
+    view()
+    transaction.atomic(using="other")(view)()
+    assert shop.records.count() == 2
+
+
+def test_an_inbox_task_of_celery_may_commit_and_roll_back(shop: Shop) -> None:
+    options = {"broker_transport_options": {"transactional": "django"}, "set_as_current": False, "fixups": []}
+    with Celery(broker=f"tally+{shop.place.url}", **options) as app:
+
+        @app.task(base=InboxTask, bind=True, shared=False)
+        def pay(task, divisor):
+            for end in (task.db.rollback, transaction.commit, transaction.rollback):
+                shop.jobs._take()
+                app.send_task("receipt")
+                end()
+            return 1 / divisor
+
+        assert [pay.apply([divisor]).state for divisor in (0, 1)] == ["FAILURE", "SUCCESS"]
+        shop.advance(0)
+        assert (shop.balance(), app.control.purge()) == (900, 1)

@@ -1,0 +1,98 @@
+"""Tasks that commit, roll back, close or leave open their SQLAlchemy session."""
+
+from contextlib import suppress
+
+import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.orm import scoped_session, sessionmaker
+
+from tallymq import Tally
+from tallymq.celery import InboxTask
+from tests.sdk.celery.test_sessions import DEBIT, Base, Order, Shop
+from tests.sdk.conftest import ask, balance
+
+
+@pytest.fixture
+def is_scoped():
+    return True
+
+
+@pytest.fixture
+def shop(place, path, is_scoped):
+    engine = create_engine(f"sqlite:///{path}")
+    sessions = scoped_session(sessionmaker(engine)) if is_scoped else sessionmaker(engine)
+    with Tally(place.url, group="shop", checker=engine) as tally:
+        made = Shop(place, tally, sessions)
+
+        @made.app.task(base=InboxTask, bind=True, name="steps", shared=False)
+        def steps(task, names):
+            db = sessions if is_scoped else task.db
+
+            def block():
+                with task.db:
+                    db.execute(DEBIT)
+                    db.commit()
+
+            own = {"debit": lambda: db.execute(DEBIT), "pay": lambda: made.app.send_task("pay"), "with": block}
+            for name in names.split():
+                if name == "raise":
+                    raise KeyError
+                (own.get(name) or getattr(db, name))()
+
+        with made.app, made.connection:
+            yield made
+    engine.dispose()
+
+
+@pytest.mark.parametrize(
+    ("is_scoped", "steps", "kept"),
+    [
+        (False, "rollback pay debit", 1),
+        (True, "debit pay rollback debit pay commit", 1),
+        (True, "rollback pay raise", 0),
+        (False, "debit commit pay raise", 0),
+        (False, "with pay", 1),
+        (False, "debit reset pay", 0),
+        (False, "debit invalidate pay", 0),
+        (True, "debit pay commit remove debit pay commit", 2),
+    ],
+)
+def test_the_rows_and_tasks_of_an_inbox_task_agree(shop, path, steps, kept):
+    shop.app.tasks["steps"].delay(steps)
+    shop.run(shop.finish(1))
+    assert (balance(path), shop.sent()) == (1_000 - kept, ["pay"] * kept)
+
+
+@pytest.mark.parametrize(("is_scoped", "is_eager"), [(True, False), (False, True)])
+def test_an_inbox_task_that_runs_in_its_callers_transaction_is_a_savepoint(shop, path, is_eager):
+    task, session = shop.app.tasks["steps"], shop.sessions()
+    run = (lambda steps: task.apply([steps], throw=True)) if is_eager else task
+    for end in (session.rollback, session.commit):
+        session.execute(DEBIT)
+        run("debit pay rollback debit pay commit")
+        with suppress(KeyError):
+            run("debit pay commit raise")
+        end()
+    assert (balance(path), shop.sent()) == (998, ["pay"])
+
+
+def test_a_task_that_only_reads_sends_its_tasks_although_it_leaves_its_session_open(shop):
+    @shop.app.task(name="remind", shared=False)
+    def remind():
+        shop.sessions.scalar(text("SELECT balance FROM account"))
+        shop.app.send_task("mail")
+
+    remind.delay()
+    shop.finish(1)
+    assert shop.sent() == ["mail"]
+
+
+def test_a_direct_call_keeps_the_objects_of_its_callers_scoped_session(shop, path):
+    Base.metadata.create_all(shop.sessions.bind)
+    shop.sessions.add(order := Order())
+    shop.sessions.commit()
+    assert not order.paid
+    shop.app.tasks["steps"]("debit")
+    order.paid = True
+    shop.sessions.commit()
+    assert (balance(path), ask(path, "SELECT paid FROM orders")) == (999, [(1,)])
