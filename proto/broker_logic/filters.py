@@ -16,7 +16,8 @@ TAGS_BYTES_MAX = 1_024
 WHERE_BYTES_MAX = 2_048
 LONG_WHERE_BYTES_MAX = 32_768
 """For a filter that is not stored. `WHERE_BYTES_MAX` then limits what it has besides its texts."""
-COMPILED_MAX = 1_024
+COMPILED_MAX, LONG_COMPILED_MAX = 1_024, 32
+"""Cached filters. A long one can take a megabyte."""
 ANY_TAG = "*"
 
 Matcher = Callable[[Record], bool]
@@ -36,6 +37,7 @@ class Filter(Struct, frozen=True):
 class _Compiled(NamedTuple):
     form: object
     matcher: Matcher | None
+    needs_version_13: bool = False
 
 
 def filter_of(tags: str, where: str) -> Filter | None:
@@ -54,7 +56,14 @@ def matcher_of(given: Filter | None) -> Matcher | None:
 
 def long_matcher_of(given: Filter | None) -> Matcher | None:
     """Like `matcher_of`, for a filter that is not stored, and may have long lists of texts."""
-    return None if given is None else _compiled(given, LONG_WHERE_BYTES_MAX).matcher
+    if given is None or len(given.where.encode(errors="replace")) <= WHERE_BYTES_MAX:
+        return matcher_of(given)
+    return _long_compiled(given).matcher
+
+
+def needs_version_13(given: Filter) -> bool:
+    """Return whether a filter has syntax that nodes before state machine version 13 cannot compile."""
+    return _compiled(given).needs_version_13
 
 
 def is_same(first: Filter, second: Filter) -> bool:
@@ -68,18 +77,28 @@ def conflict(group: str, topic: str, current: Filter) -> Refused:
 
 
 @lru_cache(maxsize=COMPILED_MAX)
-def _compiled(given: Filter, where_bytes_max: int = WHERE_BYTES_MAX) -> _Compiled:
+def _compiled(given: Filter) -> _Compiled:
+    return _compile(given, WHERE_BYTES_MAX)
+
+
+@lru_cache(maxsize=LONG_COMPILED_MAX)
+def _long_compiled(given: Filter) -> _Compiled:
+    return _compile(given, LONG_WHERE_BYTES_MAX)
+
+
+def _compile(given: Filter, where_bytes_max: int) -> _Compiled:
     check_text(given.tags, 0, TAGS_BYTES_MAX, "tags")
     check_text(given.where, 0, where_bytes_max, "where")
     tags = _tags(given.tags)
     if not given.where.strip():
         return _Compiled((tags, None), (lambda record: record.tag in tags) if tags else None)
     # Importing the parser and building its tables takes tens of milliseconds.
-    from tallymq.proto.broker_logic.sql import compile_condition, without_texts
+    from tallymq.proto.broker_logic.sql import compile_condition, has_version_13_syntax, without_texts
 
     check_text(without_texts(given.where), 0, WHERE_BYTES_MAX, "where, without its texts,")
     form, holds = compile_condition(given.where)
-    return _Compiled((tags, form), (lambda record: record.tag in tags and holds(record)) if tags else holds)
+    matcher: Matcher = (lambda record: record.tag in tags and holds(record)) if tags else holds
+    return _Compiled((tags, form), matcher, has_version_13_syntax(form))
 
 
 def _tags(text: str) -> frozenset[str]:

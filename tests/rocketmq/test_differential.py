@@ -21,6 +21,8 @@ DIFFERENCES = {
     "(retried|dead) .*": "REAL_TOPIC|REAL_QID|ORIGIN_MESSAGE_ID",
     "checked .*": "REAL_QID",
     "consumed unknown": "TRANSACTION_CHECK_TIMES",
+    # It would make a half message of one that is sent on.
+    "consumed .*": "PGROUP",
     # No message trace, and no recall.
     "(?!executed).*": "TRACE_ON|isTraceOn|getRecallHandle",
     # RocketMQ leaves them out of a batch.

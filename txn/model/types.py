@@ -10,20 +10,22 @@ from typing import Protocol
 
 import msgspec
 
-STATE_MACHINE_VERSION = 12
+STATE_MACHINE_VERSION = 13
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
 is stamped with the lowest version that can apply it (`commands.machine_version`). The versions added: 2, TrimQueue; 3,
 nodes and operations; 4, check recipients and answers (CheckSent); 5, key-ordered topics; 6, cross-shard transactions;
 7, several messages of a key per lease, and group deletion; 8, lease tokens that keep increasing when a queue is
 recreated, once all members support it; 9, more than five nodes; 10, dead-letter expiry; 11, refunded attempts,
 JoinGroup, per-topic retry policies and request ids; 12, kept dead letters, the accounting of all stored data,
-consuming by offsets, and the removal of tombstones."""
+consuming by offsets, and the removal of tombstones; 13, `HEADER(name)` and `5L` in stored filters."""
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
 shard's first such command, which also raises the state format."""
 MACHINE_VERSION_12 = 12
 """The version of what was added since the second release. It is committed like version 11, which it includes. A changed
 rule for an older command applies only once `versioning.known` has reached it, or the replicas would diverge."""
+MACHINE_VERSION_13 = 13
+"""Nodes only report this version. It adds no command and no state, so no shard records it."""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be

@@ -14,14 +14,15 @@ from weakref import WeakValueDictionary
 
 import structlog
 
-from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of
+from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of, needs_version_13
 from tallymq.proto.broker_logic.scanning import filter_update, group_filter
 from tallymq.proto.broker_logic.validation import check_name
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
-from tallymq.service.core.upgrade import require_version
+from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.answers import GroupInfo
+from tallymq.txn.model.types import MACHINE_VERSION_13
 from tallymq.txn.queries import lookup
 
 HOLD_S = 1.5
@@ -87,9 +88,15 @@ class FilterClaims:
             if not self._holds[key]:
                 del self._holds[key]
 
+    def require_support(self, group: str, topic: str, wanted: Filter) -> None:
+        """Raise Refused UPGRADE_UNFINISHED for a change to a filter that some node could not compile."""
+        if needs_version_13(wanted) and not is_same(wanted, self._current((group, topic))):
+            require_support(self._cluster, self._cluster.metadata, MACHINE_VERSION_13)
+
     @asynccontextmanager
     async def changing(self, group: str, topic: str, wanted: Filter) -> AsyncIterator[None]:
-        """Enter once the filter may become `wanted`, and exclude other changes. Raises Refused FILTER_CONFLICT."""
+        """Enter once the filter may become `wanted`, and exclude other changes. Raises Refused."""
+        self.require_support(group, topic, wanted)
         key, now_s = (group, topic), asyncio.get_running_loop().time
         lock, began_s = self._locks.setdefault(key, asyncio.Lock()), now_s()
         while True:

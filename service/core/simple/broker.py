@@ -68,7 +68,7 @@ class SimpleBroker:
         self.renewals = Renewals(forwarding, self._tokens)
 
     async def send(self, principal: Principal, messages: Sequence[Message], *, request_id: str = "") -> Sent:
-        """Store 1 to 1,000 messages over any topics. The messages of one shard are stored atomically.
+        """Store 1 to 16,384 messages over any topics. The messages of one shard are stored atomically.
 
         A retry with the same `request_id` stores only what is missing and returns the same message ids.
         """

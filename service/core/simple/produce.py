@@ -235,7 +235,7 @@ class Producer:
         queue: int | None = None,
     ) -> _Result:
         """Validate and place the messages, then `store` them. `group` is empty for a send."""
-        now_ms, is_long = self._forwarding.directory.clock_ms(), queue is not None and len(messages) > MESSAGES_MAX
+        now_ms, is_long = self._forwarding.directory.clock_ms(), len(messages) > MESSAGES_MAX
         records = await encode_many_records(messages, now_ms) if is_long else encode_records(messages, now_ms)
         request = _request(request_id, group, messages, records) if request_id else None
         # Independent of the content, so that a request id that is reused for the same topic meets its first use.

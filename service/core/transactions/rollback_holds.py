@@ -8,6 +8,7 @@ from __future__ import annotations
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
 from tallymq.service.core.produce.model import Handle
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.producers import OpenCheck
@@ -40,17 +41,20 @@ class RollbackHolds:
         half = transactions.half(shard.view, handle.index, handle.batch, with_decisions=False)
         if half is None or half.producer_group != group or owner not in (half.principal, ANY_PRINCIPAL):
             return False
-        if not half.in_doubt >> handle.record & 1 or not self._may_commit(half, shard.clock_ms - half.prepared_ms):
+        if not half.in_doubt >> handle.record & 1 or not self._may_commit(half, shard):
             return False
         asked = OpenCheck(shard.number, half.index, half.batch, half.instance, half.sequence, 1 << handle.record)
         self._checks.shards[shard.number].unknown(asked)
         return True
 
-    def _may_commit(self, half: HalfInfo, age_ms: int) -> bool:
-        producers = self._checks.producers
+    def _may_commit(self, half: HalfInfo, shard: Shard) -> bool:
+        producers, age_ms = self._checks.producers, shard.clock_ms - half.prepared_ms
         if age_ms >= self._hold_ms:
             return False
         if producers.own((half.producer_group, half.principal), half.instance) is not None:
+            return True
+        if shard.clock_ms - self._checks.shards[shard.number].leading_since_ms < self._reconnect_ms:
+            # A new leader may not have heard of the sender's session yet.
             return True
         gone_s = producers.since_left_s(half.instance)
         return (age_ms if gone_s is None else min(age_ms, 1_000 * gone_s)) < self._reconnect_ms

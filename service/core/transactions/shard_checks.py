@@ -84,7 +84,7 @@ class ShardChecks:
         self._random = random
         self._orphan_ms = orphan_ms
         self._reserved_interval_ms = reserved_interval_ms
-        self._leading_since_ms = shard.clock_ms
+        self.leading_since_ms = shard.clock_ms
         self._due: dict[CheckQueue, int] = {}
         self._full: set[CheckQueue] = set()
         self._rescans: dict[CheckQueue, _Rescan] = {}
@@ -104,7 +104,7 @@ class ShardChecks:
 
     def began_to_lead(self) -> None:
         """Start the grace period for producers to connect, and rescan for unanswered checks."""
-        self._leading_since_ms = self._shard.clock_ms
+        self.leading_since_ms = self._shard.clock_ms
         self._sweep_due_ms = 0
         self._sweep_after = None
         self._notes.clear()
@@ -374,7 +374,7 @@ class ShardChecks:
         gone_s = self._producers.since_left_s(instance)
         if gone_s is not None:
             return self._orphan_ms - int(gone_s * 1_000)
-        return self._orphan_ms - (self._shard.clock_ms - self._leading_since_ms)
+        return self._orphan_ms - (self._shard.clock_ms - self.leading_since_ms)
 
     def _send(self, session: AnySession, half: HalfInfo, check: Check) -> bool:
         bits = half.transactions_in_doubt

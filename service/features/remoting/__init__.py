@@ -20,11 +20,14 @@ ADVERTISE = FeatureSetting[Address | None](
 CONNECTIONS_MAX = FeatureSetting[int](
     "remoting_connections_max", "integer", 10_000, "connections", "Their connections; each is an open file.", 1, 10**6
 )
+RETRIES_OVERTAKE = FeatureSetting[bool](
+    "remoting_retries_overtake", "flag", True, "", "A push consumer's due retries overtake its backlog."
+)
 
 FEATURE = Feature(
     __name__,
     subjects=("remoting",),
-    settings=(LISTEN, LISTEN_VIP, ADVERTISE, CONNECTIONS_MAX),
+    settings=(LISTEN, LISTEN_VIP, ADVERTISE, CONNECTIONS_MAX, RETRIES_OVERTAKE),
     front_setting=LISTEN,
     connections_setting=CONNECTIONS_MAX,
 )

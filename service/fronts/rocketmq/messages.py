@@ -41,6 +41,8 @@ BODY_BYTES_MAX = RECORD_BYTES_MAX - (64 << 10)
 TIME_MS_MAX = 253_402_300_799_999
 """The end of the year 9999, and of protobuf's timestamps."""
 
+CHECK_MARK = ":check"
+"""Ends the transaction id in a check, because some clients do not say whether a decision answers one."""
 MESSAGE_ID = re.compile(r"[!-~]{1,128}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _TYPES = {each: pb.MessageType.Name(each) for each in (pb.FIFO, pb.DELAY, pb.TRANSACTION, pb.PRIORITY)}

@@ -10,12 +10,13 @@ import xxhash
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.broker_logic.reserved_groups import reserved_group
 from tallymq.proto.broker_logic.rocketmq_properties import ID
-from tallymq.proto.broker_logic.validation import CHECK_AFTER_MS_MAX, CHECK_AFTER_MS_MIN, check_items
+from tallymq.proto.broker_logic.validation import CHECK_AFTER_MS_MAX, CHECK_AFTER_MS_MIN, RECORDS_MAX, check_items
 from tallymq.service.core.api import Core
-from tallymq.service.core.simple.model import MESSAGES_MAX, Message
+from tallymq.service.core.simple.model import Message
 from tallymq.service.core.simple.reserved_decisions import Verdict
+from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.fronts.rocketmq.calls import Call
-from tallymq.service.fronts.rocketmq.messages import MESSAGE_ID, decoded, milliseconds
+from tallymq.service.fronts.rocketmq.messages import CHECK_MARK, MESSAGE_ID, decoded, milliseconds
 from tallymq.service.fronts.rocketmq.status import OK, Rejected
 from tallymq.service.fronts.rocketmq.topics import QUEUES_DEFAULT, ensure_topic
 
@@ -36,8 +37,11 @@ class Producing:
     async def send(self, call: Call, request: pb.SendMessageRequest) -> pb.SendMessageResponse:
         """Handle SendMessage. A client's retry is stored once, by its first message id."""
         given = request.messages
-        check_items(len(given), 1, MESSAGES_MAX, "messages")
-        messages = [decoded(each, call.names.topic(each.topic)) for each in given]
+        check_items(len(given), 1, RECORDS_MAX, "messages")
+        messages, slices = [], TimeSlices(SLICE_S)
+        for each in given:
+            messages.append(decoded(each, call.names.topic(each.topic)))
+            await slices.pause()
         is_transaction = any(each.system_properties.message_type == pb.TRANSACTION for each in given)
         if len(messages) > 1 and (is_transaction or len({each.topic for each in messages}) > 1):
             raise Rejected(
@@ -65,12 +69,13 @@ class Producing:
 
     async def end_transaction(self, call: Call, request: pb.EndTransactionRequest) -> pb.StatusResponse:
         """Handle EndTransaction. Without a resolution, the transaction stays in doubt and is checked again."""
-        topic, identifier = call.names.topic(request.topic), request.transaction_id
+        topic, identifier = call.names.topic(request.topic), request.transaction_id.removesuffix(CHECK_MARK)
         if not identifier.strip() or self._simple.group_of_transaction(identifier) != reserved_group(topic):
             raise Rejected(pb.INVALID_TRANSACTION_ID, f"The transaction id is not that of a half message of {topic}.")
         if request.resolution not in _COMMITS:
             raise Rejected(pb.BAD_REQUEST, f"The resolution {request.resolution} is unknown.")
-        verdict = Verdict(_COMMITS[request.resolution], request.source == pb.SOURCE_SERVER_CHECK, request.message_id)
+        is_from_check = request.source == pb.SOURCE_SERVER_CHECK or request.transaction_id.endswith(CHECK_MARK)
+        verdict = Verdict(_COMMITS[request.resolution], is_from_check, request.message_id)
         await self._simple.reserved_decisions.decide(call.principal, identifier, verdict)
         return pb.StatusResponse(status=OK)
 

@@ -6,20 +6,34 @@ import re
 from functools import lru_cache
 
 from tallymq.proto.broker_logic.batches import TAG_BYTES_MAX
-from tallymq.proto.broker_logic.filters import ANY_TAG, LONG_WHERE_BYTES_MAX, TAGS_BYTES_MAX, Filter
+from tallymq.proto.broker_logic.filters import (
+    ANY_TAG,
+    COMPILED_MAX,
+    LONG_COMPILED_MAX,
+    LONG_WHERE_BYTES_MAX,
+    TAGS_BYTES_MAX,
+    WHERE_BYTES_MAX,
+    Filter,
+)
 from tallymq.proto.broker_logic.validation import check_text
 
 _NAME = re.compile(r"(?!(?:TRUE|FALSE|NULL)$)(?:[^\W0-9]|\$)[\w.$-]*", re.IGNORECASE)
 _TOKEN = re.compile(r"""'[^']*'?|"[^"]*"?|--[^\n]*|/\*.*?(?:\*/|\Z)|[\w.$][\w.$-]*|<>|[!<>]=|\s+|.""", re.DOTALL)
 
 
-@lru_cache(1_024)
 def filter_for(text: str, *, is_sql: bool) -> Filter:
     """Return the filter that selects the same messages. It is not validated yet. Raises Refused if it is too long."""
+    return (_long_translated if len(text) > WHERE_BYTES_MAX else _translated)(text, is_sql=is_sql)
+
+
+def _translate(text: str, *, is_sql: bool) -> Filter:
     check_text(text, 0, LONG_WHERE_BYTES_MAX, "the filter")
     if text.strip() in ("", ANY_TAG):
         return Filter()
     return Filter(where=_condition(text.strip())) if is_sql else _tags(text.strip())
+
+
+_translated, _long_translated = lru_cache(COMPILED_MAX)(_translate), lru_cache(LONG_COMPILED_MAX)(_translate)
 
 
 def _tags(text: str) -> Filter:

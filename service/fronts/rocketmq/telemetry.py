@@ -17,7 +17,7 @@ from tallymq.service.fronts.grpc.calls import Writer, read_first, serialize
 from tallymq.service.fronts.grpc.fields import decode
 from tallymq.service.fronts.grpc.intake import END
 from tallymq.service.fronts.rocketmq.calls import Call
-from tallymq.service.fronts.rocketmq.messages import encoded
+from tallymq.service.fronts.rocketmq.messages import CHECK_MARK, encoded
 from tallymq.service.fronts.rocketmq.settings import answer
 from tallymq.service.fronts.rocketmq.status import OK
 
@@ -170,5 +170,5 @@ class _Stream:
 
 def _recovery(check: TransactionCheck) -> pb.TelemetryCommand:
     message = encoded(check.messages[0], check.prepare_time_ms)
-    command = pb.RecoverOrphanedTransactionCommand(message=message, transaction_id=check.transaction_id)
+    command = pb.RecoverOrphanedTransactionCommand(message=message, transaction_id=check.transaction_id + CHECK_MARK)
     return pb.TelemetryCommand(status=OK, recover_orphaned_transaction_command=command)

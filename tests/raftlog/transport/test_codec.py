@@ -394,7 +394,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert [type(command) for command in COMMANDS if c.machine_version([command]) == 10] == [c.DropDeadLetters]
     assert [command for command in COMMANDS if c.machine_version([command]) == 11] == REFUNDS
     assert {c.machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
-    assert STATE_MACHINE_VERSION == 12
+    assert STATE_MACHINE_VERSION == 13
     assert c.machine_version([c.RaiseVersion(8)]) == 8
 
 

@@ -30,7 +30,7 @@ from tallymq.service.features.remoting.front.codes import Code, Rejected, Reply
 from tallymq.service.features.remoting.front.dead_letters import move_dead_letters
 from tallymq.service.features.remoting.front.frames import CPP
 from tallymq.service.features.remoting.front.incoming import POSITION, number_of
-from tallymq.service.features.remoting.front.names import DEAD_LETTERS, RETRY, on_wire, with_namespace_of
+from tallymq.service.features.remoting.front.names import DEAD_LETTERS, RETRY, spellings, with_namespace_of
 from tallymq.service.features.remoting.front.outgoing import (
     MARK_MASK,
     Where,
@@ -57,6 +57,8 @@ REPLY_BYTES_MAX = 4 << 20
 WAIT_MS_MAX = 20_000
 DEAD_LETTER_WAIT_MS_MAX = 1_000
 """Dead letters are looked for at the start of each pull."""
+TOOLS_GROUP = "TOOLS_CONSUMER"
+"""The group with which mqadmin and the dashboard look at messages."""
 REMEMBERED_MAX = 65_536
 LATE_S = 4.0
 """A pull ends so long after its wait, even if its leader is silent or has changed. Clients wait for 30 s."""
@@ -88,11 +90,12 @@ def filter_in(kind: str, text: str) -> Filter | None:
 class Consuming:
     """Handles the requests of consumers about queues."""
 
-    def __init__(self, core: Core, topics: Topics) -> None:
+    def __init__(self, core: Core, topics: Topics, *, retries_overtake: bool) -> None:
+        self._retries_overtake = retries_overtake
         self._core = core
         self._topics = topics
-        self._topic_ids = Bounded[tuple[int, str, str, int], int](REMEMBERED_MAX)
-        """By connection, group, topic and queue: the id that the topic had at the last read."""
+        self._last_reads = Bounded[tuple[int, str, str, int], tuple[int, int]](REMEMBERED_MAX)
+        """By connection, group, topic and queue: the topic's id and the queue's end at the last read."""
         self._forwarding = core.forwarding
         queues = core.forwarding.call.using(OPERATIONS)
         self._pull = queues.bind(Queues.pull)
@@ -113,7 +116,9 @@ class Consuming:
             return _pulled(Reply.NOTHING_NEW, offset, 0, offset)
         await client.check_quota()
         group, wanted = _wanted(call, offset, flags)
-        read = partial(self._read, call, wanted, wait_ms)
+        if not self._retries_overtake:
+            wanted = replace(wanted, connection=0)
+        read = partial(self._read_dead_letters if _takes_dead_letters(call) else self._read, call, wanted, wait_ms)
         try:
             with deadline(wait_ms / 1_000 + LATE_S):
                 async with asyncio.timeout(wait_ms / 1_000 + LATE_S):
@@ -201,18 +206,26 @@ class Consuming:
         return Answer(body=msgspec.json.encode({"lockOKMQSet": [each for each in queues if each not in lost]}))
 
     async def _read(self, call: Call, wanted: Pull, wait_ms: int, place: Place, shard: int) -> Pulled:
-        if call.fields["topic"].startswith(DEAD_LETTERS):
-            wait_ms = min(wait_ms, DEAD_LETTER_WAIT_MS_MAX)
-            await move_dead_letters(self._core, call.principal, place.topic)
         if wanted.unfinished is not None:
             # A push consumer cannot seek. It is beyond the end only if the topic was restored or created again.
             return await self._pull(call.principal, place, shard, wanted, wait_ms)
         key = call.client.token, _group(call), place.topic, place.queue
-        is_same_topic = self._topic_ids.get(key) in (None, place.topic_id)
-        found = await self._pull(call.principal, place, shard, replace(wanted, overflows_to_end=is_same_topic), wait_ms)
+        last = self._last_reads.get(key)
+        # Any other offset beyond the end may stem from before a restore, or from an earlier topic of this name.
+        is_seek = last is not None and last[0] == place.topic_id and last[1] < wanted.offset
+        found = await self._pull(call.principal, place, shard, replace(wanted, overflows_to_end=is_seek), wait_ms)
         if not found.is_moved:
-            self._topic_ids.put(key, place.topic_id)
+            self._last_reads.put(key, (place.topic_id, found.end_offset))
         return found
+
+    async def _read_dead_letters(self, call: Call, wanted: Pull, wait_ms: int, place: Place, shard: int) -> Pulled:
+        """Like `_read`, and move more dead letters once the consumer has shown that it may read, and has caught up."""
+        found = await self._read(call, wanted, 0, place, shard)
+        if found.next_offset != wanted.offset or found.retries:
+            return found
+        if wanted.offset == found.end_offset:
+            await move_dead_letters(self._core, call.principal, place.topic)
+        return await self._read(call, wanted, min(wait_ms, DEAD_LETTER_WAIT_MS_MAX), place, shard)
 
     async def _marked_topics(self, call: Call, group: str, mark: int) -> list[str]:
         """Return a group's topics with a mark. Should two share it, a needless retry is better than a missing one."""
@@ -220,7 +233,7 @@ class Consuming:
             topics = {each for each in consumer.filters if not each.startswith(RETRY)}
         else:
             status = await self._forwarding.call(GroupAdmin.get_group, call.principal, group)
-            topics = {on_wire(queue.topic) for queue, _ in status.queues}
+            topics = {name for queue, _ in status.queues for name in spellings(queue.topic)}
         if not (marked := [each for each in topics if topic_mark(each) == mark]):
             raise Rejected(Reply.NO_TOPIC, "The request names no topic of the group.")
         return marked
@@ -251,6 +264,12 @@ class Consuming:
 
 def _is_about_retries(call: Call) -> bool:
     return call.fields.get("topic", "").startswith(RETRY)
+
+
+def _takes_dead_letters(call: Call) -> bool:
+    if not call.fields["topic"].startswith(DEAD_LETTERS):
+        return False
+    return _group(call) in call.client.consumers and _group(call) != TOOLS_GROUP
 
 
 def _group(call: Call) -> str:

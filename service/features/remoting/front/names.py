@@ -36,8 +36,13 @@ def group_name(given: str, namespace: str) -> str:
 
 def on_wire(name: str) -> str:
     """Return the name of a topic or group as clients write it."""
-    written = unescaped(name).replace("/", "%")
-    return DEAD_LETTERS + written.removesuffix(DEAD_LETTER_SUFFIX) if name.endswith(DEAD_LETTER_SUFFIX) else written
+    return unescaped(name).replace("/", "%")
+
+
+def spellings(topic: str) -> list[str]:
+    """Return every name by which clients reach a topic."""
+    group = topic.removesuffix(DEAD_LETTER_SUFFIX)
+    return [on_wire(topic)] if group == topic else [on_wire(topic), DEAD_LETTERS + on_wire(group)]
 
 
 def beside(topic: str, group: str) -> str:

@@ -121,8 +121,8 @@ def _encode(
         # The client then takes the message's id for the transaction's.
         own["TRAN_MSG"] = b"true"
         own.setdefault("__transactionId__", own["UNIQ_KEY"])
-    if group := headers.pop(_PRODUCER_GROUP, None):
-        own.setdefault("PGROUP", group)
+    # With PGROUP, a consumed message that its producer group sends on would look like a new half message.
+    headers.pop(_PRODUCER_GROUP, None)
     if tag := record.tag:
         own["TAGS"] = tag.encode()
     if keys := record.keys:

@@ -142,7 +142,7 @@ async def _batch(call: Call, sent: Sent, origin: Origin) -> list[Message]:
 
 
 def _is_half(call: Call, sent: Sent) -> bool:
-    """A consumed message keeps the marks of its transaction. A new transaction would name the sender's own group."""
+    """A consumed message keeps TRAN_MSG. Only a new transaction adds the sender's own group."""
     properties = sent.properties
     if properties.get("TRAN_MSG") != "true":
         return False

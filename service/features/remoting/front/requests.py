@@ -14,7 +14,7 @@ from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.retries import for_call
 from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.features.remoting import ADVERTISE, LISTEN_VIP
+from tallymq.service.features.remoting import ADVERTISE, LISTEN_VIP, RETRIES_OVERTAKE
 from tallymq.service.features.remoting.front.admin.groups import GroupRequests
 from tallymq.service.features.remoting.front.admin.messages import MessageRequests
 from tallymq.service.features.remoting.front.admin.topics import TopicRequests
@@ -55,7 +55,8 @@ class Requests:
         routes = Routes(core, ADVERTISE.of(settings), sends_create=settings.rocketmq_create_topics)
         topics = Topics(core, sends_create=settings.rocketmq_create_topics)
         checks, groups = Checks(core, tasks, connections_max), Groups(core, tasks, connections_max)
-        consuming, clients = Consuming(core, topics), Clients(core, checks, groups, LISTEN_VIP.of(settings))
+        consuming = Consuming(core, topics, retries_overtake=RETRIES_OVERTAKE.of(settings))
+        clients = Clients(core, checks, groups, LISTEN_VIP.of(settings))
         producing = Producing(core, checks, consuming, topics)
         self._rows: dict[int, _Row] = {
             **_admin_rows(routes, TopicRequests(core), GroupRequests(core, groups), MessageRequests(core)),

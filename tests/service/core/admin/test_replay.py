@@ -17,8 +17,9 @@ A, GROUP, TOPIC = admin_pb2, "bank-b", "transfers"
 FORWARDED = ((FORWARD_KEY, "leader"),)
 
 
-async def update(node, name=GROUP, **options):
-    await node.admin.UpdateGroup(A.UpdateGroupRequest(name=name, create=True, options=options), timeout=SECONDS)
+async def update(node, name=GROUP, topic="", **options):
+    request = A.UpdateGroupRequest(name=name, topic=topic, create=True, options=options)
+    await node.admin.UpdateGroup(request, timeout=SECONDS)
 
 
 async def test_resuming_and_resetting_wake_a_subscriber(node):
@@ -97,3 +98,18 @@ async def test_only_a_group_without_consumers_expires(instant, monkeypatch):
     for call in (poll, *streams.values()):
         call.cancel()
     await until(lambda: groups() == {"paused", "plain"})
+
+
+@pytest.mark.parametrize("where", ["a = HEADER(b)", "a IN (1, 5L)"])
+async def test_a_filter_is_stored_only_once_every_node_can_compile_it(instant, monkeypatch, where):
+    await instant.create_topic(queue_count=1)
+    await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP), timeout=SECONDS)
+    fetch = M.FetchRequest(consumer_group=GROUP, topic=TOPIC, consumer=1, where=where)
+    with monkeypatch.context() as patch:
+        patch.setattr(instant.node.parts.cluster, "members_without_version", lambda _, v: {"old"} if v > 12 else set())
+        for call in (update(instant, topic=TOPIC, where=where), instant.messaging.Fetch(fetch)):
+            with pytest.raises(grpc.aio.AioRpcError) as refused:
+                await call
+            assert error_info(refused.value).reason == "UPGRADE_UNFINISHED"
+        await update(instant, topic=TOPIC, where="a5L IN ('5L', 'HEADER(b)')")
+    await update(instant, topic=TOPIC, where=where)

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
+from tallymq.service.core.access import SYSTEM
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.txn.queries.transactions import Listed, listing
 from tests.service.features.remoting.test_producing import COMMIT, HALF, ROLLBACK, decide
@@ -71,3 +72,23 @@ async def test_a_commit_after_the_hold_is_counted_and_its_message_is_named(node,
         assert "ALREADY_ROLLED_BACK" in (await decide(client, sent, COMMIT)).remark
     assert [each["message_id"] for each in lines if each["log_level"] == "error"] == ["LATE"]
     assert b"tallymq_rocketmq_commits_rejected_total 1.0" in node.node.parts.metrics.page()
+
+
+@pytest.mark.long
+async def test_a_new_leader_gives_the_sender_time_to_appear(node, client, connect):
+    parts = node.node.parts
+    await client.ok(Code.HEARTBEAT, {"clientID": "other", "producerDataSet": [{"groupName": "shop"}]})
+    sent = await (sender := await connect()).send(**HALF)
+    sender.close()
+    check, (half,) = await client.next(Code.CHECK_TRANSACTION), in_doubt(node)
+    await until(lambda: parts.cluster.clock_ms > half.prepared_ms + 3_000)
+    parts.checks.shards[parts.cluster.topic("orders").queue_shards[0]].began_to_lead()
+    await decide(client, check, ROLLBACK)
+    assert (await decide(client, sent, COMMIT)).code == Reply.OK
+
+
+@pytest.mark.long
+async def test_a_topic_that_ends_like_a_dead_letter_topic_keeps_its_name(admin, client):
+    await admin.topics.create_topic(SYSTEM, "orders.DLQ", 1)
+    await client.send(topic="orders.DLQ", **HALF)
+    assert (await client.next(Code.CHECK_TRANSACTION)).fields["topic"] == "orders.DLQ"

@@ -278,6 +278,7 @@ async def test_every_group_that_reads_a_dead_letter_topic_gets_each_dead_letter(
     await client.beat()
     await client.send_back(*await client.read(), level=-1)
     for group in ("alerts", "archive"):
+        await client.beat(group, "%DLQ%readers")
         (found,) = await client.read(topic="%DLQ%readers", group=group, where="region = 'eu'")
         assert (found.body, found.topic, found.retries) == (b"bad", "%DLQ%readers", 1)
         assert (found.properties["UNIQ_KEY"], found.properties["RETRY_TOPIC"]) == ("A", "orders")
@@ -290,6 +291,7 @@ async def test_a_dead_letter_stays_if_its_copy_cannot_be_stored(node, client):
     await client.beat()
     for each in await client.read():
         await client.send_back(each, level=-1)
+    await client.beat("alerts", "%DLQ%readers", kind="ACTIVELY")
     assert [each.body for each in await client.read(topic="%DLQ%readers", group="alerts", where="")] == [b"usual"]
     assert (await status(node)).dead_letters == 1
 
@@ -304,3 +306,22 @@ async def test_the_vip_channel_gives_the_members_without_a_heartbeat(vip_port, c
     await client.beat()
     with closing(await Raw.open(vip_port)) as vip:
         assert [await client.members(), await vip.members()] == [[client.id]] * 2
+
+
+async def test_a_connection_that_begins_beyond_the_end_skips_nothing(client):
+    await client.fill(b"a", b"b")
+    assert (await client.pull(9, where="")).fields["nextBeginOffset"] == "0"
+    await client.commit(1)
+    assert (await client.pull(9, where="")).fields["nextBeginOffset"] == "1"
+
+
+async def test_neither_a_look_nor_a_refused_pull_moves_dead_letters(node, client):
+    await client.fill(b"bad")
+    await client.beat()
+    await client.send_back(*await client.read(), level=-1)
+    await client.beat("TOOLS_CONSUMER", "%DLQ%readers", kind="ACTIVELY")
+    for group in ("TOOLS_CONSUMER", "unregistered"):
+        assert (await client.pull(topic="%DLQ%readers", group=group, where="")).code == Reply.NOTHING_NEW
+    await client.beat("alerts", "%DLQ%readers")
+    assert "OUT_OF_RANGE" in (await client.pull(1 << 62, topic="%DLQ%readers", group="alerts")).remark
+    assert (await status(node)).dead_letters == 1

@@ -13,14 +13,19 @@ async def retries(client, offset, progress, count=10):
 
 
 @pytest.fixture
-async def early(client, monkeypatch):
-    """The retry of the first of 100 messages, which came with the offsets 20 to 29."""
+async def backlog(client, monkeypatch):
+    """100 messages, of which 20 were pulled. The retry of the first is due."""
     monkeypatch.setattr(model, "DELAY_LEVELS_S", (0,))
     await client.ok(Code.SEND_BATCH, batch_of(*[b"%d" % number for number in range(100)]), b="orders")
     await client.beat()
     await client.send_back((await client.read(maxMsgNums=10))[0])
     await client.pull(100, 20_000, group="others", where="")
     assert await retries(client, 10, 5) == []
+
+
+@pytest.fixture
+async def early(client, backlog):
+    """The retry, which came with the offsets 20 to 29."""
     (found,) = await retries(client, 20, 15)
     return found
 
@@ -51,3 +56,9 @@ async def test_a_finished_retry_is_not_repeated_after_a_rebalance(client, connec
     await retries(client, 30, 21)
     await (other := await connect()).beat()
     assert await retries(other, 21, 21, 100) == []
+
+
+@pytest.mark.parametrize("settings", [{"remoting_retries_overtake": "false"}])
+async def test_without_overtaking_a_retry_has_its_own_offset(client, backlog):
+    assert await retries(client, 20, 15) == []
+    assert [each.offset for each in await retries(client, 30, 25, 100)] == [100]

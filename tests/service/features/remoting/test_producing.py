@@ -124,7 +124,7 @@ async def test_the_first_decision_on_a_half_message_is_final(client):
     steps = ((dropped, ROLLBACK), (dropped, COMMIT), (first, COMMIT), (first, COMMIT))
     assert [(await decide(client, *each)).code for each in steps] == [Reply.OK, Reply.ERROR, Reply.OK, Reply.OK]
     (found,) = await client.read(where="")
-    assert (found.body, found.properties["TRAN_MSG"], found.properties["PGROUP"]) == (b"kept", "true", "shop")
+    assert (found.body, found.properties["TRAN_MSG"]) == (b"kept", "true")
     assert found.properties["UNIQ_KEY"] == first.fields["transactionId"]
 
 
@@ -188,7 +188,7 @@ async def test_a_consumed_transactional_message_is_sent_on_as_a_plain_one_unless
     await decide(client, await client.send(**HALF), COMMIT)
     (consumed,) = await client.read(where="")
     await client.fill(b"half", group="bridge", **consumed.properties | {"PGROUP": "bridge"})
-    await client.fill(b"plain", group="bridge", **consumed.properties)
+    await client.fill(b"plain", group="shop", **consumed.properties)
     await client.ok(Code.SEND_BATCH, batch_of(b"batched", **consumed.properties), a="shop", b="orders")
     assert [each.body for each in await client.read(1, where="")] == [b"plain", b"batched"]
 

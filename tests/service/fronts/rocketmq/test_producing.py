@@ -155,11 +155,11 @@ async def test_a_check_goes_to_the_original_producer_and_then_to_the_topics_othe
     others = await other.producer("orders")
     # It lists no topic, but gets the checks of one that it uses.
     own = await original.producer()
-    sent = {(await original.store(half(check_after_ms=1_000))).transaction_id for _ in range(4)}
+    sent = {(await original.store(half(check_after_ms=1_000))).message_id for _ in range(4)}
     for stream in (own, others):
         checked = set()
         while checked != sent:
-            checked.add((await next_check(stream)).transaction_id)
+            checked.add((await next_check(stream)).message.system_properties.message_id)
         if stream is own:
             # Nothing precedes the answer to these settings.
             await others.write(pb.TelemetryCommand(settings={"publishing": {}}))
@@ -239,3 +239,19 @@ async def test_a_first_send_creates_a_topic_of_its_type_with_any_name_keys_and_t
     (got,) = await client.receive("a%b", "c|d", filter_expression=pb.FilterExpression(expression=sent["tag"]))
     assert (await types(), got.topic.name) == ({pb.FIFO}, "a%b")
     assert {"tag": got.system_properties.tag, "keys": got.system_properties.keys} == sent
+
+
+@pytest.mark.long
+async def test_a_checkers_rollback_is_held_back_although_its_client_names_no_source(client):
+    stream = await client.producer("orders")
+    sent = await client.store(half(check_after_ms=1_000))
+    asked = (await next_check(stream)).transaction_id
+    assert [await client.end(asked, each) for each in (0, pb.ROLLBACK)] == [pb.OK] * 2
+    assert await client.end(sent.transaction_id, pb.COMMIT) == pb.OK
+    assert len(await client.receive()) == 1
+    stream.cancel()
+
+
+async def test_a_batch_may_have_more_than_a_thousand_messages(client):
+    reply = await client.send(*[message() for _ in range(1_500)])
+    assert (reply.status.code, len(reply.entries)) == (pb.OK, 1_500)

@@ -86,7 +86,7 @@ async def test_every_method_needs_its_grant(node, admin):
     checks = await producer.producer("orders")
     entry = await producer.store(half(check_after_ms=1_000))
     delayed = await producer.store(message(delivery_timestamp={"seconds": int(time.time()) + 3_600}))
-    assert (await next_check(checks)).transaction_id == entry.transaction_id
+    assert (await next_check(checks)).message.system_properties.message_id == entry.message_id
     assert await consumer.end(entry.transaction_id, pb.ROLLBACK) == pb.FORBIDDEN
     assert await producer.end(entry.transaction_id, pb.COMMIT) == pb.OK
     handle = handle_of((await consumer.receive())[0])

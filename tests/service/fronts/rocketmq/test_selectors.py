@@ -1,9 +1,11 @@
 """Selectors that RocketMQ accepts select the same messages here."""
 
+import weakref
+
 import pytest
 
 from tallymq.proto.broker_logic.errors import Refused
-from tallymq.proto.broker_logic.filters import is_same, long_matcher_of
+from tallymq.proto.broker_logic.filters import LONG_COMPILED_MAX, is_same, long_matcher_of
 from tallymq.proto.messaging_pb2 import Header, Record
 from tallymq.service.fronts.rocketmq.selectors import filter_for
 
@@ -44,3 +46,9 @@ def test_only_texts_may_make_a_condition_long():
 
 def test_the_spacing_of_a_list_does_not_make_filters_differ():
     assert is_same(*(filter_for(each, is_sql=True) for each in ("a IN ('x','y')", "a IN ('x' , 'y')")))
+
+
+def test_few_long_filters_are_cached():
+    texts = [f"a = '{number:03000}'" for number in range(LONG_COMPILED_MAX + 1)]
+    matchers = [weakref.ref(long_matcher_of(filter_for(each, is_sql=True))) for each in texts]
+    assert [each() is None for each in matchers] == [True] + [False] * LONG_COMPILED_MAX

@@ -17,7 +17,7 @@ from tallymq.service.features.remoting.front.admin.listing import (
 )
 from tallymq.service.features.remoting.front.call import Answer, Call
 from tallymq.service.features.remoting.front.codes import Rejected, Reply
-from tallymq.service.features.remoting.front.names import RETRY, on_wire
+from tallymq.service.features.remoting.front.names import DEAD_LETTER_SUFFIX, DEAD_LETTERS, RETRY, on_wire
 from tallymq.service.features.remoting.front.routes import READ_AND_WRITE
 from tallymq.service.fronts.rocketmq.topics import ensure_topic
 
@@ -68,7 +68,9 @@ class TopicRequests:
     async def names(self, call: Call) -> Answer:
         """List the topics. Tools find the groups by their retry topics."""
         names = [on_wire(each) for each in await all_topics(self._core, call)]
-        names += [RETRY + on_wire(each) for each in await all_groups(self._core, call)]
+        topics, groups = set(names), [on_wire(each) for each in await all_groups(self._core, call)]
+        names += [RETRY + each for each in groups]
+        names += [DEAD_LETTERS + each for each in groups if each + DEAD_LETTER_SUFFIX in topics]
         return Answer(body=msgspec.json.encode({"topicList": names}))
 
     async def status(self, call: Call) -> Answer:
