@@ -8,16 +8,13 @@ import structlog
 
 from tallymq.proto.broker_logic.errors import Error, Refused, clipped
 from tallymq.service.core.access import Principal
-from tallymq.service.core.bounded import Bounded
 from tallymq.service.core.forwarding.broker import ForwardingBroker
-from tallymq.service.core.produce.model import Handle
 from tallymq.service.core.simple.errors import hints
 from tallymq.service.core.simple.produce import Producer
 from tallymq.service.core.simple.records import message_id
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.service.core.transactions.rollback_holds import RollbackHolds
 
-LEFT_TO_CHECKS_MAX = 16_384
 LOGGED_BYTES_MAX = 255
 
 log = structlog.get_logger("tallymq.service.core.simple.reserved_decisions")
@@ -38,8 +35,6 @@ class ReservedDecisions:
         self._forwarding = forwarding
         self._tokens = tokens
         self._producer = producer
-        self._left_to_checks = Bounded[tuple[str, Handle], bool](LEFT_TO_CHECKS_MAX)
-        """Transactions whose sender has ended with UNKNOWN, so that no commit will follow."""
 
     async def decide(self, principal: Principal, transaction_id: str, verdict: Verdict) -> None:
         """Commit or roll back, unless the verdict is UNKNOWN or a rollback that is held back. Raises Refused."""
@@ -60,10 +55,8 @@ class ReservedDecisions:
     async def _rolls_back(self, principal: Principal, transaction_id: str, verdict: Verdict) -> bool:
         group, handle = self._tokens.transaction(transaction_id)
         if verdict.commit is None:
-            if not verdict.is_from_check:
-                self._left_to_checks.put((principal.name, handle), True)
             return False
-        if not verdict.is_from_check or self._left_to_checks.pop((principal.name, handle)):
+        if not verdict.is_from_check:
             return True
         return not await self._forwarding.leader(handle.shard)(RollbackHolds.hold_rollback, principal, group, handle)
 

@@ -52,14 +52,14 @@ async def test_a_sender_has_time_to_reconnect(client, connect):
 
 
 @pytest.mark.long
-async def test_a_checks_rollback_counts_once_the_sender_has_answered_unknown_or_is_gone(node, client, connect):
-    await decide(client, await client.send(**HALF), UNKNOWN)
+async def test_a_checks_rollback_counts_once_the_sender_is_gone(node, client, connect):
+    await client.ok(Code.HEARTBEAT, {"clientID": "other", "producerDataSet": [{"groupName": "shop"}]})
     await (sender := await connect()).send(**HALF)
     sender.close()
-    checks = [await client.next(Code.CHECK_TRANSACTION) for _ in range(2)]
+    check = await client.next(Code.CHECK_TRANSACTION)
     async with asyncio.timeout(SECONDS):
         while in_doubt(node):
-            await asyncio.gather(*(decide(client, each, ROLLBACK) for each in checks), client.pull(0, 200, where=""))
+            await asyncio.gather(decide(client, check, ROLLBACK), client.pull(0, 200, where=""))
     assert await client.offset(Code.END_OFFSET) == 0
 
 
@@ -92,3 +92,11 @@ async def test_a_topic_that_ends_like_a_dead_letter_topic_keeps_its_name(admin, 
     await admin.topics.create_topic(SYSTEM, "orders.DLQ", 1)
     await client.send(topic="orders.DLQ", **HALF)
     assert (await client.next(Code.CHECK_TRANSACTION)).fields["topic"] == "orders.DLQ"
+
+
+@pytest.mark.long
+async def test_a_sender_may_answer_unknown_and_commit_its_local_transaction_later(client):
+    await decide(client, await client.send(**HALF), UNKNOWN)
+    check = await client.next(Code.CHECK_TRANSACTION)
+    assert [(await decide(client, check, each)).code for each in (ROLLBACK, COMMIT)] == [Reply.OK] * 2
+    assert len(await client.read(where="")) == 1
