@@ -176,7 +176,7 @@ class GroupAdmin:
             else await find_group(self._cluster, name)
         )
         wanted = merged(before, topic, settings) if settings else None
-        self.filter_claims.require_support(name, topic, filter_after(before, update))
+        self.filter_claims.require_support(name, topic, filter_after(lookup.group(metadata.view, name), update))
         if update.changed or (wanted and topic):
             await require_version(self._cluster, metadata, machine_version([update]))
         await ensure_in_metadata(self._cluster, name)
