@@ -11,6 +11,7 @@ back pays for no savepoint.
 from __future__ import annotations
 
 import functools
+import logging
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -26,6 +27,8 @@ from tallymq._db.intercept import Overrides, unwrapped
 from tallymq._db.savepoints import Savepoints, Stop
 from tallymq._db.steps import Statement
 from tallymq._db.undone import ended_unseen, undone
+
+log = logging.getLogger("tallymq")
 
 Run = Callable[[Flow[Any]], Any]
 
@@ -111,6 +114,7 @@ class Guard:
         self.has_refused_procedure = self.is_in_call = self.is_restarting = False
         self._lacked_checkpoint = self._has_messages_elsewhere = self._may_have_committed = False
         self._refused = ""
+        self._warnings: list[tuple[int, object, str]] = []
         self.messages = messages
         self._expects_rollbacks = expects_rollbacks
         self._allows_procedures = allows_procedures
@@ -139,6 +143,11 @@ class Guard:
         """Record a message that a bound session or Django keeps for the commit."""
         self._has_messages_elsewhere = True
         self.history.published()
+
+    def warn_if_kept(self, text: str) -> None:
+        """Log a warning before the commit, unless a rollback withdraws the message that was just queued."""
+        if self.messages:
+            self._warnings.append((len(self.messages) - 1, self.messages[-1], text))
 
     def call(self, function: Callable[[], object], *, needs_effect: bool = False) -> Flow[Any]:
         """Call a handler or a task, whose rollbacks go back no further than this."""
@@ -173,6 +182,9 @@ class Guard:
             raise self._ended()
         if self._counter is not None:
             del self.messages[self._counter.finish() :]
+        for position, message, text in self._warnings:
+            if position < len(self.messages) and self.messages[position] is message:
+                log.warning("%s", text)
         yield from self._checkpoints.release()
         if self.history.has_committed and self.dialect == "postgresql":
             # After an error that the application caught, COMMIT would roll back silently.

@@ -1,6 +1,6 @@
 """Judges whether the application's own rollbacks have undone more than it can have meant.
 
-These judgements only ever make a transaction fail. They never decide which messages are sent.
+These judgements only ever make a transaction fail or warn. They never decide which messages are sent.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ class History:
         self._writes_first: bool | None = None
         """Whether a change came before the first message. None until there is either."""
         self._has_kept_work = self._has_lost_work = self._has_met_conflict = False
+        self._has_recent_changes = False
         self.has_committed = self.has_rolled_back = False
         self.cause: BaseException | None = None
         """The error that the last rollback answered."""
@@ -60,9 +61,14 @@ class History:
 
     def changed(self) -> None:
         """Record a change."""
-        self._uncommitted.has_changes = True
+        self._uncommitted.has_changes = self._has_recent_changes = True
         if self._writes_first is None:
             self._writes_first = True
+
+    def take_recent_changes(self) -> bool:
+        """Return whether changes were made since the last call of this."""
+        found, self._has_recent_changes = self._has_recent_changes, False
+        return found or self._checkpoints.has_unflushed
 
     def failed(self, error: BaseException) -> None:
         """Record the driver's error for a statement."""

@@ -132,6 +132,7 @@ def forget_callback(run: Run, callback: str, urls: Sequence[str], name: str, gro
 
     A process that still has the callback registers it again.
     """
+    from tallymq.sagas.callbacks import CallbackRows
     from tallymq.sagas.pruning import callback_rows
 
     # Not click.Choice, whose error would quote a misplaced URL with its password.
@@ -139,6 +140,8 @@ def forget_callback(run: Run, callback: str, urls: Sequence[str], name: str, gro
         raise click.UsageError("The first argument is on_done or on_failed.")
     rows, count = callback_rows(group, name, callback.removeprefix("on_")), 0
     with _opened(urls) as database:
+        if callback == "on_failed":
+            count = database.ask(CallbackRows(group, name).forget_noted)
         while deleted := database.ask(rows.delete_page):
             count += deleted
     run.printer.one({"deleted": count}, (Column("Deleted", "deleted"),))

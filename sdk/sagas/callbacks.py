@@ -5,7 +5,7 @@ registration, a saga without callbacks looks like one whose worker has yet to st
 row, from which a later worker runs the callback.
 
 Both are rows of `tallymq_barrier`, which is created together with `tallymq_saga`, so they need no migration. Their keys
-sort after every step.
+sort after every step. A role without rights on that table notes a skipped `on_failed` in the saga's timeline instead.
 """
 
 from __future__ import annotations
@@ -13,12 +13,15 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Generator
 
-from tallymq._db.steps import Plain, Rows, Statement, begin, is_readable, text
+from tallymq._db.steps import Rows, Statement, begin, is_readable, text
+from tallymq._db.tables import is_forbidden
 from tallymq.databases.schema import IDS_MAX, INSERT_OR_IGNORE
-from tallymq.sagas.progress import DONE, FAILED
-from tallymq.sagas.protocol import Outcome, Phase, Reply, first_step_id, key_prefix
+from tallymq.sagas.progress import DONE, FAILED, SKIPPED, Progress
+from tallymq.sagas.protocol import Outcome, Phase, Reply, first_step_id, key_prefix, to_json
 
 _SKIPPED_ENDING = re.compile(r"[0-9a-f]{12}-[0-9a-f]{46}")
+_NOTE = to_json({"event": SKIPPED})[1:-1]
+_HAS_NOTE = "state = ? AND producer_group = ? AND saga_name = ? AND progress LIKE ?"
 
 
 class CallbackRows:
@@ -35,12 +38,19 @@ class CallbackRows:
         if not (yield from is_readable(dialect, "tallymq_barrier")):
             return None
         sql = "SELECT state FROM tallymq_barrier WHERE step_id IN (?, ?)"
-        return {text(row[0]) for row in (yield Statement(sql, [self.prefix + DONE, self.prefix + FAILED])).rows}
+        try:
+            found = yield Statement(sql, [self.prefix + DONE, self.prefix + FAILED])
+        except Exception as error:
+            # MySQL's catalog lists a table on which the user has any right.
+            if dialect == "mysql" and is_forbidden(error):
+                return None
+            raise
+        return {text(row[0]) for row in found.rows}
 
     def register(self, dialect: str, states: Collection[str]) -> Generator[Statement, Rows, set[str] | None]:
         """Register callbacks, outside a transaction. Return the same as `registered`."""
         found = yield from self.registered(dialect)
-        if found is None or found.issuperset(states):
+        if found is None or found.issuperset(states) or not (yield from _is_writable(dialect)):
             return found
         yield from begin(dialect)
         for state in sorted(states):
@@ -52,9 +62,12 @@ class CallbackRows:
         """Return a text that sorts just before the keys of the callbacks that were skipped at this time."""
         return f"{self.prefix}{state}-{first_step_id(time_ms)}"
 
-    def skip(self, dialect: str, state: str, step: str, now_ms: int) -> Plain:
-        """Record that the saga with this first step ends without its callback."""
+    def skip(self, dialect: str, state: str, step: str, now_ms: int) -> Generator[Statement, Rows, bool]:
+        """Record that the saga with this first step ends without its callback. Return False if the role may not."""
+        if not (yield from _is_writable(dialect)):
+            return False
         yield self._insert(dialect, f"{self.skipped_key(state, now_ms)}-{step}", state)
+        return True
 
     def skipped(self, states: Collection[str]) -> Generator[Statement, Rows, list[Reply]]:
         """Return the requests that run the oldest skipped callbacks."""
@@ -64,6 +77,22 @@ class CallbackRows:
             found = yield Statement(sql, [self.prefix + state, f"{self.prefix}{state}~", IDS_MAX])
             keys += [text(row[0]) for row in found.rows]
         return [Reply(key.rpartition("-")[2], Phase.ACTION, Outcome.RETRY, key) for key in keys]
+
+    def noted(self, since_ms: int) -> Generator[Statement, Rows, list[Reply]]:
+        """Return the requests for the oldest sagas whose timelines note a skipped `on_failed`."""
+        sql = f"SELECT progress FROM tallymq_saga WHERE {_HAS_NOTE} AND changed_ms >= ? ORDER BY changed_ms LIMIT ?"  # noqa: S608 - a constant
+        found = yield Statement(sql, [FAILED, self._group, self._name, f"%{_NOTE}%", since_ms, IDS_MAX])
+        sagas = (Progress.loads(text(row[0])) for row in found.rows)
+        return [Reply(each.step_ids[0], Phase.ACTION, Outcome.RETRY, SKIPPED) for each in sagas if each.take_skipped()]
+
+    def forget_noted(self, dialect: str) -> Generator[Statement, Rows, int]:
+        """Cancel those notes, outside a transaction. Return how many there were."""
+        sql = f"UPDATE tallymq_saga SET progress = REPLACE(progress, ?, ?) WHERE {_HAS_NOTE}"  # noqa: S608 - a constant
+        forgotten = _NOTE.replace(SKIPPED, "on_failed forgotten")
+        yield from begin(dialect)
+        changed = yield Statement(sql, [_NOTE, forgotten, FAILED, self._group, self._name, f"%{_NOTE}%"])
+        yield Statement("COMMIT")
+        return changed.count
 
     def is_request(self, reply: Reply) -> bool:
         """Return whether a reply is one of `skipped`."""
@@ -80,3 +109,19 @@ class CallbackRows:
         verb, ending = INSERT_OR_IGNORE[dialect]
         sql = f"{verb} tallymq_barrier (step_id, consumer_group, state, detail) VALUES (?, ?, ?, ?){ending}"
         return Statement(sql, [key, self._group, state, self._name])
+
+
+def _is_writable(dialect: str) -> Generator[Statement, Rows, bool]:
+    """Return whether the role may insert and delete the rows. An open transaction stays usable."""
+    if dialect == "postgresql":
+        may = "has_table_privilege('tallymq_barrier', ?)"
+        return bool((yield Statement(f"SELECT 1 WHERE {may} AND {may}", ["INSERT", "DELETE"])).rows)
+    if dialect == "mysql":
+        try:
+            # REPLACE needs both rights, and EXPLAIN does not run it.
+            yield Statement("EXPLAIN REPLACE INTO tallymq_barrier (step_id, state) VALUES ('', '')")
+        except Exception as error:
+            if not is_forbidden(error):
+                raise
+            return False
+    return True

@@ -11,6 +11,7 @@ import re
 import uuid
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, TypeVar
 
 from tallymq._base import tracing
@@ -20,7 +21,7 @@ from tallymq._base.records import Outgoing, outgoing, readable
 from tallymq._consume.interceptor import Consuming, Failed
 from tallymq._db import steps as sql
 from tallymq._db.checker import Checker
-from tallymq._db.guard import call_for_effect
+from tallymq._db.guard import call_for_effect, guard_of
 from tallymq._db.status import GROUP_ENDING
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import ConfigurationError, SagaExists, TallyError
@@ -28,7 +29,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.sagas import store
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.client import Client, run_sql
-from tallymq.sagas.progress import FAILED, STEPS_MAX, Progress, Step, wait_ms
+from tallymq.sagas.progress import FAILED, SKIPPED, STEPS_MAX, Progress, Step, wait_ms
 from tallymq.sagas.protocol import PREFIX, Command, Outcome, Reply, reply_of, reply_topic, saga_key, trace_of
 from tallymq.sagas.replies import Replies
 from tallymq.sagas.store import StoredSaga
@@ -152,9 +153,20 @@ class Coordinator:
         """Insert the saga, and queue its first command. Raises SagaExists."""
         now_ms = self._now_ms()
         timer, command = self._messages(saga, now_ms)
+        guard = guard_of(connection)
+        follows_changes = guard is not None and guard.history.take_recent_changes()
         # First, because it raises unless a transaction is open. A timer without its saga is ignored.
         send(timer)
-        if not (yield from run_sql(connection, lambda dialect: store.insert(dialect, saga, now_ms))):
+        is_new = yield from run_sql(connection, lambda dialect: store.insert(dialect, saga, now_ms))
+        if guard is not None:
+            # That INSERT is no change of the application.
+            guard.history.take_recent_changes()
+            if follows_changes and not is_new:
+                guard.warn_if_kept(
+                    f"SagaExists was caught for the saga {self.name} {saga.id}, so the changes before start() commit "
+                    "without a saga. Let it leave the block, or call start() before the changes"
+                )
+        if not is_new:
             raise SagaExists(f"The saga {self.name} with the id {saga.id} was started before.")
         send(command)
         return saga.id
@@ -177,9 +189,8 @@ class Coordinator:
         reply = reply_of(message)
         saga = yield from run_sql(db, lambda dialect: store.read(dialect, reply.saga_key, locking=True))
         now_ms = self._now_ms()
-        if self._rows.is_request(reply):
-            is_due = yield from run_sql(db, lambda _dialect: self._rows.take(reply))
-            if not is_due or saga is None or saga.progress.step_ids[0] != reply.step:
+        if self._rows.is_request(reply) or (reply.outcome, reply.detail) == (Outcome.RETRY, SKIPPED):
+            if not (yield from self._take_skipped(saga, reply, db)) or saga is None:
                 return
         elif saga is None or (saga.group, saga.name) != (self.group, self.name):
             if reply.outcome is Outcome.DEADLINE:
@@ -191,6 +202,29 @@ class Coordinator:
         else:
             yield from self._apply(saga.progress, reply, message, now_ms)
         yield from self._proceed(saga, message, db, call, now_ms)
+
+    def _take_skipped(self, saga: StoredSaga | None, request: Reply, db: object) -> Flow[bool]:
+        """Remove the record of a skipped callback, and return whether it is still due."""
+        if request.detail == SKIPPED:
+            is_due = saga is not None and saga.progress.take_skipped()
+            if FAILED not in self.callbacks:
+                # Its sender has the callback, and repeats the request.
+                if self._replies is not None:
+                    self._replies.make_way()
+                return False
+        else:
+            is_due = yield from run_sql(db, lambda _dialect: self._rows.take(request))
+        if not is_due or saga is None or saga.progress.step_ids[0] != request.step:
+            return False
+        if saga.progress.state in self.callbacks:
+            log.warning(
+                "Saga %s %s ended in a process without on_%s, which runs late now. If you have settled such sagas in "
+                "another way, this doubles their effect: stop this process and run `tallymq saga forget-callback`",
+                self.name,
+                saga.id,
+                saga.progress.state,
+            )
+        return True
 
     def _proceed(
         self, saga: StoredSaga, message: Message, db: object, call: Callable[..., object], now_ms: int
@@ -240,11 +274,14 @@ class Coordinator:
         if state != FAILED and (self.callbacks or registered):
             # Many sagas have only a refund. An on_done that is added later must not run for their whole history.
             return
-        if registered is not None:
-            yield from run_sql(db, lambda dialect: self._rows.skip(dialect, state, progress.step_ids[0], now_ms))
+        skip = partial(self._rows.skip, state=state, step=progress.step_ids[0], now_ms=now_ms)
+        if registered is not None and (yield from run_sql(db, skip)):
+            return
+        if state == FAILED:
+            progress.note(now_ms, SKIPPED)
         elif not self._has_warned:
             self._has_warned = True
-            text = "Saga %s ends without on_%s. This process cannot read tallymq_barrier, so no other will run it"
+            text = "Saga %s ends without on_%s. This process cannot write tallymq_barrier, so no other will run it"
             log.warning(text, self.name, state)
 
     def _hand_over(self, progress: Progress, db: object, now_ms: int) -> None:

@@ -10,9 +10,11 @@ from collections.abc import Callable, Collection
 from tallymq._base.tasks import stop_tasks
 from tallymq._consume.interceptor import Consuming
 from tallymq._db.checker import Checker
+from tallymq._db.steps import now_ms
 from tallymq._produce.engine import Engine
 from tallymq.sagas.callbacks import CallbackRows
-from tallymq.sagas.progress import DONE
+from tallymq.sagas.progress import DONE, FAILED
+from tallymq.sagas.protocol import Reply
 
 log = logging.getLogger("tallymq")
 
@@ -20,6 +22,8 @@ POLL_S_MIN, POLL_S_MAX = 0.5, 30.0
 """The interval between reads of the callbacks' rows doubles from the first to the second while nothing is to do."""
 REPEAT_S = 60.0
 """How long a request for a skipped callback may take before it is sent again."""
+OVERLAP_MS = 3_600_000
+"""How far a search of the timelines overlaps the last one. It allows for slow commits and for clocks that differ."""
 
 
 class Replies:
@@ -44,6 +48,8 @@ class Replies:
         self._consumer: Consuming | None = None
         self._leaving: asyncio.Task[None] | None = None
         self._repeat_times: dict[str, float] = {}
+        self._noted_since_ms = 0
+        self._has_heard_worker = False
         self._wake = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -68,6 +74,11 @@ class Replies:
         """Poll now: the callbacks of this or another process have changed. Thread-safe."""
         with contextlib.suppress(RuntimeError):
             self.engine.loop.call_soon_threadsafe(self._wake.set)
+
+    def make_way(self) -> None:
+        """Note that another process has a callback, although its registration cannot be read. Thread-safe."""
+        self._has_heard_worker = True
+        self.wake()
 
     async def close(self, timeout_s: float) -> None:
         """See `Consuming`."""
@@ -95,23 +106,32 @@ class Replies:
         own = set(self._callbacks)
         try:
             self._registered = await self._database.run_in_time(lambda dialect: self._rows.register(dialect, own))
-            # Without an on_done anywhere, its requests only delete their rows.
-            return bool(own and self._registered) and await self._request(own | {DONE})
+            return await self._request(await self._skipped(own))
         except Exception as error:  # noqa: BLE001 - any driver error is retried
             log.warning("The callbacks of %s cannot be checked now: %s: %s", self._topic, type(error).__name__, error)
             return False
 
-    async def _request(self, states: Collection[str]) -> bool:
-        skipped = await self._database.run_in_time(lambda _dialect: self._rows.skipped(states))
+    async def _skipped(self, own: set[str]) -> list[Reply]:
+        found: list[Reply] = []
+        if FAILED in own:
+            found = await self._database.run_in_time(lambda _dialect: self._rows.noted(self._noted_since_ms))
+            if not found:
+                self._noted_since_ms = now_ms() - OVERLAP_MS
+        if own and self._registered:
+            # Without an on_done anywhere, its requests only delete their rows.
+            found += await self._database.run_in_time(lambda _dialect: self._rows.skipped(own | {DONE}))
+        return found
+
+    async def _request(self, skipped: Collection[Reply]) -> bool:
         now, timeout_s = self.engine.loop.time(), self.engine.settings.timeout_s
-        times = {each.detail: self._repeat_times.get(each.detail, now) for each in skipped}
-        due = [each for each in skipped if times[each.detail] <= now]
+        times = {each.step: self._repeat_times.get(each.step, now) for each in skipped}
+        due = [each for each in skipped if times[each.step] <= now]
         await asyncio.gather(*(self.engine.publish(each.to(self._topic, {}), timeout_s) for each in due))
-        self._repeat_times = times | {each.detail: now + REPEAT_S for each in due}
+        self._repeat_times = times | {each.step: now + REPEAT_S for each in due}
         return bool(due)
 
     async def _join_or_leave(self, deadline: float) -> None:
-        is_wanted = bool(self._callbacks) or not self._registered
+        is_wanted = bool(self._callbacks) or not (self._registered or self._has_heard_worker)
         if is_wanted and self._consumer is None:
             consumer = self._make()
             await consumer.start(deadline)

@@ -2,17 +2,21 @@
 
 import asyncio
 import contextlib
+import secrets
+import sqlite3
 
 import pytest
 
-from tallymq import AsyncTally, Decline, Retry, Tally
-from tallymq.sagas import command_of
+from tallymq import AsyncTally, Decline, Retry, SagaExists, Tally
+from tallymq.sagas import command_of, replies
 from tests.cli.conftest import bare  # noqa: F401 - a fixture
+from tests.sdk import adapters
 from tests.sdk.adapters import ADD, raise_if
 from tests.sdk.conftest import ask
 from tests.sdk.databases.test_adapters import ONE_EACH, bank_of
 from tests.sdk.sagas.conftest import HOUR_S, ONCE, REPLIES, WAIT_S, step
 from tests.sdk.sagas.test_mistakes import awaiting
+from tests.support import replicas
 from tests.support.waiting import wait_for
 
 
@@ -120,11 +124,70 @@ def test_a_forgotten_callback_is_neither_awaited_nor_run_late(declining, bare): 
     assert (declining.progress.state, declining.ends) == ("failed", [])
 
 
-def test_a_starter_without_the_barrier_table_ends_its_sagas_and_warns(declining, caplog):
+def test_a_starter_without_the_barrier_table_ends_its_sagas_and_a_worker_refunds_them(declining, caplog, monkeypatch):
+    monkeypatch.setattr(replies, "REPEAT_S", 0)
     ask(declining.shop_path, "DROP TABLE tallymq_barrier")
     deploy(declining)
-    declining.start()
-    assert (declining.progress.state, "cannot read tallymq_barrier" in caplog.text) == ("failed", True)
+    for number in range(4):
+        declining.start(id=number)
+    assert ask(declining.shop_path, "SELECT state FROM tallymq_saga") == [("failed",)] * 4
+    deploy(declining, "failed")
+    wait_for("the refunds", lambda: declining.settle(1) or len(declining.ends) >= 4)
+    deploy(declining, "failed")
+    assert declining.ends == ["failed"] * 4
+    assert "Saga order 3 ended in a process without on_failed, which runs late" in caplog.text
+
+
+def test_a_callback_that_only_the_timeline_notes_can_be_forgotten(declining, bare):  # noqa: F811 - a fixture
+    ask(declining.shop_path, "ALTER TABLE tallymq_barrier RENAME TO hidden")
+    with deploy(declining):
+        declining.start()
+    ask(declining.shop_path, "ALTER TABLE hidden RENAME TO tallymq_barrier")
+    words = ["on_failed", f"sqlite:///{declining.shop_path}", "--group", "shop", "--name", "order", "-o", "json"]
+    assert bare("saga", "forget-callback", *words).data == {"deleted": 1}
+    deploy(declining, "failed")
+    assert declining.ends == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rights", ["UPDATE", "SELECT", "SELECT, INSERT"])
+@pytest.mark.parametrize(
+    "kind", [pytest.param(each, marks=getattr(pytest.mark, f"needs_{each}")) for each in ("postgres", "mariadb")]
+)
+def test_a_starter_with_few_rights_on_the_barrier_table_refunds_once(request, declining, kind, rights):
+    server, role = request.getfixturevalue(kind), f"r{secrets.token_hex(4)}"
+    (bank := getattr(adapters, f"{kind}_bank")(server)).prepare()
+    user = role if kind == "postgres" else f"{role}@localhost"
+    replicas.ask(server, f"CREATE USER {user}")
+    replicas.ask(server, f"GRANT {rights} ON tallymq_barrier TO {user}")
+    for table in ("account", "tallymq_txn", "tallymq_inbox", "tallymq_pruned", "tallymq_saga"):
+        replicas.ask(server, f"GRANT ALL ON {table} TO {user}")
+    url = bank.url().replace("bank@", f"{role}@").replace("root@", f"{role}@")
+    with Tally(declining.place.url, group="shop", checker=url) as web:
+        order = web.saga("order", [step("a")], concurrency=1)
+        web.start()
+        with contextlib.closing(bank.connect()) as db, web.transaction(db) as tx:
+            order.start(tx, 1)
+        declining.settle()
+    assert bank.ask("SELECT state FROM tallymq_saga") == [("failed",)]
+    for _ in range(2):
+        with Tally(declining.place.url, group="shop", checker=url) as worker:
+            worker.saga("order", [step("a")], concurrency=1).on_failed(lambda _saga, db: db.cursor().execute(ADD + "1"))
+            worker.start()
+            declining.settle()
+        assert bank.balance() == 1_001
+
+
+@pytest.mark.parametrize(("debits", "undoes"), [(True, False), (True, True), (False, False)])
+def test_a_caught_saga_exists_warns_if_earlier_changes_commit(world, caplog, debits, undoes):
+    world.declare(step("a"))
+    with contextlib.closing(sqlite3.connect(world.shop_path, timeout=30)) as db, world.shop.transaction(db) as tx:
+        world.saga.start(tx, 1, id=17)
+        with contextlib.suppress(SagaExists), tx.savepoint() if undoes else contextlib.nullcontext():
+            if debits:
+                world.act(db, "debit")
+            world.saga.start(tx, 1, id=17)
+    assert ("SagaExists was caught" in caplog.text) == bool(world.ends) == (debits and not undoes)
 
 
 @pytest.mark.parametrize("has_key", [True, False])
