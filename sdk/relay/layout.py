@@ -6,7 +6,7 @@ import re
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from tallymq._db.steps import Rows, Statement, text
+from tallymq._db.steps import Rows, Statement, is_readable, text
 from tallymq.exceptions import ConfigurationError
 from tallymq.relay.catalog import Column, columns_of, quoted
 from tallymq.relay.table import DEFAULT_COLUMNS, IDENTIFIER, MESSAGES, Table
@@ -68,13 +68,18 @@ class Layout:
     """A number that the database gives each row, and does not use again unless it fails over."""
     scope: str = ""
     """Names the database and the table."""
+    is_dated: bool = True
+    """Whether `created_at` can hold a time of day."""
     has_exact_clock: bool = False
+    keeps_rows: bool = False
+    """Whether the user's condition may leave rows in the source table."""
     reuses_ids: bool = False
     warnings: Sequence[str] = ()
 
     def values(self) -> dict[str, str]:
         """Return the expressions that read each part as bytes, and what identifies the row."""
-        marks = {"serial": _AS_TEXT[self.dialect].format(self.serial), "created_at": self.created_at}
+        inserted_at = self.created_at if self.is_dated else "NULL"
+        marks = {"serial": _AS_TEXT[self.dialect].format(self.serial), "inserted_at": inserted_at}
         parts = {part: self.as_bytes(part) for part in self.content}
         return parts | {part: text_as_bytes(self.dialect, each) for part, each in marks.items()}
 
@@ -89,7 +94,7 @@ class Layout:
         content = {part: part for part in CONTENT}
         rejected_ms = _AS_TEXT[self.dialect].format("rejected_ms")
         plain = Layout(self.dialect, self.name, REJECTED, "id", "id", content, rejected_ms, condition, "PRIMARY")
-        return replace(plain, serial="id", scope=self.scope, reuses_ids=self.reuses_ids)
+        return replace(plain, serial="id", scope=self.scope, reuses_ids=self.reuses_ids, keeps_rows=self.keeps_rows)
 
 
 def text_as_bytes(dialect: str, expression: str) -> str:
@@ -110,7 +115,8 @@ def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, Layout]:
     created_at = _as_time(dialect, mapped["created_at"]) if "created_at" in mapped else "NULL"
     serial = next((each for each in (identity, *columns) if each.is_serial and not each.is_reused), None)
     is_dated = "created_at" in mapped and mapped["created_at"].type != "date"
-    condition = yield from _condition(dialect, table, mapped, columns)
+    condition = yield from _condition(dialect, table)
+    flags = [] if table.where else (yield from _sent_flags(dialect, table, mapped, columns))
     database = text((yield Statement(_DATABASE_NAME[dialect])).rows[0][0])
     return Layout(
         dialect,
@@ -123,17 +129,17 @@ def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, Layout]:
         condition,
         id_index=identity.index if IDENTIFIER.fullmatch(identity.index) else "",
         id_parameter=_parameter_like(identity),
-        serial=quoted(dialect, serial.name) if serial and is_dated else "NULL",
+        serial=quoted(dialect, serial.name) if serial else "NULL",
         scope=f"{database} {table.name}",
+        is_dated=is_dated,
+        keeps_rows=bool(table.where),
         has_exact_clock=is_dated and mapped["created_at"].is_exact_clock,
         reuses_ids=identity.is_reused and "order" not in mapped,
-        warnings=list(_warnings(dialect, table, mapped, has_serial=serial is not None, is_dated=is_dated)),
+        warnings=[*flags, *_warnings(dialect, table, mapped, has_serial=serial is not None, is_dated=is_dated)],
     )
 
 
-def _condition(
-    dialect: str, table: Table, mapped: Mapping[str, Column], columns: Sequence[Column]
-) -> Generator[Statement, Rows, str]:
+def _condition(dialect: str, table: Table) -> Generator[Statement, Rows, str]:
     if table.where:
         try:
             yield Statement(f"SELECT 1 FROM {quoted(dialect, table.name)} WHERE ({table.where}) LIMIT 0")  # noqa: S608 - the operator's own SQL
@@ -141,14 +147,23 @@ def _condition(
             problem = str(error).partition("\n")[0]
             raise ConfigurationError(f"--where does not fit {table.name}: {problem}") from error
         return f"({table.where})"
+    return "1 = 1"
+
+
+def _sent_flags(
+    dialect: str, table: Table, mapped: Mapping[str, Column], columns: Sequence[Column]
+) -> Generator[Statement, Rows, list[str]]:
+    """Refuse a column that marks rows as sent. Only return a warning if the last move took any row regardless."""
+    took_any = Statement("SELECT 1 FROM tallymq_intake WHERE source_table = ? AND token > 0", [table.name])
     for each in columns:
         is_flag = _SENT_FLAG.fullmatch(each.name.lower().replace("_", "")) and not (each.is_time and each.is_required)
         if is_flag and each not in mapped.values():
-            raise ConfigurationError(
-                f"{table.name}.{each.name} seems to mark rows as sent. They would be sent again and deleted.",
-                hint=f"Select the unsent rows, as with --where '{each.name} IS NULL', or all rows with --where true.",
-            )
-    return "1 = 1"
+            problem = f"{table.name}.{each.name} seems to mark rows as sent. They would be sent again and deleted."
+            hint = f"Select the unsent rows, as with --where '{each.name} IS NULL', or all rows with --where true."
+            if (yield from is_readable(dialect, "tallymq_intake")) and (yield took_any).rows:
+                return [f"{problem} {hint}"]
+            raise ConfigurationError(problem, hint=hint)
+    return []
 
 
 def _warnings(
@@ -168,10 +183,10 @@ def _warnings(
             f"The application sets {name}. If it takes ids in blocks, a key's messages lose their order. "
             f"{_ADD_SERIAL[dialect].format(quoted(dialect, table.name))}, or add order=COLUMN to --columns"
         )
-    if identity.is_integer and not (has_serial and is_dated):
+    if not ((has_serial and is_dated) if identity.is_integer else (has_serial or is_dated)):
         yield (
             f"If a failover of the database brings rows of {table.name} back, inboxes will take them for new ones. "
-            "To prevent that, the table needs a serial column and a timestamp created_at, or UUIDs as ids"
+            "To prevent that, the table needs two of these: a serial column, a timestamp created_at, UUIDs as ids"
         )
 
 

@@ -6,6 +6,7 @@ Invariants:
     - Every read starts at the oldest row. There is no cursor, which a slow transaction's row would appear behind.
     - A move replaces the table's token in `tallymq_intake`, and only if that is unchanged since before the read. So
         moves are serial, and each takes the oldest rows. Reading and encoding hold no lock.
+    - The token is negative after a move under `--where`, so that a relay which has lost that option is refused.
 """
 
 # ruff: noqa: S608 - the SQL holds only a Layout's fragments and "?"
@@ -185,7 +186,8 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
     layout, ids = batch.layout, [identity for identity, _values in batch.rows]
     yield from outbox.begin_watched(layout.dialect)
     sql = "UPDATE tallymq_intake SET token = ? WHERE source_table = ? AND token = ?"
-    if (yield Statement(sql, [secrets.randbits(63), layout.name, batch.token])).count != 1:
+    token = secrets.randbits(63) * (-1 if layout.keeps_rows else 1)
+    if (yield Statement(sql, [token, layout.name, batch.token])).count != 1:
         yield Statement("ROLLBACK")
         return False
     rejected = [(each, result) for each, result in zip(ids, results, strict=True) if isinstance(result, Rejection)]

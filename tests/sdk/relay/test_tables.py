@@ -73,6 +73,25 @@ def test_a_table_that_marks_sent_rows_needs_a_condition_and_keeps_them(db: Db) -
     assert db.run(status.backlogs(db.dialect, table))[0].waiting == 1
     db.take(table)
     assert (db.bodies(), db.ask("SELECT body FROM outbox")) == ([b"new"], [("old",)])
+    with pytest.raises(ConfigurationError, match="seems to mark rows as sent"):
+        db.read(OUTBOX)
+
+
+def test_a_table_that_was_drained_without_a_condition_only_gets_a_warning(db: Db) -> None:
+    db.do("CREATE TABLE outbox (id INTEGER PRIMARY KEY, body, status)", "INSERT INTO outbox VALUES (1, 'x', 'paid')")
+    db.do("INSERT INTO tallymq_intake VALUES ('outbox', 'relay-1', 17)")
+    db.take(OUTBOX)
+    assert db.bodies() == [b"x"]
+    assert "outbox.status seems to mark" in db.run(layout_of(db.dialect, OUTBOX)).warnings[0]
+
+
+@pytest.mark.parametrize(("seq", "distinct"), [("INTEGER PRIMARY KEY AUTOINCREMENT", 2), ("TEXT", 3)])
+def test_equal_events_under_an_entitys_uuid_are_not_taken_for_repeats(db: Db, seq: str, distinct: int) -> None:
+    db.do(f"CREATE TABLE outbox (seq {seq}, id TEXT UNIQUE, body)")
+    for number in (1, 2, 2):
+        db.do(f"INSERT INTO outbox VALUES ({number}, '{uuid.UUID(int=7)}', 'refresh')")
+        db.take(OUTBOX)
+    assert len(set(outbox_ids(db))) == distinct
 
 
 @pytest.mark.parametrize("where", ["a; b", "a) OR (b", "a = ?", "a -- b"])
