@@ -100,7 +100,8 @@ class Runner:
             self._give_up(record)
         try:
             with running(record) as attempt:
-                record = self._run(attempt)
+                # A handler that runs again enqueues the same task under a new id.
+                record = self._run(attempt, message.outbox_id if message.is_derived else record.id)
         except BaseException as error:
             if attempt.is_interrupted:
                 raise
@@ -132,13 +133,13 @@ class Runner:
                 record.add_worker(f"{socket.gethostname()[:48]}-{os.getpid()}")
         return record
 
-    def _run(self, attempt: Attempt) -> TaskRecord:
+    def _run(self, attempt: Attempt, origin: str) -> TaskRecord:
         """Call the task and store its return value: with ATOMIC, in one transaction that holds the row's lock."""
         started = attempt.record
         result = started.result(started.task())
         signals.task_started.send_robust(type(self._backend), task_result=result)
         returned = None if self._options.atomic else _call(result)
-        with Cause(self._backend.group, started.id).on(connections[alias()]), _locked(started.id) as record:
+        with Cause(self._backend.group, origin).on(connections[alias()]), _locked(started.id) as record:
             if record.status != TaskResultStatus.SUCCESSFUL:
                 if returned is None:
                     with attempt.interruptible():

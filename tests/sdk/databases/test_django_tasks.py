@@ -14,6 +14,7 @@ from django.test.utils import modify_settings, override_settings
 from django.utils import timezone
 
 from tallymq import ConfigurationError, TallyError
+from tallymq._inbox.causes import Cause
 from tallymq.celery import InboxTask
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.databases.test_django import MARIADB, POSTGRES, WAIT_S, World, mariadb, postgres, project  # noqa: F401
@@ -175,6 +176,15 @@ def test_an_atomic_task_whose_commit_was_lost_publishes_under_the_same_outbox_id
     shop.advance(0)
     _, first, second = sorted(each.outbox_id for each in shop.tally.receive(TOPIC, group="next", limit=3))
     assert first == second != ""
+
+
+def test_a_task_that_a_repeated_handler_enqueues_again_publishes_under_the_same_outbox_id(shop: Shop) -> None:
+    for _ in range(2):
+        with Cause("one message").on(transaction.get_connection()), transaction.atomic():
+            shop.jobs.take.enqueue()
+    shop.work(ATOMIC=True)
+    ids = [each.outbox_id for each in shop.tally.receive(TOPIC, group="next", limit=4)]
+    assert (len(ids), len(set(ids))) == (4, 2)
 
 
 def test_a_task_that_has_lost_three_workers_fails(shop: Shop) -> None:
