@@ -64,7 +64,8 @@ class Consumer:
         """
         shards = await self._engine.routes.queue_shards(self._spec.topic, deadline)
         if self._spec.topic in self._engine.routes.ordered_by_key:
-            await probe(self._workers[0].probe_key_locks(), "tallymq_turn")
+            # A database that does not answer must leave time for the nodes.
+            await probe(self._workers[0].probe_key_locks(), "tallymq_turn", (deadline - self._engine.loop.time()) / 2)
         await self._buffer.start(shards, deadline)
         self._tasks += [asyncio.create_task(self._work(worker)) for worker in self._workers]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Generator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple, TypeVar, cast
 
@@ -20,6 +20,7 @@ Result = TypeVar("Result")
 _STARTED = "CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000 AS bigint)"
 """Unlike the system identifier and the timeline, it differs between a server and a snapshot of its disk."""
 _SCHEMA = "(SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('{}'))"
+_OUTBOXES = "(SELECT COUNT(*)::text FROM pg_class WHERE relname = 'tallymq_outbox')"
 _TABLE_IDS = "to_regclass('tallymq_txn')::oid, to_regclass('tallymq_outbox')::oid"
 _KEYS = {
     "postgresql": f"concat_ws('/', {_STARTED}, current_database(), {_TABLE_IDS})",
@@ -53,6 +54,8 @@ class Identity:
     outbox_schema: str = ""
     key: str = ""
     """What `only_in` compares. Empty where asking again costs no round trip."""
+    has_other_outboxes: bool = field(default=False, compare=False)
+    """Whether several schemas of a PostgreSQL database have an outbox."""
 
     @property
     def stamp(self) -> Stamp:
@@ -90,10 +93,11 @@ def identify(dialect: str, by_status: bool = False) -> Generator[Statement, Rows
         found = yield Statement("SELECT system_identifier::text FROM pg_control_system()")
         return Identity(dialect, f"cluster {text(found.rows[0][0])}", "")
     schemas = ", ".join(map(_SCHEMA.format, ("tallymq_txn", "tallymq_outbox")))
+    columns = f"current_database()::text, {schemas}, {_STARTED}, {_KEYS[dialect]}, {_OUTBOXES}"
     # Proxies send a locking read to the primary.
-    found = yield Statement(f"SELECT current_database()::text, {schemas}, {_STARTED}, {_KEYS[dialect]} FOR UPDATE")
-    database, schema, outbox_schema, started, key = (text(each or "?") for each in found.rows[0])
-    return Identity(dialect, f"{database}.{schema}", started, outbox_schema, key)
+    found = yield Statement(f"SELECT {columns} FOR UPDATE")
+    database, schema, outbox_schema, started, key, outboxes = (text(each or "?") for each in found.rows[0])
+    return Identity(dialect, f"{database}.{schema}", started, outbox_schema, key, int(outboxes) > 1)
 
 
 def _mysql() -> Generator[Statement, Rows, Identity]:

@@ -58,7 +58,19 @@ def holds(dialect: str, stamp: Stamp, prepared_ms: int) -> Generator[Statement, 
         "FROM tallymq_relay AS later WHERE later.owner = ? AND later.token > named.until_ms AND later.token <= ?)",
         [_row_of(stamp), prepared_ms - GAP_MS_MAX, _SERVER, prepared_ms],
     )
-    return bool(found.rows)
+    return bool(found.rows) and not (yield from _ran_beside(dialect, own, stamp))
+
+
+def _ran_beside(dialect: str, own: Stamp, named: Stamp) -> Generator[Statement, Rows, bool]:
+    """Return whether the named server's heartbeats went on after this one's began, as logical replication shows."""
+    sql = (
+        "SELECT 1 FROM tallymq_relay AS own, tallymq_relay AS named WHERE own.producer_group = ? "
+        "AND named.producer_group = ? AND own.token <= named.until_ms"
+    )
+    if dialect == "mysql":
+        # A MySQL server keeps its row, so after a failback its times enclose those of its stand-in.
+        sql += " AND own.token > named.token"
+    return bool((yield Statement(sql, [_row_of(own), _row_of(named)])).rows)
 
 
 def note_foreign(dialect: str, group: str) -> Plain:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 from collections.abc import Generator, Sequence
 from typing import Protocol
@@ -11,8 +12,10 @@ from tallymq._db import errors
 from tallymq._db.adapter import Adapter, execute
 from tallymq._db.guard import Guard
 from tallymq._db.steps import Plain, Rows, Statement, now_ms, replicate_reads, text
-from tallymq._db.visibility import may_have_rows
+from tallymq._db.visibility import Unreadable, may_have_rows
 from tallymq.databases import schema
+
+log = logging.getLogger("tallymq")
 
 _IN_FAILED_TRANSACTION = "25P02"
 _OF_CLAIM = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
@@ -105,4 +108,10 @@ class InboxClaim:
 def probe_inbox(dialect: str) -> Plain:
     """Query the inbox table, so that the driver raises if it is missing. Raises Unreadable."""
     yield from InboxClaim("").has_row("0" * 32)
-    yield from may_have_rows(dialect, "tallymq_pruned")
+    try:
+        yield from may_have_rows(dialect, "tallymq_pruned")
+    except Unreadable as error:
+        if dialect != "mysql":
+            raise
+        # MySQL refuses the query also if the table is empty or missing.
+        log.error("Retries and other messages that are not new will wait: %s", error)

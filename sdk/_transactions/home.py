@@ -1,7 +1,8 @@
 """Watches the home database, that of `checker=`, and refuses transactions that run in another one.
 
 A caller may hold the last connection of a pooler, so the probes run in the background and are awaited only briefly. A
-transaction that cannot be compared in time goes on: its half messages name the database that it really runs in.
+transaction that cannot be compared in time goes on: its half messages name the database that it really runs in. Outbox
+rows name none, so where tenants have outboxes too, the transaction is refused.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from tallymq._db import lineage
 from tallymq._db.checker import Checker
 from tallymq._db.identity import Identity, Stamp, identify
 from tallymq._db.tables import is_forbidden, is_missing_table
-from tallymq.exceptions import ConfigurationError
+from tallymq.exceptions import ConfigurationError, Unavailable
 from tallymq.types import jitter
 
 log = logging.getLogger("tallymq")
@@ -84,9 +85,13 @@ class Home:
         await stop_tasks([each for each in (self._watching, self._looking) if each is not None])
 
     async def admit(self, own: Identity, timeout_s: float) -> None:
-        """Raise ConfigurationError if no check or relay would find what a transaction writes to `own`."""
+        """Raise ConfigurationError if no check or relay would find what a transaction writes to `own`.
+
+        Raises Unavailable if `checker=` does not say in time which of several outboxes it reads.
+        """
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._brief_s(timeout_s)
+        needs_answer = self._identity is None and self._settings.has_relay and own.has_other_outboxes
+        deadline = loop.time() + (timeout_s / 2 if needs_answer else self._brief_s(timeout_s))
         is_current = False
         # The first look may have begun before a failover.
         for _ in range(2):
@@ -99,6 +104,11 @@ class Home:
                     f"The transaction runs in another database or schema than checker=: {self._difference(own)}. No "
                     "check or relay would find its messages, so it cannot commit.",
                     hint=_HINT,
+                )
+            if home is None and needs_answer:
+                raise Unavailable(
+                    "Several schemas have an outbox, and checker= has not answered yet which one the relay reads. The "
+                    "transaction cannot commit. Try it again."
                 )
             self._unverified = own
         self._expected.identity = own

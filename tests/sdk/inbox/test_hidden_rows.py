@@ -68,13 +68,17 @@ def test_messages_wait_while_a_horizon_may_be_hidden(postgres, place, url, role,
 
 
 @pytest.mark.needs_mariadb
-def test_a_mysql_user_needs_the_grant_unless_it_can_see_that_the_table_is_missing(mariadb, place, role):
+def test_a_mysql_user_starts_without_the_grant_and_is_told_of_it(mariadb, place, role, caplog):
     (bank := mariadb_bank(mariadb)).prepare()
     ask(mariadb, f"CREATE USER {role}@localhost")
     ask(mariadb, f"GRANT ALL ON tallymq_inbox TO {role}@localhost")
     limited = bank.url().replace("root@", f"{role}@")
-    with pytest.raises(ConfigurationError, match="Grant SELECT on tallymq_pruned"), receiver(place, limited) as tally:
+    ask(mariadb, f"GRANT ALL ON account TO {role}@localhost")
+    with receiver(place, limited) as tally:
         tally.start()
+        tally.publish("t", "new")
+        wait_for("the credit", lambda: bank.balance() == 1_001)
+    assert "Grant SELECT on tallymq_pruned" in caplog.text
     ask(mariadb, "DROP TABLE tallymq_pruned")
     with receiver(place, bank.url()) as tally:
         tally.start()

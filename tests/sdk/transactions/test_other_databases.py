@@ -10,9 +10,9 @@ import psycopg
 import pytest
 import sqlalchemy.orm
 
-from tallymq import ConfigurationError, Tally
+from tallymq import ConfigurationError, Tally, Unavailable
 from tallymq._base.records import outgoing
-from tallymq._db import lineage, outbox, steps
+from tallymq._db import lineage, outbox, steps, tables
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import Moved, identify, only_in
 from tallymq._runtime import sending
@@ -132,6 +132,43 @@ def test_a_successor_has_the_old_servers_heartbeats_and_came_after_the_transacti
     stamps = (own, old, renamed, stale, own._replace(server=3))
     for prepared_ms, held in ((first_ms - 1, [own, old]), (first_ms + 1, [own])):
         assert [each for each in stamps if run(books, lineage.holds(books.dialect, each, prepared_ms))] == held
+
+
+def test_a_copy_that_keeps_receiving_the_originals_heartbeats_is_no_successor(books):
+    own = run(books, lineage.heartbeat(books.dialect)).stamp
+    ((first_ms,),) = books.ask("SELECT token FROM tallymq_relay")
+    older, younger = own._replace(server=1), own._replace(server=2)
+    for stamp, since_ms in ((older, 0), (younger, first_ms + 1)):
+        row = f"'{lineage._row_of(stamp)}', 'server', {since_ms}, {first_ms + 60_000}"
+        run(books, sql(f"INSERT INTO tallymq_relay VALUES ({row})"))
+    held = [each for each in (older, younger) if run(books, lineage.holds(books.dialect, each, first_ms + 61_000))]
+    assert held == ([younger] if books.dialect == "mysql" else []), "only MySQL can fail back to the same server"
+
+
+@on_postgres
+def test_no_row_enters_a_tenants_outbox_before_the_checker_has_answered(cluster, topic, books):
+    run(books, sql("CREATE SCHEMA early", "CREATE TABLE early.tallymq_outbox (LIKE tallymq_outbox INCLUDING ALL)"))
+    absent = books.url() + "_absent"
+    try:
+        with Tally(cluster.url, group=topic, checker=absent, mode="outbox") as tally:
+            with pytest.raises(Unavailable, match="Several schemas") as raised:
+                transfer(tally, books, topic, "SET LOCAL search_path = early, public")
+            assert (raised.value.definite, books.ask("SELECT 1 FROM early.tallymq_outbox")) == (True, [])
+    finally:
+        run(books, sql("DROP SCHEMA early CASCADE"))
+
+
+@on_postgres
+def test_a_locked_table_of_key_locks_does_not_use_up_the_timeout_of_a_start(place, books, monkeypatch):
+    monkeypatch.setattr(tables.probe, "__defaults__", (None,))
+    with Tally(place.url, inbox=books.url(), timeout_s=2) as tally, psycopg.connect(books.url()) as other:
+        other.execute("LOCK tallymq_turn")
+        tally.admin.create_topic("ordered", order="key")
+        tally.consumer("ordered", group="g")(lambda _message, db: db.execute(SUBTRACT))
+        tally.start()
+        other.rollback()
+        tally.publish("ordered", b"", key="k")
+        wait_for("the debit", lambda: books.balance() == 900)
 
 
 @pytest.mark.parametrize("count", [1, 3])
