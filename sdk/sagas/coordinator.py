@@ -195,7 +195,10 @@ class Coordinator:
         elif saga is None or (saga.group, saga.name) != (self.group, self.name):
             if reply.outcome is Outcome.DEADLINE:
                 return
-            raise Reject("The reply's saga is not in this database. It was pruned, or the database has lost it.")
+            raise Reject(
+                "The reply's saga is not in this database. It was pruned or lost, or this is a copy in the original's "
+                "group: then stop the copy and redrive."
+            )
         elif not saga.progress.expects(reply):
             yield from _report_contradiction(saga, reply, message, db, now_ms)
             return
