@@ -110,6 +110,7 @@ CALLS = {
     "prepare": (Action.PUBLISH, TOPIC, [HalfFrame(batches(b"a"), "shop")], {}),
     "submit_prepare": (Action.PUBLISH, TOPIC, [HalfFrame(batches(b"a"), "shop")], {}),
     "decide": (Action.DECIDE, PRODUCERS, ["shop", [Handle(1, 1, 0, 0, 1, 1)]], {"commit": True}),
+    "hold_rollback": (Action.DECIDE, PRODUCERS, ["shop", Handle(1, 1, 0, 0, 1, 1)], {}),
     "submit_decisions": (Action.DECIDE, PRODUCERS, ["shop", [(1, Decision(1, 0, 1, 1, 1, 0))]], {}),
     "decide_batches": (Action.DECIDE, PRODUCERS, ["shop", [(1, Decision(1, 0, 1, 1, 1, 0))]], {}),
     "watch": (Action.CONSUME, TOPIC, ["readers", "orders", [1], 0], {}),
