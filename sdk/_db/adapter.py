@@ -88,6 +88,10 @@ class Adapter(ABC):
         """Return whether the database has rolled back a transaction that an ORM still takes for open."""
         return False
 
+    def is_intact(self, connection: Any) -> bool:
+        """After a guard has seen no rollback: return True if it takes no query to know that COMMIT will keep all."""
+        return False
+
     def savepoint(self, connection: Any) -> Any:
         """Return the library's savepoint block, or None if its savepoints are statements."""
         return None

@@ -87,6 +87,8 @@ class InboxClaim:
             is_lost = guard is not None and guard.is_rolled_back
             if guard is not None and not is_lost:
                 yield from guard.settle()
+                if adapter.is_intact(connection):
+                    return
             if is_lost or not (yield from execute(adapter, connection, self._is_held(adapter.dialect, name))):
                 raise RolledBack("its transaction was rolled back, by a statement or with an error that it caught")
         except Exception as error:

@@ -55,7 +55,7 @@ class PsycopgAdapter(Adapter):
 
     def in_transaction(self, connection: Blocking) -> bool:
         """Return whether a transaction is already open. Without autocommit, even a SELECT opens one."""
-        return connection.info.transaction_status not in _NOT_OPEN
+        return connection.pgconn.transaction_status not in _NOT_OPEN
 
     def begin(self, connection: Blocking) -> None:
         """Begin now, not with the application's first statement, so that a nested block is a savepoint.
@@ -69,6 +69,11 @@ class PsycopgAdapter(Adapter):
         """The cursors find the guard by themselves."""
         db, stop = intercept(connection, {**guard.overrides(), **patches.psycopg_commands(connection, guard)})
         return Hooks(db, stop, lambda: connection.pgconn.transaction_status != TransactionStatus.IDLE)
+
+    def is_intact(self, connection: Blocking | Async) -> bool:
+        """The guard has read PostgreSQL's status before each statement. In pipeline mode that lags."""
+        pgconn = connection.pgconn
+        return pgconn.transaction_status == TransactionStatus.INTRANS and not pgconn.pipeline_status
 
     def savepoint(self, connection: Blocking | Async) -> object:
         """Return a nested transaction block."""
@@ -101,6 +106,7 @@ class AsyncPsycopgAdapter(Adapter):
     is_async = True
     is_ambiguous = PsycopgAdapter.is_ambiguous
     savepoint = PsycopgAdapter.savepoint
+    is_intact = PsycopgAdapter.is_intact
     hook = PsycopgAdapter.hook
 
     async def own(self, connection: Async) -> None:
@@ -124,7 +130,7 @@ class AsyncPsycopgAdapter(Adapter):
 
     def in_transaction(self, connection: Async) -> bool:
         """Return whether a transaction is already open."""
-        return connection.info.transaction_status not in _NOT_OPEN
+        return connection.pgconn.transaction_status not in _NOT_OPEN
 
     async def begin(self, connection: Async) -> None:
         """Begin now, like the blocking adapter."""
@@ -164,7 +170,7 @@ def _begin_statement(connection: Blocking | Async) -> str:
 
 def _has_rows(cursor: psycopg.Cursor[Any] | psycopg.AsyncCursor[Any], statement: Statement) -> bool:
     """In pipeline mode a cursor has no description until its rows are fetched."""
-    return bool(cursor.description) or statement.sql.startswith("SELECT")
+    return bool(cursor.pgresult and cursor.pgresult.nfields) or statement.sql.startswith("SELECT")
 
 
 def _query(statement: Statement) -> bytes:
