@@ -15,6 +15,8 @@ from nbclient import NotebookClient
 from tests.sdk.transactions.test_transactions import received
 from tests.support.nodes import Cluster
 
+pytestmark = pytest.mark.long
+
 CELL_S = 300
 
 BLOCKING = """
@@ -77,7 +79,6 @@ def kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AsyncKer
 
 
 @pytest.mark.parametrize("cells", [BLOCKING, AWAITING], ids=["Tally", "AsyncTally"])
-@pytest.mark.long
 def test_it_works_cell_by_cell(cluster: Cluster, topic: str, kernel: AsyncKernelManager, cells: str) -> None:
     texts = cells.format(url=cluster.url, topic=topic).split("# next cell\n")
     book = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(text) for text in texts])
