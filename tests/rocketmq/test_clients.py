@@ -332,7 +332,7 @@ async def test_a_clients_calls_may_each_reach_another_server(open_deployment):
             gateway, first, second, third = map(Client, channels)
             checks, given = await gateway.producer("spread"), half("spread", check_after_ms=1_000)
             (identifier,) = {(await each.store(given)).transaction_id for each in (first, second, gateway)}
-            assert (await next_check(checks)).transaction_id == identifier
+            assert (await next_check(checks)).transaction_id == f"{identifier}:check"
             assert await third.end(identifier, rocketmq_pb2.COMMIT, "spread") == rocketmq_pb2.OK
             (received,) = await gateway.receive("spread", auto_renew=True)
             assert await first.forward(handle_of(received), "spread") == rocketmq_pb2.OK
