@@ -146,6 +146,8 @@ def test_messages_published_at_commit_follow_an_earlier_one_into_the_outbox(bank
         assert runtime is not None
         found = runtime._outbox
         assert found is not None
+        # The broker is up, so a round of the relay would end the outage before the test does.
+        come_back, found.mark_available = found.mark_available, lambda _held_back: None
 
         @event.listens_for(sessions, "after_flush")
         def report(session: Session, _context: object) -> None:
@@ -157,7 +159,7 @@ def test_messages_published_at_commit_follow_an_earlier_one_into_the_outbox(bank
             account = session.get_one(Account, "new")
             if account.balance == 1:
                 account.balance = 2
-                found.mark_available()
+                come_back()
 
         found.mark_unavailable(Unavailable("It was away."))
         with sessions.begin() as session:
