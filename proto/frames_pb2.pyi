@@ -75,16 +75,30 @@ class IdempotentBatch(_message.Message):
     def __init__(self, request_id: _Optional[str] = ..., fingerprint: _Optional[bytes] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ...) -> None: ...
 
 class PublishRequest(_message.Message):
-    __slots__ = ("identity", "producer_group", "batches", "idempotent")
+    __slots__ = ("identity", "producer_group", "batches", "idempotent", "shipment")
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_GROUP_FIELD_NUMBER: _ClassVar[int]
     BATCHES_FIELD_NUMBER: _ClassVar[int]
     IDEMPOTENT_FIELD_NUMBER: _ClassVar[int]
+    SHIPMENT_FIELD_NUMBER: _ClassVar[int]
     identity: _messaging_pb2.FrameIdentity
     producer_group: str
     batches: _containers.RepeatedCompositeFieldContainer[Batch]
     idempotent: IdempotentBatch
-    def __init__(self, identity: _Optional[_Union[_messaging_pb2.FrameIdentity, _Mapping]] = ..., producer_group: _Optional[str] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ..., idempotent: _Optional[_Union[IdempotentBatch, _Mapping]] = ...) -> None: ...
+    shipment: Shipment
+    def __init__(self, identity: _Optional[_Union[_messaging_pb2.FrameIdentity, _Mapping]] = ..., producer_group: _Optional[str] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ..., idempotent: _Optional[_Union[IdempotentBatch, _Mapping]] = ..., shipment: _Optional[_Union[Shipment, _Mapping]] = ...) -> None: ...
+
+class Shipment(_message.Message):
+    __slots__ = ("source", "token", "rows", "batches")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    BATCHES_FIELD_NUMBER: _ClassVar[int]
+    source: bytes
+    token: int
+    rows: bytes
+    batches: _containers.RepeatedCompositeFieldContainer[Batch]
+    def __init__(self, source: _Optional[bytes] = ..., token: _Optional[int] = ..., rows: _Optional[bytes] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ...) -> None: ...
 
 class PrepareRequest(_message.Message):
     __slots__ = ("identity", "producer_group", "batches", "check_after_ms", "coordinator", "participants")

@@ -106,16 +106,56 @@ class FrameIdentity(_message.Message):
     def __init__(self, instance: _Optional[int] = ..., sequence: _Optional[int] = ..., deadline_ms: _Optional[int] = ...) -> None: ...
 
 class PublishRequest(_message.Message):
-    __slots__ = ("identity", "producer_group", "batches", "idempotent")
+    __slots__ = ("identity", "producer_group", "batches", "idempotent", "shipment")
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_GROUP_FIELD_NUMBER: _ClassVar[int]
     BATCHES_FIELD_NUMBER: _ClassVar[int]
     IDEMPOTENT_FIELD_NUMBER: _ClassVar[int]
+    SHIPMENT_FIELD_NUMBER: _ClassVar[int]
     identity: FrameIdentity
     producer_group: str
     batches: _containers.RepeatedCompositeFieldContainer[Batch]
     idempotent: IdempotentBatch
-    def __init__(self, identity: _Optional[_Union[FrameIdentity, _Mapping]] = ..., producer_group: _Optional[str] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ..., idempotent: _Optional[_Union[IdempotentBatch, _Mapping]] = ...) -> None: ...
+    shipment: Shipment
+    def __init__(self, identity: _Optional[_Union[FrameIdentity, _Mapping]] = ..., producer_group: _Optional[str] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ..., idempotent: _Optional[_Union[IdempotentBatch, _Mapping]] = ..., shipment: _Optional[_Union[Shipment, _Mapping]] = ...) -> None: ...
+
+class Shipment(_message.Message):
+    __slots__ = ("source", "token", "rows", "batches")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    BATCHES_FIELD_NUMBER: _ClassVar[int]
+    source: bytes
+    token: int
+    rows: bytes
+    batches: _containers.RepeatedCompositeFieldContainer[Batch]
+    def __init__(self, source: _Optional[bytes] = ..., token: _Optional[int] = ..., rows: _Optional[bytes] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ...) -> None: ...
+
+class EnableShipmentsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class EnableShipmentsReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class FenceSourceRequest(_message.Message):
+    __slots__ = ("topic", "source", "token")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    source: bytes
+    token: int
+    def __init__(self, topic: _Optional[str] = ..., source: _Optional[bytes] = ..., token: _Optional[int] = ...) -> None: ...
+
+class FenceSourceReply(_message.Message):
+    __slots__ = ("token", "rows")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    rows: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, token: _Optional[int] = ..., rows: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class IdempotentBatch(_message.Message):
     __slots__ = ("request_id", "fingerprint", "batch")

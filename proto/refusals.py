@@ -314,6 +314,16 @@ class Error(StrEnum):
         "Use another group, or let the other kind finish its retries and stop. Remoting clients count as live for "
         "45 s. `tallymq group reset` ends the retries.",
     )
+    SHIPMENT_FENCED = _row(
+        "TXN-050 SHIPMENT_FENCED ABORTED",
+        "Another relay of this outbox has used a higher fencing token.",
+        "No action is needed: the relay finds out what the other has sent, and continues after it.",
+    )
+    SHIPMENT_TOO_LARGE = _row(
+        "TXN-051 SHIPMENT_TOO_LARGE FAILED_PRECONDITION",
+        "The names of the rows that were shipped under one token would exceed 65,536 bytes.",
+        "Delete the rows that were shipped, and continue with a higher token.",
+    )
     # Scaling.
     LAYOUT_CHANGED = _row(
         "SCALING-001 LAYOUT_CHANGED ABORTED",

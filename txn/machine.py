@@ -27,6 +27,7 @@ from tallymq.txn.messages import (
     participant,
     publication,
     request,
+    shipment,
     transaction,
 )
 from tallymq.txn.metadata import access, audit, layout, mirror, node, operation, tenant, topic, versioning, webhook
@@ -73,6 +74,7 @@ from tallymq.txn.model.commands import (
     Expire,
     ExpireGroup,
     Extend,
+    FenceSource,
     FilteredLease,
     ForgetGroups,
     Inquire,
@@ -111,6 +113,7 @@ from tallymq.txn.model.commands import (
     SaveMqttSession,
     SendBack,
     SetAuthMode,
+    Ship,
     StoreCopies,
     SuspendUser,
     SweepMqtt,
@@ -145,11 +148,13 @@ _FRAMES: dict[type[Any], Callable[[Draft, Any, int], Result]] = {
     PrepareOnce: request.store_once,
     PublishEach: request.store_each,
     PrepareEach: request.store_each,
+    Ship: shipment.ship,
 }
 
 _COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     Barrier: _barrier,
     Decide: transaction.decide,
+    FenceSource: shipment.fence,
     RecordChecks: check_schedule.record_checks,
     Inquire: coordinator.inquire,
     Resolve: participant.resolve,

@@ -16,7 +16,7 @@ from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Fram
 from tallymq.proto.broker_logic.requests import request_of
 from tallymq.proto.broker_logic.validation import DECISIONS_MAX, PARTICIPANTS_MAX, RANGES_MAX, bits_of, check_items
 from tallymq.txn.model.commands import Decision, LeasedRange
-from tallymq.txn.model.types import Coordinator, Identity, Participant
+from tallymq.txn.model.types import Coordinator, Identity, Participant, Shipment
 
 _Item = TypeVar("_Item")
 
@@ -52,6 +52,12 @@ def frame_of(request: frames_pb2.PublishRequest, request_bytes: int) -> Frame:
     """Return the frame of a publish request."""
     given = request.identity
     identity = Identity(given.instance, given.sequence, given.deadline_ms)
+    if request.HasField("shipment"):
+        if request.batches or request.HasField("idempotent"):
+            raise Refused(Error.MALFORMED_REQUEST, "shipment is set together with batches or idempotent")
+        sent = request.shipment
+        shipment = Shipment(sent.source, sent.token, sent.rows)
+        return Frame(batches_of(sent.batches), request.producer_group, identity, request_bytes, shipment=shipment)
     if not request.HasField("idempotent"):
         return Frame(batches_of(request.batches), request.producer_group, identity, request_bytes)
     once = request.idempotent

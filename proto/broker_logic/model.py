@@ -11,7 +11,7 @@ from msgspec import Struct
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.txn.model.answers import DecisionInfo, HalfInfo, TopicInfo
 from tallymq.txn.model.commands import LeasedRange
-from tallymq.txn.model.types import Coordinator, Identity, Participant, Request, TransactionState
+from tallymq.txn.model.types import Coordinator, Identity, Participant, Request, Shipment, TransactionState
 
 _Batch = TypeVar("_Batch")
 
@@ -47,6 +47,8 @@ class Frame(Struct, frozen=True):
     coordinator."""
     record_requests: Sequence[Request] = ()
     """Instead of `request`, one for each record of the only batch. See `txn.messages.request.store_each`."""
+    shipment: Shipment | None = None
+    """Set if a relay publishes the frame. See `txn.messages.shipment`."""
 
 
 class HalfFrame(Frame, frozen=True):

@@ -101,6 +101,12 @@ def check_id(value: bytes, field: str) -> None:
         raise Refused(Error.ILLEGAL_ID, f"{field} has {len(value)} bytes")
 
 
+def check_source(source: bytes, token: int) -> None:
+    """Check the source and the fencing token of a shipment."""
+    check_id(source, "source")
+    check_range(token, 1, 2**63 - 1, "token")
+
+
 def check_ranges(ranges: Sequence[LeasedRange]) -> None:
     """Reject an invalid list of leased ranges."""
     check_items(len(ranges), 1, RANGES_MAX, "ranges")

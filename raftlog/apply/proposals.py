@@ -29,6 +29,7 @@ from tallymq.txn.model.commands import (
     PublishOnce,
     RetainMqttMessage,
     SaveMqttSession,
+    Ship,
     StoreCopies,
     SweepMqtt,
     records_of,
@@ -136,6 +137,8 @@ def command_bytes(command: Command) -> int:
             size += _PART_BYTES + len(command.request.id.encode())
         elif type(command) is PublishEach or type(command) is PrepareEach:
             size += sum([_PART_BYTES + len(each.id.encode()) for each in command.requests])
+        elif type(command) is Ship:
+            size += _PART_BYTES + len(command.shipment.rows)
         return size
     if isinstance(command, Decide):
         return _COMMAND_BYTES + sum(

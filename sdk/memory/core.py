@@ -23,7 +23,7 @@ from tallymq.memory.broadcast import Reading
 from tallymq.memory.checks import Checks, Session
 from tallymq.memory.consumers import Consumers, Subscription
 from tallymq.memory.leases import acknowledge, extend, negative_acknowledge, release
-from tallymq.memory.produce import ProduceStream
+from tallymq.memory.produce import ProduceStream, fence_source
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue, StreamHandler
 from tallymq.proto import admin_pb2, messaging_pb2
@@ -261,6 +261,8 @@ _HANDLERS: dict[str, Callable[[Core, ReplyQueue], StreamHandler]] = {
     MESSAGING + "Read": lambda core, replies: Reading(core.state, replies),
 }
 _CALLS: dict[str, Callable[[State, bytes], Protobuf]] = {
+    MESSAGING + "EnableShipments": lambda _state, _raw: messaging_pb2.EnableShipmentsReply(),
+    MESSAGING + "FenceSource": fence_source,
     MESSAGING + "Acknowledge": acknowledge,
     MESSAGING + "NegativeAcknowledge": negative_acknowledge,
     MESSAGING + "Extend": extend,

@@ -16,8 +16,8 @@ from tallymq.proto.broker_logic.model import Accepted, Frame
 from tallymq.proto.broker_logic.requests import with_window
 from tallymq.proto.broker_logic.translation import with_role
 from tallymq.txn.model.answers import TopicInfo
-from tallymq.txn.model.commands import Decide, Prepare, Publish, PublishOnce, RaiseVersion
-from tallymq.txn.model.outcomes import Decided, Prepared, RequestRepeated, Stored
+from tallymq.txn.model.commands import Decide, FenceSource, Prepare, Publish, PublishOnce, RaiseVersion, Ship
+from tallymq.txn.model.outcomes import Decided, Prepared, RequestRepeated, SourceFenced, Stored
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, Batch
 from tallymq.txn.queries import lookup
 
@@ -65,7 +65,11 @@ class ProduceStream:
         if kind == "publish":
             frame = decoding.frame_of(request.publish, 0)
             publish = Publish(frame.identity, frame.producer_group, PRINCIPAL, self._describe(frame))
-            if frame.request is not None and (topic := lookup.topic(self._state.shard.view, frame.batches[0].topic)):
+            topic = lookup.topic(self._state.shard.view, frame.batches[0].topic)
+            if frame.shipment is not None and topic:
+                home = topic.topic_id, 0
+                publish = Ship(frame.identity, frame.producer_group, PRINCIPAL, publish.batches, *home, frame.shipment)
+            elif frame.request is not None and topic:
                 named = with_window(frame.request, [topic])
                 publish = PublishOnce(frame.identity, frame.producer_group, PRINCIPAL, publish.batches, named)
             return messaging_pb2.ProduceReply(publish=encoding.publish_reply(self._store(publish, frame)))
@@ -119,6 +123,16 @@ class ProduceStream:
             return Accepted(result.identity, self._state.shard.number, result.result.batches, repeated=True)
         assert isinstance(result, Stored | Prepared), "the result types of these commands"
         return Accepted(frame.identity, self._state.shard.number, result.batches, result.repeated)
+
+
+def fence_source(state: State, raw: bytes) -> messaging_pb2.FenceSourceReply:
+    """Answer a FenceSource call."""
+    request = messaging_pb2.FenceSourceRequest.FromString(raw)
+    if (topic := lookup.topic(state.shard.view, request.topic)) is None:
+        raise Refused(Error.UNKNOWN_TOPIC, request.topic)
+    result = state.require(FenceSource(topic.name, topic.topic_id, 0, request.source, request.token))
+    assert isinstance(result, SourceFenced), "the result type of FenceSource"
+    return messaging_pb2.FenceSourceReply(token=result.token_min, rows=[result.rows])
 
 
 def _kind(request: frames_pb2.ProduceRequest) -> str:

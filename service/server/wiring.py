@@ -58,6 +58,7 @@ from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.identities import Identities
 from tallymq.service.core.produce.piggyback import Piggyback
+from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.quotas.enforcer import Enforcer
 from tallymq.service.core.quotas.gauges import add_tenant_gauges
 from tallymq.service.core.shares.memory import MemoryAlarm
@@ -184,6 +185,7 @@ class Parts:
         self.audit = Recorder(cluster, self.authorizer, metrics, self.rpc, settings)
         dispatcher = Dispatcher(cluster, self.authorizer, self.verifier, self.audit, metrics, self.draining)
         self.rpc.serve_others = dispatcher.serve
+        dispatcher.add(Sources(cluster))
         dispatcher.add(RollbackHolds(cluster, self.authorizer, self.checks, settings))
         used = self.consumers, self.checks, self.draining, self._absences, self.group_lags
         self.admin = Administration(dispatcher, cluster, settings, self.authorizer, authority, *used)

@@ -32,7 +32,7 @@ SCENARIOS = {
     ),
     "growth": (
         Plan(
-            features=("growth", "transactions across shards", "request ids", "delays"),
+            features=("growth", "transactions across shards", "request ids", "delays", "shipments"),
             faults=("kill after entry",),
             topics=(KEYED,),
         ),

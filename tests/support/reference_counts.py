@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator
 
+from tallymq.txn.messages.usage import SOURCE_BYTES
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import decode, encode
 from tallymq.txn.model.state import (
@@ -15,6 +16,7 @@ from tallymq.txn.model.state import (
     HeldState,
     QueueEntry,
     QueueState,
+    SourceState,
     StoredBytes,
 )
 from tallymq.txn.model.types import Reference, View
@@ -34,6 +36,13 @@ def count_all(view: View) -> list[tuple[bytes, bytes]]:
     return [(keys.body_key(index), encode(BodyState(count))) for index, count in sorted(counts.items())]
 
 
+def _source_usage(view: View) -> Counter[bytes]:
+    found: Counter[bytes] = Counter()
+    for key, source in pairs(view, keys.SOURCES, SourceState):
+        found[keys.QUEUE_USAGE + key[1:13]] += SOURCE_BYTES + len(source.rows)
+    return found
+
+
 def wrong_usage(view: View) -> dict[bytes, tuple[int, int]]:
     """Recompute the usage counters from scratch. Return the stored and the right value of those that differ."""
     wanted: Counter[bytes] = Counter()
@@ -45,6 +54,7 @@ def wrong_usage(view: View) -> dict[bytes, tuple[int, int]]:
         wanted[keys.QUEUE_USAGE + key[1:13]] += share(dead.entry.source.reference, dead.outstanding)
     for key, state in (*pairs(view, keys.DELAYED, DelayedState), *pairs(view, keys.HELD, HeldState)):
         wanted[keys.QUEUE_USAGE + key[1:13]] += share(state.source.reference, state.selected)
+    wanted.update(_source_usage(view))
     for half in _all(view, keys.HALVES, HalfState):
         reference, decided = half.source.reference, int.from_bytes(half.committed + half.rolled_back, "little")
         if count := reference.count - decided.bit_count():

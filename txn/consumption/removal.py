@@ -24,6 +24,7 @@ from tallymq.txn.model.state import (
     InFlightRange,
     Mark,
     QueueEntry,
+    SourceState,
 )
 
 
@@ -82,6 +83,7 @@ OF_QUEUE = (
     DEAD_LETTERS,
     KEY_LOCKS,
     Kind(keys.MIRROR_POSITIONS, MirrorPosition, _plain),
+    Kind(keys.SOURCES, SourceState, lambda draft, key, source: usage.put(draft, key, source, None)),
     Kind(keys.ENTRIES, QueueEntry, _entry),
 )
 """All state stored under a `queue_id`."""

@@ -16,7 +16,7 @@ from tallymq.txn.metadata.versioning import raise_version
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import DropMqttServer, RaiseVersion
 from tallymq.txn.model.state import CursorState
-from tallymq.txn.model.types import MACHINE_VERSION_12
+from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tallymq.txn.mqtt.layout import SERVERS, Server, last_number
 from tallymq.txn.mqtt.sessions import drop_server
 from tallymq.txn.queries.epoch import EpochState, epoch_of, inherited_total
@@ -65,5 +65,5 @@ def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, rep
                     repairs.held_webhooks = webhook.hold_all(draft, epoch_of(shard.view))
                 counts = draft.counts()
                 draft.put_counts(replace(counts, topic_id_next=max(counts.topic_id_next, shard.epoch)))
-            raise_version(draft, RaiseVersion(MACHINE_VERSION_12))
+            raise_version(draft, RaiseVersion(STATE_MACHINE_VERSION))
             draft.put(keys.EPOCH, EpochState(shard.epoch, draft.index))

@@ -10,7 +10,7 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.commands import CountUsage
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done
-from tallymq.txn.model.state import Counting, DeadState, DelayedState, HalfState, HeldState, Mark
+from tallymq.txn.model.state import Counting, DeadState, DelayedState, HalfState, HeldState, Mark, SourceState
 from tallymq.txn.mqtt import layout, sessions
 
 _COMPLETE = b"\xff"
@@ -33,6 +33,7 @@ _KINDS: tuple[tuple[bytes, type[Any], Callable[[Draft, bytes, Any], None]], ...]
     (keys.HELD, HeldState, _count_in_queue),
     (keys.IN_DOUBT, Mark, _count_half),
     (keys.DELAYED, DelayedState, _count_in_queue),
+    (keys.SOURCES, SourceState, _count_in_queue),
     (layout.SESSIONS, layout.Session, lambda draft, key, _: sessions.recount(draft, key)),
 )
 """In ascending order of their prefixes."""

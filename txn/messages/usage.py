@@ -1,4 +1,4 @@
-"""Counts the bytes that a queue stores outside its entries: half, held and delayed messages, and dead letters.
+"""Counts the bytes that a queue stores outside its entries: half, held and delayed messages, dead letters, sources.
 
 A shard counts nothing until its first CountUsage, which a leader proposes only if there are tenants. That command adds
 up the existing keys in ascending order, a chunk at a time (`maintenance.counting`). A change is counted here only if
@@ -24,14 +24,17 @@ from tallymq.txn.model.state import (
     HalfState,
     HeldState,
     QueueState,
+    SourceState,
     StoredBytes,
 )
 from tallymq.txn.model.types import Reference
 
-Counted = DeadState | DelayedState | HeldState | HalfState
+Counted = DeadState | DelayedState | HeldState | HalfState | SourceState
 
 REQUEST_BYTES = 128
 """What a request id counts as, in addition to its two copies."""
+SOURCE_BYTES = 128
+"""What a source of shipments counts as, in addition to the names of its rows."""
 
 
 def is_on(draft: Draft) -> bool:
@@ -102,6 +105,8 @@ def size_of(state: Counted | None) -> int:
     """Return a value's share of its batch's bytes."""
     if state is None:
         return 0
+    if isinstance(state, SourceState):
+        return SOURCE_BYTES + len(state.rows)
     reference = state.entry.source.reference if isinstance(state, DeadState) else state.source.reference
     count = _records(state)
     return count and reference.length * count // reference.count
@@ -130,7 +135,7 @@ def add(draft: Draft, counter: bytes, change: int) -> None:
 
 def _records(state: Counted | None) -> int:
     """Of a half batch, only the records in doubt count."""
-    if state is None:
+    if state is None or isinstance(state, SourceState):
         return 0
     if isinstance(state, HalfState):
         decided = bits.unpack(state.committed) | bits.unpack(state.rolled_back)

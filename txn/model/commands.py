@@ -16,6 +16,7 @@ from tallymq.txn.model.mirror import Checkpoint, Copy, Mirror
 from tallymq.txn.model.types import (
     MACHINE_VERSION_11,
     MACHINE_VERSION_12,
+    MACHINE_VERSION_13,
     NO_OPTIONS,
     Batch,
     Coordinator,
@@ -26,6 +27,7 @@ from tallymq.txn.model.types import (
     Quotas,
     Request,
     Reset,
+    Shipment,
     Struct,
     TopicOptions,
     TopicPolicy,
@@ -398,6 +400,27 @@ class PublishEach(Publish, frozen=True, tag=97):
     """Publish one batch whose records have a request id each, unless any of those is known."""
 
     requests: tuple[Request, ...]
+
+
+class Ship(Publish, frozen=True, tag=220):
+    """Publish outbox rows to one topic, and remember them under `queue`, which is its first queue on this shard."""
+
+    topic_id: int
+    queue: int
+    shipment: Shipment
+
+
+class FenceSource(BaseCommand, frozen=True, tag=221):
+    """Reject a source's shipments to a topic below `token`. `queue` is the topic's first queue on this shard."""
+
+    topic: str
+    topic_id: int
+    queue: int
+    source: bytes
+    token: int
+
+    adds_data = True
+    may_defer_replication = True
 
 
 class PrepareEach(Prepare, frozen=True, tag=98):
@@ -1217,6 +1240,8 @@ Command = (
     | PrepareOnce
     | PublishEach
     | PrepareEach
+    | Ship
+    | FenceSource
     | OpenMqttSession
     | SaveMqttSession
     | CloseMqttSession
@@ -1308,6 +1333,8 @@ _SINCE: dict[type[Struct], int] = {
     PrepareOnce: MACHINE_VERSION_11,
     PublishEach: MACHINE_VERSION_11,
     PrepareEach: MACHINE_VERSION_11,
+    Ship: MACHINE_VERSION_13,
+    FenceSource: MACHINE_VERSION_13,
     OpenMqttSession: MACHINE_VERSION_11,
     SaveMqttSession: MACHINE_VERSION_11,
     CloseMqttSession: MACHINE_VERSION_11,

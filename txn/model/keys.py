@@ -64,6 +64,7 @@ COORDINATORS = b"c"
 UNDELIVERED = b"d"
 INQUIRIES = b"i"
 FENCES = b"f"
+SOURCES = b"j"
 MIRROR_POSITIONS = b"o"
 MIRRORS = b"om"
 """No position has this prefix, because topic ids count from 1."""
@@ -171,6 +172,11 @@ def mirror_key(name: str) -> bytes:
 def mirror_position_key(topic_id: int, queue: int, site: str) -> bytes:
     """Return the key of the position up to which a queue has the messages of another site."""
     return MIRROR_POSITIONS + queue_id_of(topic_id, queue) + site.encode()
+
+
+def source_key(topic_id: int, queue: int, source: bytes) -> bytes:
+    """Return the key of what a source has shipped to a topic, given the topic's first queue on the shard."""
+    return SOURCES + queue_id_of(topic_id, queue) + source
 
 
 def webhook_key(identifier: str) -> bytes:

@@ -28,6 +28,8 @@ class Rejection(Enum):
     """A different frame with the same instance and sequence is already stored."""
     SESSION_TAKEN_OVER = "SESSION_TAKEN_OVER"
     MQTT_LIMIT_REACHED = "MQTT_LIMIT_REACHED"
+    SHIPMENT_FENCED = "SHIPMENT_FENCED"
+    SHIPMENT_TOO_LARGE = "SHIPMENT_TOO_LARGE"
     TOPIC_PAUSED = "TOPIC_PAUSED"
     REQUEST_ID_REUSED = "REQUEST_ID_REUSED"
     """The principal has stored different content under this request id."""
@@ -292,6 +294,14 @@ class Resolved(Struct, frozen=True):
     results: tuple[Rejection | None, ...]
 
 
+class SourceFenced(Struct, frozen=True):
+    """The lowest token that is still accepted, and the token and rows of the last shipment."""
+
+    token_min: int
+    token: int
+    rows: bytes
+
+
 class OperationBegun(Struct, frozen=True):
     """The operation's number."""
 
@@ -319,5 +329,6 @@ Result = (
     | MqttSessionOpened
     | Answers
     | Resolved
+    | SourceFenced
     | Rejection
 )

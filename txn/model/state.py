@@ -375,6 +375,14 @@ class FrameState(Struct, frozen=True):
     record_request_ids: tuple[str, ...] = ()
 
 
+class SourceState(Struct, frozen=True):
+    """The lowest token that a source may use on a topic, and the token and rows of its last shipment."""
+
+    token_min: int
+    token: int
+    rows: bytes
+
+
 class RequestState(Struct, frozen=True):
     """The content hash of a principal's request, and the identity of the frame that stored it.
 

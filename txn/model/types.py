@@ -17,7 +17,7 @@ nodes and operations; 4, check recipients and answers (CheckSent); 5, key-ordere
 7, several messages of a key per lease, and group deletion; 8, lease tokens that keep increasing when a queue is
 recreated, once all members support it; 9, more than five nodes; 10, dead-letter expiry; 11, refunded attempts,
 JoinGroup, per-topic retry policies and request ids; 12, kept dead letters, the accounting of all stored data,
-consuming by offsets, and the removal of tombstones; 13, `HEADER(name)` and `5L` in stored filters."""
+consuming by offsets, and the removal of tombstones; 13, shipments, and `HEADER(name)` and `5L` in stored filters."""
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
 shard's first such command, which also raises the state format."""
@@ -25,7 +25,7 @@ MACHINE_VERSION_12 = 12
 """The version of what was added since the second release. It is committed like version 11, which it includes. A changed
 rule for an older command applies only once `versioning.known` has reached it, or the replicas would diverge."""
 MACHINE_VERSION_13 = 13
-"""Nodes only report this version. It adds no command and no state, so no shard records it."""
+"""It is committed like version 11, before a shard's first shipment."""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be
@@ -144,6 +144,14 @@ class Identity(Struct, frozen=True):
     instance: int
     sequence: int
     deadline_ms: int
+
+
+class Shipment(Struct, frozen=True):
+    """A relay's `source`, its fencing token, and its own names for the rows that a frame carries."""
+
+    source: bytes
+    token: int
+    rows: bytes
 
 
 class Request(Struct, frozen=True):

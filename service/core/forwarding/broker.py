@@ -42,6 +42,7 @@ from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.operations.model import Arguments, Operation
 from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
 from tallymq.service.core.produce.model import Frame, HalfFrame, Handle
+from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.revocation import until_denied
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.tasks import Tasks
@@ -50,7 +51,7 @@ from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.sessions import Session
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
-from tallymq.txn.model.commands import Decision, LeasedRange
+from tallymq.txn.model.commands import Decision, FenceSource, LeasedRange
 from tallymq.txn.model.outcomes import DecisionOutcome
 from tallymq.txn.model.types import Identity
 
@@ -174,6 +175,16 @@ class ForwardingBroker:
         """Apply decisions on half batches of one shard."""
         shard = decisions[0][0] if decisions else None
         return await self.leader(shard)(Messaging.decide_batches, principal, group, decisions)
+
+    async def fence_source(
+        self, principal: Principal, topic: str, source: bytes, token: int
+    ) -> tuple[int, list[bytes]]:
+        """Fence a source on all shards of a topic. Return its highest token, and the rows of its last shipment."""
+        topic_id, homes = await self.call(Sources.locate_shipments, principal, topic)
+        fences = {shard: FenceSource(topic, topic_id, queue, source, token) for shard, queue in homes.items()}
+        found = await asyncio.gather(*(self.call(Sources.fence_source, principal, *each) for each in fences.items()))
+        last = max(each.token for each in found)
+        return max(each.token_min for each in found), [each.rows for each in found if each.rows and each.token == last]
 
     def submit_publish(self, principal: Principal, frame: Frame) -> None:
         """Decline: a forwarded frame needs the task of `publish`."""

@@ -49,6 +49,7 @@ from tallymq.service.core.operations.permissions import (
     produce,
     settle,
 )
+from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.quotas.topics import TopicQuota
 from tallymq.service.core.transactions.rollback_holds import RollbackHolds
 
@@ -79,6 +80,12 @@ OPERATIONS = Table({
         Operation("check_consumer", Messaging.check_consumer, ANY_NODE, consume, retry=True),
         Operation("join_group", Messaging.join_group, SHARD, consume, retry=True),
         Operation("group_usage", Messaging.group_usage, ANY_NODE, may(DESCRIBE, "consumer_group"), retry=True),
+    ),
+    Sources: (
+        Operation("enable_shipments", Sources.enable_shipments, METADATA, identified, retry=True),
+        Operation("locate_shipments", Sources.locate_shipments, METADATA, may(Action.PUBLISH, "topic", "topic"),
+                  retry=True),
+        Operation("fence_source", Sources.fence_source, SHARD, may(Action.PUBLISH, "topic", "fence.topic"), retry=True),
     ),
     RollbackHolds: (Operation("hold_rollback", RollbackHolds.hold_rollback, SHARD, decide, also=FILTERS, retry=True),),
     Leases: (

@@ -25,6 +25,7 @@ from tallymq.proto.broker_logic.validation import (
     check_name,
     check_optional_name,
     check_range,
+    check_source,
 )
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, from_outcome
@@ -41,6 +42,7 @@ from tallymq.service.core.quotas.enforcer import Enforcer
 from tallymq.service.core.upgrade import enable_in_order, enable_version, require_support
 from tallymq.service.observability.traffic import Traffic
 from tallymq.txn.messages.frame import ACCEPTED_AHEAD_MS_MAX, OLD_DELIVERY_AHEAD_MS_MAX
+from tallymq.txn.messages.shipment import ROWS_BYTES_MAX
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.bits import first
 from tallymq.txn.model.commands import (
@@ -51,6 +53,7 @@ from tallymq.txn.model.commands import (
     Publish,
     PublishEach,
     PublishOnce,
+    Ship,
     records_of,
 )
 from tallymq.txn.model.outcomes import (
@@ -64,7 +67,7 @@ from tallymq.txn.model.outcomes import (
     Stored,
     StoredBatch,
 )
-from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.model.types import MACHINE_VERSION_13, Batch, Identity, Shipment
 
 
 class Frames:
@@ -122,6 +125,8 @@ class Frames:
             command = PublishOnce(identity, frame.producer_group, principal, batches, request)
         elif frame.record_requests:
             command = PublishEach(identity, frame.producer_group, principal, batches, tuple(frame.record_requests))
+        elif frame.shipment is not None:
+            command = self._shipping(command, shard, frame.shipment)
         self._piggyback.published(batches)
         if self._quotas.table:
             future = self._admission.propose_within_share(shard, command, frame)
@@ -131,6 +136,20 @@ class Frames:
         if is_tracked:
             self._admission.proposed(shard, batches, future)
         return Pending(self._cluster, shard, future, partial(self._published, command, shard, monotonic()))
+
+    def _shipping(self, plain: Publish, shard: Shard, shipment: Shipment) -> Ship:
+        check_source(shipment.source, shipment.token)
+        if len(shipment.rows) > ROWS_BYTES_MAX:
+            raise Refused(Error.SHIPMENT_TOO_LARGE)
+        topic = self._cluster.topic(plain.batches[0].topic)
+        if any(batch.topic != topic.name for batch in plain.batches):
+            raise Refused(Error.MALFORMED_REQUEST, "the batches of a shipment have several topics")
+        if not enable_in_order(self._cluster, shard, MACHINE_VERSION_13):
+            raise Refused(Error.UPGRADE_UNFINISHED, "shipment")
+        home = topic.queue_shards.index(shard.number)
+        return Ship(
+            plain.identity, plain.producer_group, plain.principal, plain.batches, topic.topic_id, home, shipment
+        )
 
     def prepare(self, principal: str, frame: HalfFrame) -> Pending[Accepted[HalfBatchStored]]:
         """Propose half messages."""

@@ -53,6 +53,8 @@ class Charges:
                 if (subject := self.full(batch.topic, principal, headroom)) and not _is_repeat(shard, command):
                     self._reject(subject, "stored_bytes", batch.topic)
             return [(tenant_subject(batch.topic), batch.length) for batch in command.batches]
+        if isinstance(command, commands.FenceSource) and (subject := self.full(command.topic, "")):
+            self._reject(subject, "stored_bytes", command.topic)
         if isinstance(command, RetainMqttMessage):
             # Like a commit, it completes a publish that was admitted.
             return [(tenant_subject(command.topic), len(command.message))]

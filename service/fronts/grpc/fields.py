@@ -72,7 +72,7 @@ def decode(
 
 def singles_of_frame(request: frames_pb2.PublishRequest | frames_pb2.PrepareRequest) -> int:
     """Return how many packed lists of a frame have one item."""
-    return _singles(request.batches or _idempotent(request))
+    return _singles(request.batches or _nested(request))
 
 
 def singles_of_produce(request: frames_pb2.ProduceRequest) -> int:
@@ -81,11 +81,13 @@ def singles_of_produce(request: frames_pb2.ProduceRequest) -> int:
     if kind is None or kind == "decide":
         return 0
     frame = getattr(request, kind)
-    return _singles(frame.batches or _idempotent(frame))
+    return _singles(frame.batches or _nested(frame))
 
 
-def _idempotent(request: frames_pb2.PublishRequest | frames_pb2.PrepareRequest) -> list[frames_pb2.Batch]:
-    return [request.idempotent.batch] if isinstance(request, frames_pb2.PublishRequest) else []
+def _nested(request: frames_pb2.PublishRequest | frames_pb2.PrepareRequest) -> Sequence[frames_pb2.Batch]:
+    if isinstance(request, frames_pb2.PrepareRequest):
+        return []
+    return request.shipment.batches or [request.idempotent.batch]
 
 
 def _singles(batches: Sequence[frames_pb2.Batch]) -> int:

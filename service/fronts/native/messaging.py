@@ -11,6 +11,7 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker, Core
 from tallymq.service.core.policy import tenant_of
+from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.routing import ROUTE_TOPICS_MAX
 from tallymq.service.core.shares.byte_window import ByteWindow
 from tallymq.service.fronts.grpc.calls import Calls, GenericHandler
@@ -49,12 +50,13 @@ class Messaging:
         calls.unary("Commit", messaging_pb2.CommitRequest, self.commit)
         calls.unary("RollBack", messaging_pb2.RollBackRequest, self.roll_back)
         calls.stream("Produce", self.produce)
+        small = WAITING_REQUEST_BYTES_MAX
+        calls.unary("EnableShipments", messaging_pb2.EnableShipmentsRequest, self.enable_shipments, bytes_max=small)
+        calls.unary("FenceSource", messaging_pb2.FenceSourceRequest, self.fence_source, bytes_max=small)
         calls.stream("Session", partial(serve_session, broker))
         calls.stream("Subscribe", self.subscribe)
-        calls.unary("Fetch", messaging_pb2.FetchRequest, self.fetch, bytes_max=WAITING_REQUEST_BYTES_MAX)
-        calls.unary(
-            "ClaimFilter", messaging_pb2.ClaimFilterRequest, self.claim_filter, bytes_max=WAITING_REQUEST_BYTES_MAX
-        )
+        calls.unary("Fetch", messaging_pb2.FetchRequest, self.fetch, bytes_max=small)
+        calls.unary("ClaimFilter", messaging_pb2.ClaimFilterRequest, self.claim_filter, bytes_max=small)
         calls.unary("Read", messaging_pb2.ReadRequest, self.read, bytes_max=READ_REQUEST_BYTES_MAX)
         about_leases = partial(answer_lease_request, broker)
         calls.unary("Acknowledge", messaging_pb2.AcknowledgeRequest, about_leases)
@@ -96,6 +98,20 @@ class Messaging:
             await ProduceStream(self._broker, principal, connection, window, frames_max=frames_max, turns=turns).run(
                 context
             )
+
+    async def enable_shipments(
+        self, request: messaging_pb2.EnableShipmentsRequest, principal: Principal
+    ) -> messaging_pb2.EnableShipmentsReply:
+        """Let relays publish shipments."""
+        await self._core.forwarding.call(Sources.enable_shipments, principal)
+        return messaging_pb2.EnableShipmentsReply()
+
+    async def fence_source(
+        self, request: messaging_pb2.FenceSourceRequest, principal: Principal
+    ) -> messaging_pb2.FenceSourceReply:
+        """Take a topic over from the earlier relays of a source."""
+        token, rows = await self._core.forwarding.fence_source(principal, request.topic, request.source, request.token)
+        return messaging_pb2.FenceSourceReply(token=token, rows=rows)
 
     async def subscribe(self, context: Context, principal: Principal) -> None:
         """Serve one subscription until its client leaves, its topic is deleted or the node drains."""

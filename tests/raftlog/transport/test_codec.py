@@ -41,6 +41,7 @@ from tallymq.txn.model.types import (
     Request,
     Reset,
     Role,
+    Shipment,
     TopicPolicy,
 )
 
@@ -173,6 +174,8 @@ REFUNDS = [
     c.DiscardDeadLetters("g", "t", 1, 2, (0, (1 << 63) - 1)),
     c.RedriveDeadLetters("g", "t", 1, 2, (3, 4), (0, (1 << 64) - 1), 1 << 63),
     c.PublishOnce(IDENTITY, "group", "principal", (batch(5),), Request("é" * 127, bytes(range(16)), 1 << 40)),
+    c.Ship(IDENTITY, "group", "principal", (batch(5),), 7, 1, Shipment(bytes(16), 2**63 - 1, b"rows")),
+    c.FenceSource("topic", 7, 1, bytes(16), 9),
     c.PublishEach(IDENTITY, "group", "principal", (batch(5),), (Request("é", b"f", 1), Request("r", b"g", 2))),
     c.PrepareEach(IDENTITY, "group", "principal", (keyed(5, 7),), 9, (Request("r", b"f", 1),)),
     c.PrepareOnce(IDENTITY, "group", "principal", (keyed(5, 7),), 9, LISTED, Request("r", b"f", 1)),

@@ -57,6 +57,7 @@ ARGUMENTS = {
     "AuditFilter": AuditFilter(),
     "ConnectionFilter": ConnectionFilter(),
     "ConsumerOptions": ConsumerOptions("", "", 1),
+    "FenceSource": SimpleNamespace(topic=""),
     "Filter": Filter(),
     "Frame": Frame([EncodedBatch("", b"", [])]),
     "Grant": Grant("", ""),

@@ -124,7 +124,7 @@ class JoinAdmin:
             raise Refused(Error.OUT_OF_RANGE, f"this cluster has a stored layout, which TallyMQ {version} cannot read")
         # Any shard can be the first to need the version, and it raises the format of every snapshot from this node.
         recorded = max(recorded_version(shard.view) for shard in self._cluster.host.shards.values())
-        if machine_version < MACHINE_VERSION_12 <= recorded:
+        if recorded >= MACHINE_VERSION_12 and machine_version < recorded:
             raise Refused(Error.OUT_OF_RANGE, f"this cluster was upgraded, and TallyMQ {version} is too old")
         if has_joined:
             return self._confirm_membership(parsed.node, signing.key_digest)

@@ -1,4 +1,4 @@
-"""Publishing, transactions, request ids and delays."""
+"""Publishing, transactions, request ids, shipments and delays."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -6,13 +6,18 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from tallymq.proto.broker_logic.model import encode_id
+from tallymq.proto.broker_logic.model import Frame, encode_id
 from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.simple.model import Message
+from tallymq.service.core.simple.placement import place
+from tallymq.service.core.simple.records import encode_records
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys
+from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.state import HalfState
+from tallymq.txn.model.types import Shipment
 from tests.simulator.swarm.actions.client import ALWAYS, RANKED, Client, action
 from tests.simulator.swarm.ledger import Sent, number_of
 from tests.support.reference_counts import pairs
@@ -70,6 +75,32 @@ async def publish_once(client: Client) -> None:
     else:
         call = partial(client.simple.send, SYSTEM, [*map(_message, messages)], request_id=request_id)
         _note_stored(client, messages, (await _repeated(client, call)).message_ids)
+
+
+@action("shipments", 1.5, c.Ship, c.FenceSource)
+async def ship(client: Client) -> None:
+    """A slow relay, and a successor that sends the rows which no shard names."""
+    topic, forwarding = client.topic(), client.forwarding
+    messages = compose(client, client.chance.choice((1, 6)), topic)
+    source = messages[0].number.to_bytes(16)
+
+    async def relay(token: int, rows: Sequence[int], route: TopicInfo, pause_s: float) -> None:
+        waiting = [_message(messages[row]) for row in rows]
+        for part in place(waiting, encode_records(waiting, client.world.now_ms), {topic: route}, 0) if rows else ():
+            await client.pause(pause_s)
+            shipment = Shipment(source, token, bytes([rows[each] for each in part.messages]))
+            await forwarding.publish(SYSTEM, Frame(part.batches, GROUP, shipment=shipment))
+
+    async def succeed() -> None:
+        await client.pause(0.3)
+        named = b"".join((await forwarding.fence_source(SYSTEM, topic, source, 2))[1])
+        if (newer := await forwarding.topic(SYSTEM, topic)).topic_id == route.topic_id:
+            await relay(3, [row for row in range(len(messages)) if row not in named], newer, 0)
+            _note_stored(client, messages, [""] * len(messages))
+
+    await forwarding.call(Sources.enable_shipments, SYSTEM)
+    route = await forwarding.topic(SYSTEM, topic)
+    await asyncio.gather(client.attempt(relay(1, range(len(messages)), route, 0.3)), client.attempt(succeed()))
 
 
 @action("transactions", 1, c.Prepare, c.Decide, c.RecordChecks)

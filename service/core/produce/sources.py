@@ -1,0 +1,43 @@
+"""Lets a relay take over a source of shipments: see `txn.messages.shipment`."""
+
+from __future__ import annotations
+
+from tallymq.proto.broker_logic.validation import check_name, check_source
+from tallymq.service.core.access import Principal
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.upgrade import require_version
+from tallymq.txn.model.commands import FenceSource
+from tallymq.txn.model.outcomes import SourceFenced
+from tallymq.txn.model.types import MACHINE_VERSION_13
+
+
+class Sources:
+    """Their rows in `operations.table` have authorized the caller."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    async def enable_shipments(self, principal: Principal) -> None:
+        """Return once every node accepts shipments, for good. Raises Refused UPGRADE_UNFINISHED."""
+        await require_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_13)
+
+    async def locate_shipments(self, principal: Principal, topic: str) -> tuple[int, dict[int, int]]:
+        """Return a topic's id, and its first queue on each shard. No producer can have seen a newer route."""
+        check_name(topic, "topic")
+        await self.enable_shipments(principal)
+        await self._cluster.catch_up(self._cluster.metadata)
+        found = self._cluster.topic(topic)
+        if found.deleting:
+            raise Refused(Error.TOPIC_DELETING, topic)
+        return found.topic_id, {shard: found.queue_shards.index(shard) for shard in set(found.queue_shards)}
+
+    async def fence_source(self, principal: Principal, shard: int, fence: FenceSource) -> SourceFenced:
+        """Fence a source on one shard."""
+        check_source(fence.source, fence.token)
+        led = self._cluster.shard_of_handle(shard)
+        await require_version(self._cluster, led, MACHINE_VERSION_13)
+        result = await self._cluster.ask(led, fence)
+        if not isinstance(result, SourceFenced):
+            raise Refused(Error.TOPIC_NOT_READY, fence.topic)
+        return result
