@@ -53,6 +53,7 @@ def transfers(key: str, shape: Shape) -> Work:
     parts = {
         f"{shape.callers} {'asyncio task' if shape.is_async else 'thread'}{'s' if shape.callers > 1 else ''}": True,
         "outbox mode": shape.mode == "outbox",
+        "tallymq relay": shape.mode == "relay",
         f"handler with batch={shape.batch}": shape.batch,
         f"group_commit={shape.group_commit}": shape.group_commit,
         f"{HOT_ACCOUNTS} hot rows": shape.is_hot,
@@ -85,6 +86,8 @@ WORKS: Sequence[Work] = (
     *three_ways("outbox", Shape(mode="outbox")),
     *three_ways("outbox-group", Shape(mode="outbox", group_commit=100)),
     transfers("outbox-group-snapshot", Shape(mode="outbox", group_commit=100, has_old_snapshot=True)),
+    transfers("relay", Shape(mode="relay", group_commit=100)),
+    transfers("relay-rate", Shape(4, mode="relay", rate=100.0)),
     transfers("transfers-rate", Shape(4, rate=100.0)),
     transfers("outbox-rate", Shape(4, mode="outbox", rate=100.0)),
     SMALL,

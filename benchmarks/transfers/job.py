@@ -19,6 +19,7 @@ class Shape:
     callers: int = 16
     is_async: bool = False
     mode: str = "half"
+    """The client's mode, or "relay" for a plain INSERT and `tallymq relay`."""
     batch: int = 0
     group_commit: int = 0
     is_hot: bool = False

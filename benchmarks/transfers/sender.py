@@ -27,6 +27,7 @@ from tallymq.load.latency import Latencies
 
 GROUP = "source"
 ENQUEUE = "INSERT INTO outbox (body) VALUES (%s)"
+PUBLISH = "INSERT INTO tallymq_messages (topic, message_key, body) VALUES (%s, %s, %s)"
 ARRIVAL_S_MAX = 120.0
 POLL_S = 0.02
 
@@ -59,7 +60,8 @@ def transfers(job: Job, until: float, taken: list[float]) -> Iterator[tuple[int,
 def threads(job: Job) -> Iterator[Send]:
     """Run each caller on a thread with its own connection."""
     with ExitStack() as stack:
-        tally = stack.enter_context(Tally(job.url, **client_options(job))) if job.url else None
+        has_client = job.url and job.shape.mode != "relay"
+        tally = stack.enter_context(Tally(job.url, **client_options(job))) if has_client else None
         connections = [stack.enter_context(psycopg.connect(job.source)) for _ in range(job.shape.callers)]
         pool = stack.enter_context(ThreadPoolExecutor(job.shape.callers))
 
@@ -68,7 +70,10 @@ def threads(job: Job) -> Iterator[Send]:
             for payer, body in transfers(job, until, taken):
                 if tally is None:
                     db.execute(DEBIT, (payer,))
-                    db.execute(ENQUEUE, (json.dumps(body),))
+                    if job.url:
+                        db.execute(PUBLISH, (job.topic, str(body["to"]), json.dumps(body)))
+                    else:
+                        db.execute(ENQUEUE, (json.dumps(body),))
                     db.commit()
                 else:
                     with tally.transaction(db) as tx:
@@ -148,7 +153,7 @@ def raft_entries(job: Job) -> float:
     return sum(float(line.split()[1]) for line in lines if line.startswith("tallymq_shard_applied_index"))
 
 
-def measure(job: Job, send: Send, receiver_pid: int) -> dict[str, object]:
+def measure(job: Job, send: Send, pids: dict[str, int]) -> dict[str, object]:
     """Warm up, measure, and return the summary that `benchmarks.measure` expects."""
 
     def complete(seconds: float) -> list[float]:
@@ -158,7 +163,7 @@ def measure(job: Job, send: Send, receiver_pid: int) -> dict[str, object]:
         return taken
 
     def cpu() -> dict[str, float]:
-        return {"sender": time.process_time(), "receiver": cpu_s(receiver_pid), "PostgreSQL": cpu_s(job.database_pid)}
+        return {"sender": time.process_time()} | {name: cpu_s(pid) for name, pid in pids.items()}
 
     # The first transfers wait for the receiver to start. A warm-up during that time would only build a backlog.
     complete(0.0)
@@ -195,6 +200,20 @@ def old_snapshot(job: Job) -> Iterator[None]:
         yield
 
 
+@contextmanager
+def relay(job: Job) -> Iterator[dict[str, int]]:
+    """Run `tallymq relay` if the job asks for it, and yield its process id by name."""
+    if not job.url or job.shape.mode != "relay":
+        yield {}
+        return
+    command = [sys.executable, "-m", "tallymq.cli", "--server", job.url, "relay", job.source]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        try:
+            yield {"relay": process.pid}
+        finally:
+            process.terminate()
+
+
 def delivery_ms(arrivals: list[tuple[int, float]]) -> dict[str, float]:
     """Return the median and the 99th percentile of the time from COMMIT to the receiver."""
     delays = sorted(1000 * (arrived - commits[number]) for number, arrived in arrivals if number in commits)
@@ -207,8 +226,8 @@ def main() -> None:
     command = [sys.executable, "-m", "benchmarks.transfers.receiver"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as receiver:
         print(job.line, file=receiver.stdin, flush=True)
-        with old_snapshot(job), (tasks if job.shape.is_async else threads)(job) as send:
-            summary = measure(job, send, receiver.pid)
+        with old_snapshot(job), relay(job) as pids, (tasks if job.shape.is_async else threads)(job) as send:
+            summary = measure(job, send, pids | {"receiver": receiver.pid, "PostgreSQL": job.database_pid})
         summary["details"] |= delivery_ms(json.loads(receiver.communicate()[0]))
     print(json.dumps(summary), flush=True)
 
