@@ -30,9 +30,12 @@ def fail(items: list[Item], error: TallyError) -> None:
 
 
 def settle(frame: Frame, reply: messaging_pb2.ProduceReply) -> None:
-    """Resolve each item with its receipt, its handle, or None for a decision."""
+    """Resolve each item with its receipt, its handle, or None for a decision or a shipment."""
     kind = reply.WhichOneof("reply")
-    if kind == "publish" and frame.kind == "idempotent" and len(reply.publish.batches) == 1:
+    if kind == "publish" and frame.shipment is not None:
+        if not frame.items[0].future.done():
+            frame.items[0].future.set_result(None)
+    elif kind == "publish" and frame.kind == "idempotent" and len(reply.publish.batches) == 1:
         _settle_idempotent(frame, reply.publish)
     elif kind == "publish" and len(reply.publish.batches) == len(frame.batches):
         _settle_publish(frame, reply.publish)

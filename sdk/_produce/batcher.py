@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol
 
@@ -128,6 +128,7 @@ class Frame:
         "sent",
         "sent_time",
         "sequence",
+        "shipment",
         "understood",
     )
 
@@ -158,6 +159,12 @@ class Frame:
         self.cross_shard: CrossShardRole | None = None
         self.understood = True
         """False if an older node stored the frame and ignored `cross_shard`."""
+        self.shipment: frames_pb2.Shipment | None = None
+
+    @property
+    def is_divisible(self) -> bool:
+        """False for a shipment or a part of a cross-shard transaction, which only its sender may split or reroute."""
+        return self.cross_shard is None and self.shipment is None
 
     @property
     def topics(self) -> set[str]:
@@ -255,7 +262,7 @@ class BatchAccumulator:
     def park(self, frame: Frame) -> None:
         """Make a frame block only messages of its own topics, which must not overtake it.
 
-        A cross-shard frame blocks nothing: its sender waits for each frame itself.
+        An indivisible frame blocks nothing: its sender waits for each frame itself.
         """
         self.in_flight.add(frame)
         self._parked.add(frame)
@@ -335,7 +342,7 @@ class BatchAccumulator:
         items: list[Item] = []
         size = 0
         places = set()
-        blocked_topics = {topic for frame in self._parked if frame.cross_shard is None for topic in frame.topics}
+        blocked_topics = {topic for frame in self._parked if frame.is_divisible for topic in frame.topics}
         count_max = min(RECORDS_MAX, max(RECORDS_FULL, len(self._pending) // 2))
         while self._pending and len(items) < count_max:
             item = self._pending[0]
@@ -364,6 +371,20 @@ class BatchAccumulator:
         self._pending.popleft()
         if self.kind != "decide":
             self._pending_bytes -= item.size
+
+
+def cut_frames(items: Sequence[Item]) -> list[list[Item]]:
+    """Split the items of one shard into frames, keeping their order."""
+    frames: list[list[Item]] = [[]]
+    size, places = 0, set[tuple[str, int]]()
+    for item in items:
+        places.add((item.outgoing.topic, item.queue))
+        size += item.size
+        if frames[-1] and (size > BYTES_MAX or len(frames[-1]) >= RECORDS_MAX or len(places) > BATCHES_MAX):
+            frames.append([])
+            size, places = item.size, {(item.outgoing.topic, item.queue)}
+        frames[-1].append(item)
+    return frames
 
 
 def encode_messages(frame: Frame, group: str, deadline_ms: int, check_after_ms: int) -> None:
@@ -395,7 +416,12 @@ def encode_messages(frame: Frame, group: str, deadline_ms: int, check_after_ms: 
     frame.batches = list(places.values())
     identity = messaging_pb2.FrameIdentity(instance=frame.instance, sequence=frame.sequence, deadline_ms=deadline_ms)
     request = frames_pb2.ProduceRequest(correlation=frame.correlation)
-    if frame.kind == "publish":
+    if frame.shipment is not None:
+        request.publish.CopyFrom(
+            frames_pb2.PublishRequest(identity=identity, producer_group=group, shipment=frame.shipment)
+        )
+        request.publish.shipment.batches.extend(batches)
+    elif frame.kind == "publish":
         request.publish.CopyFrom(frames_pb2.PublishRequest(identity=identity, producer_group=group, batches=batches))
     elif frame.kind == "idempotent":
         only = frame.items[0].outgoing

@@ -139,7 +139,7 @@ class Dispatcher:
         self._finish(frame)
         if frame.maybe_stored:
             answers.fail(frame.items, after_unknown_outcome(copy_of(error)))
-        elif len(frame.items) > 1 and frame.kind != "decide" and frame.cross_shard is None:
+        elif len(frame.items) > 1 and frame.kind != "decide" and frame.is_divisible:
             self._reroute(frame, error.name, error)
         else:
             answers.fail(frame.items, error)
@@ -178,8 +178,7 @@ class Dispatcher:
             self._finish(frame)
         elif (
             frame.kind != "decide"
-            # A cross-shard transaction is rerouted only as a whole, by its sender.
-            and frame.cross_shard is None
+            and frame.is_divisible
             and (
                 rejection.name in RESIZED
                 or len(frame.topics) > 1
@@ -196,14 +195,15 @@ class Dispatcher:
     def _retry_after(self, frame: Frame, rejection: messaging_pb2.Refusal, error: TallyError) -> None:
         """Make a topic wait as long as the service asked, without blocking the messages of other topics."""
         until = self._loop.time() + at_least_s(rejection.retry_after_ms / 1_000)
-        is_batched = frame.cross_shard is None and frame.kind != "idempotent"
+        is_batched = frame.is_divisible and frame.kind != "idempotent"
         if is_batched and not frame.maybe_stored and rejection.topic in frame.topics:
             frame.accumulator.hold(rejection.topic, Hold(until, error, answers.fail), frame.items)
             self._finish(frame)
         elif len(frame.topics) > 1 and is_batched and not frame.maybe_stored:
             self._finish(frame)
             self._reroute(frame, rejection.name, error)
-        elif frame.deadline <= until + RETRY_MARGIN_S:
+        elif frame.deadline <= until + RETRY_MARGIN_S or (frame.shipment is not None and not frame.maybe_stored):
+            # A relay goes on with its other topics.
             unknown = OutcomeUnknown(f"It may have been stored before it was refused: {error}")
             answers.fail(frame.items, unknown if frame.maybe_stored else error)
             self._finish(frame)
@@ -216,7 +216,7 @@ class Dispatcher:
     def _on_topic_error(self, frame: Frame, name: str, error: TallyError) -> None:
         """Isolate the rejected topic and check that it exists, without blocking the messages of other topics."""
         self._routes.refresh_soon(frame.topics)
-        if len(frame.topics) > 1 and frame.cross_shard is None and not frame.maybe_stored:
+        if len(frame.topics) > 1 and frame.is_divisible and not frame.maybe_stored:
             self._finish(frame)
             self._reroute(frame, name, error)
             return
@@ -269,8 +269,7 @@ class Dispatcher:
         """
         error = refusal_error(Error.QUEUE_COUNT_CHANGED)
         self._finish(frame)
-        if frame.cross_shard is not None:
-            # The sender reroutes the whole transaction.
+        if not frame.is_divisible:
             answers.fail(frame.items, error)
             return
         topics = frame.topics

@@ -38,6 +38,7 @@ from tallymq._transport.attempts import STORES_AGAIN, Attempts, copy_of, forbid_
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
+from tallymq.proto import frames_pb2
 from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import queue_of_request
 from tallymq.types import Receipt, jitter
@@ -287,6 +288,16 @@ class Engine:
             self._held_bytes -= size
             self._wake_waiter()
         return handles, frame.understood
+
+    async def ship(self, shard: int, items: list[Item], shipment: frames_pb2.Shipment) -> None:
+        """Publish a relay's items as a frame of their own. The relay bounds their size. Raises TallyError."""
+        self._check_open()
+        for item in items:
+            item.future = items[0].future
+        frame = Frame(self._accumulator(shard, "publish"), items)
+        frame.shipment = shipment
+        self._send_now(frame)
+        await items[0].future
 
     def _accumulator(self, shard: int, kind: Kind) -> BatchAccumulator:
         accumulator = self._accumulators.get((shard, kind))

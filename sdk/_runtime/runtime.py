@@ -20,12 +20,14 @@ from tallymq._consume.isolation import Isolation
 from tallymq._consume.puller import Puller, PullSpec
 from tallymq._db.checker import HANGING_MAX, Checker
 from tallymq._db.identity import Identity
-from tallymq._db.outbox import probe_outbox
 from tallymq._db.sources import Source
 from tallymq._db.status import StatusChecker
 from tallymq._db.tables import probe
 from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import Sender
+from tallymq._outbox.fallback import Outbox
+from tallymq._outbox.relay import Relay
+from tallymq._outbox.rows import probe_outbox
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
@@ -34,8 +36,6 @@ from tallymq._transactions.checks import CheckFunction, Checks
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.home import Expected, Home
 from tallymq._transactions.markers import MarkerCleaner
-from tallymq._transactions.outbox import Outbox
-from tallymq._transactions.relay import Relay
 from tallymq._transactions.sessions import Sessions
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError, Unavailable
 

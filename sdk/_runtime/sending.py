@@ -20,15 +20,16 @@ from typing import Any, TypeVar
 from tallymq._base import tracing
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, numbered, with_header
-from tallymq._db import outbox, status, steps, undone
+from tallymq._db import status, steps, undone
 from tallymq._db.adapter import Adapter, begin_block, execute
 from tallymq._db.guard import Guard, guard_of
 from tallymq._db.identity import Identity, Moved, identify, only_in
+from tallymq._outbox import rows as outbox
+from tallymq._outbox.fallback import Deferred
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime.flows import OPEN, EngineCall, decide
 from tallymq._transactions.home import Expected
-from tallymq._transactions.outbox import Deferred
 from tallymq.exceptions import ConfigurationError, SimulatedCrash, TallyError
 from tallymq.proto.headers import PG_XACT_HEADER
 from tallymq.types import DeliveryPath

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from tallymq._base.records import Outgoing
-from tallymq._produce.batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, CrossShardRole, HalfHandle, Item
+from tallymq._produce.batcher import CrossShardRole, HalfHandle, Item, cut_frames
 from tallymq._produce.dispatch import RESIZED
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import TallyError, refusal_error
@@ -74,7 +74,7 @@ class CrossShardPreparer:
             shard, item = await engine.make_item(each, deadline)
             items.append(item)
             by_shard.setdefault(shard, []).append(item)
-        frames = {shard: _frames(shard_items) for shard, shard_items in by_shard.items()}
+        frames = {shard: cut_frames(shard_items) for shard, shard_items in by_shard.items()}
         home = next(iter(frames))
         # The coordinator is the last frame of its shard, so that the messages on that shard keep their order.
         last = frames[home].pop()
@@ -149,17 +149,3 @@ def _listed(handles: Sequence[HalfHandle]) -> tuple[messaging_pb2.Participant, .
     """Return the distinct half batches of these handles."""
     names = dict.fromkeys((each.shard, each.index, each.batch) for each in handles)
     return tuple(messaging_pb2.Participant(shard=shard, index=index, batch=batch) for shard, index, batch in names)
-
-
-def _frames(items: Sequence[Item]) -> list[list[Item]]:
-    """Split the items of one shard into frames, keeping their order."""
-    frames: list[list[Item]] = [[]]
-    size, places = 0, set[tuple[str, int]]()
-    for item in items:
-        places.add((item.outgoing.topic, item.queue))
-        size += item.size
-        if frames[-1] and (size > BYTES_MAX or len(frames[-1]) >= RECORDS_MAX or len(places) > BATCHES_MAX):
-            frames.append([])
-            size, places = item.size, {(item.outgoing.topic, item.queue)}
-        frames[-1].append(item)
-    return frames

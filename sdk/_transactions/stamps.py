@@ -1,4 +1,4 @@
-"""Keeps checks from rolling back the half messages of other databases, and stamps those of the relay."""
+"""Keeps checks from rolling back the half messages of other databases."""
 
 from __future__ import annotations
 
@@ -7,10 +7,9 @@ import time
 from collections.abc import Container, Generator, Sequence
 from functools import partial
 
-from tallymq._base.records import Outgoing, relayed
 from tallymq._db import lineage, steps
 from tallymq._db.checker import Checker
-from tallymq._db.identity import Identity, Moved, Stamp, only_in
+from tallymq._db.identity import Stamp
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_forbidden, is_missing_table
 from tallymq.databases.schema import IDS_MAX
@@ -76,33 +75,3 @@ def _decidable(
         if not marked and not is_missing_table(error) and not is_forbidden(error):
             raise
         return marked
-
-
-class ShipmentStamps:
-    """Names the relay's database in its half messages. It asks for the identity again only after that has changed."""
-
-    def __init__(self, checker: Checker) -> None:
-        self._checker = checker
-        self._identity: Identity | None = None
-        self.has_moved = False
-        """Whether the last shipment was given up for its stamp. It can be repeated at once."""
-
-    async def begin(self) -> None:
-        """Begin a shipment. Raises TimeoutError or a driver error."""
-        self.has_moved = False
-        self._identity = self._identity or await self._checker.run_in_time(lineage.identify_primary)
-
-    def mark(self, message: Outgoing) -> Outgoing:
-        """Add the outbox header and the stamp."""
-        assert self._identity is not None
-        return self._identity.stamped(relayed(message))
-
-    def record(self, shipping: Generator[Statement, Rows, bool]) -> Generator[Statement, Rows, bool]:
-        """Run `outbox.ship`. Return False, with no change, if the stamp names another database."""
-        assert self._identity is not None
-        try:
-            return (yield from only_in(self._identity, shipping))
-        except Moved as moved:
-            yield Statement("ROLLBACK")
-            self._identity, self.has_moved = moved.found, True
-            return False

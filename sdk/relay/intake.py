@@ -11,8 +11,8 @@ from dataclasses import replace
 from tallymq._base.records import Outgoing
 from tallymq._db.checker import Checker
 from tallymq._db.reach import Reach
+from tallymq._outbox.fallback import holding_topics, may_hold_keys
 from tallymq._produce.engine import Engine
-from tallymq._transactions.outbox import holding_topics, may_hold_keys
 from tallymq.exceptions import UnknownTopic
 from tallymq.relay import moving
 from tallymq.relay.catalog import quoted

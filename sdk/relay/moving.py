@@ -20,8 +20,9 @@ from itertools import groupby
 from typing import Any
 
 from tallymq._base.records import RECORD_BYTES_MAX, Outgoing
-from tallymq._db import outbox
 from tallymq._db.steps import Plain, Rows, Statement, begin, now_ms, number, text
+from tallymq._outbox import reading
+from tallymq._outbox import rows as outbox
 from tallymq.databases import schema
 from tallymq.relay.encoding import Rejection, encode_rows
 from tallymq.relay.holding import not_held
@@ -123,7 +124,7 @@ def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator
 
 def _waiting(group: str, holding: Collection[str]) -> Generator[Statement, Rows, tuple[dict[str, int], list[str]]]:
     """Return the number of each topic's unshipped rows in the outbox, and the stalled topics."""
-    found = yield Statement(_WAITING.format(outbox.not_held(holding)), [group, *holding])
+    found = yield Statement(_WAITING.format(reading.not_held(holding)), [group, *holding])
     stalled = [text(topic) for topic, _count, created_ms in found.rows if now_ms() - number(created_ms) > STALLED_MS]
     return {text(topic): number(count) for topic, count, _created_ms in found.rows}, stalled
 
@@ -237,13 +238,7 @@ def _delete(layout: Layout, ids: Sequence[object]) -> Generator[Statement, Rows,
     for chunk, condition in _by_ids(layout, ids):
         sql = f"DELETE FROM {layout.table} WHERE {condition}"
         if layout.dialect == "mysql" and layout.id_index:
-            # For a list of most of a table's ids, MariaDB scans the table despite any hint, and waits for each row of
-            # an open application transaction. A join looks up each id.
-            listed = " UNION ALL ".join([f"SELECT {layout.id_parameter} AS id"] * len(chunk))
-            sql = (
-                f"DELETE gone FROM ({listed}) AS listed STRAIGHT_JOIN {layout.table} AS gone "
-                f"FORCE INDEX (`{layout.id_index}`) ON gone.{layout.id} = listed.id"
-            )
+            sql = outbox.delete_by_join(layout.table, layout.id, len(chunk), layout.id_index, layout.id_parameter)
         deleted += (yield Statement(sql, chunk)).count
     return deleted
 

@@ -10,8 +10,9 @@ import pytest
 
 from tallymq import Tally
 from tallymq._base.records import numbered, outgoing
-from tallymq._db import outbox, steps
+from tallymq._db import steps
 from tallymq._db.adapter import adapter_of, drive
+from tallymq._outbox import rows as outbox
 from tallymq.databases import schema
 from tallymq.proto import FORWARD_KEY, FORWARD_TO_LEADER, admin_pb2, admin_pb2_grpc
 from tests.support import toolchains

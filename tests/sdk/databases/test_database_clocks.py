@@ -3,9 +3,11 @@
 import pytest
 
 from tallymq._base.records import outgoing
-from tallymq._db import outbox, steps
+from tallymq._db import steps
 from tallymq._db.adapter import drive
 from tallymq._db.checker import Checker
+from tallymq._outbox import leases
+from tallymq._outbox import rows as outbox
 from tallymq._transactions.markers import MarkerCleaner
 from tests.sdk.transactions.test_fence import ID, Database, begin, checker, database  # noqa: F401 - fixtures
 
@@ -43,9 +45,9 @@ async def test_the_relay_lock_is_neither_taken_early_nor_kept_too_long(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def claims(owner: str) -> bool:
-        return await checker.run(lambda dialect: outbox.claim(dialect, "bank", owner)) not in (
+        return await checker.run(lambda dialect: leases.claim(dialect, "bank", owner)) not in (
             None,
-            outbox.HELD_ELSEWHERE,
+            leases.HELD_ELSEWHERE,
         )
 
     own_adapter, connection = begin(database)

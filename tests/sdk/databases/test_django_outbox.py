@@ -11,10 +11,11 @@ from django.test.utils import override_settings
 
 from tallymq import Decision, HalfMessage
 from tallymq._base.records import outgoing
-from tallymq._db import outbox, steps
+from tallymq._db import steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.checker import Checker
-from tallymq._transactions.outbox import Outbox
+from tallymq._outbox import rows as outbox
+from tallymq._outbox.fallback import Outbox
 from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
 from tests.sdk.outbox.test_checks import leave_unanswered
 from tests.support.waiting import wait_for

@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq._base.records import outgoing
-from tallymq._db import outbox
+from tallymq._outbox import rows as outbox
 from tallymq.cli.exits import Exit
 from tallymq.databases.schema import table_names
 from tallymq.doctor import examine, examine_async

@@ -5,10 +5,12 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tallymq._db import outbox, status, steps
+from tallymq._base.records import outgoing
+from tallymq._db import status, steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
 from tallymq._inbox.inbox import Inbox
+from tallymq._outbox import halves, leases, rows
 from tallymq.databases.schema import statements
 from tests.sdk.adapters import delivered
 from tests.support.replicas import MySqlPair, PostgresPair, ask
@@ -30,17 +32,20 @@ def test_checks_relays_and_duplicates_wait_for_the_replica_and_leave_no_rows(kin
         with closing(Inbox(source_of(pair.url), "g", "t")) as inbox:
             return not inbox.handle([delivered(1, 0)], lambda _db: None)
 
-    with ThreadPoolExecutor(5) as pool, ExitStack() as stack:
+    with ThreadPoolExecutor(6) as pool, ExitStack() as stack:
         pair = kind(stack, is_synchronous=True)
         for sql in statements(dialect := pair.dialect):
             ask(pair, sql)
         run(steps.write_markers([CHECKED, FENCED, SHIPPED]))
         assert not is_duplicate()
+        run(rows.defer("g", [outgoing("t", b"")]))
+        held = run(leases.claim(dialect, "g", "owner", publishes=True))
         readers = [
             is_duplicate,
             lambda: run(steps.durably_committed(dialect, [CHECKED]))[CHECKED],
             lambda: run(steps.fence(dialect, [FENCED]))[FENCED],
-            lambda: run(outbox.ship(dialect, "g", "owner", 1, [(1, SHIPPED)])),
+            lambda: run(halves.record(dialect, leases.Round("old", "owner", 1), [(1, SHIPPED)])),
+            lambda: run(leases.advance(dialect, held, leases.Published())).rows,
         ]
         if dialect == "postgresql":
             header = run(status.current())

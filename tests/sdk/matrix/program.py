@@ -14,7 +14,7 @@ import traceback
 from functools import partial
 
 from tallymq import AsyncTally, ConfigurationError, Retry, Tally
-from tallymq._transactions import relay
+from tallymq._outbox import relay
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.matrix.setups import SETUPS, done
 from tests.support.waiting import wait_for

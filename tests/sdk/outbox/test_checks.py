@@ -9,11 +9,11 @@ import pytest
 
 from tallymq import Decision, DeliveryPath, HalfMessage, Message, Tally
 from tallymq._base.records import HEADERS_MAX, outgoing, relayed
-from tallymq._db import outbox
+from tallymq._outbox import halves
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank, ask
+from tests.sdk.outbox.test_halves import dies  # noqa: F401 - a fixture
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, client, put, spend
-from tests.sdk.outbox.test_shipping import dies  # noqa: F401 - a fixture
 from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.sdk.transactions.test_unknown_outcomes import dispatcher_of
 from tests.support.nodes import Cluster
@@ -38,6 +38,7 @@ def checking(cluster: Cluster, path: Path) -> Tally:
     return Tally(cluster.url, group="bank", checker=f"sqlite:///{path}")
 
 
+@pytest.mark.usefixtures("by_halves")
 def test_a_shipment_is_not_rolled_back_by_the_users_check(
     cluster: Cluster,
     topic: str,
@@ -62,12 +63,13 @@ def test_a_shipment_is_not_rolled_back_by_the_users_check(
     ]
 
 
+@pytest.mark.usefixtures("by_halves")
 def test_a_prepared_but_unshipped_row_is_not_committed_by_the_users_check(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = bank("lilei")
     put(path, "bank", (topic, 1, "a"))
-    ship = outbox.ship
+    ship = halves.record
     failed: list[None] = []
 
     def fail_once(*what: Any) -> Generator[Any, Any, bool]:
@@ -76,7 +78,7 @@ def test_a_prepared_but_unshipped_row_is_not_committed_by_the_users_check(
             raise sqlite3.OperationalError("The database is away.")
         return ship(*what)
 
-    monkeypatch.setattr(outbox, "ship", fail_once)
+    monkeypatch.setattr(halves, "record", fail_once)
     with client(cluster, path) as tally:
         asked = answering(tally, topic, Decision.COMMIT)
         tally.start()

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from tallymq import Tally
-from tallymq._transactions import relay
+from tallymq._outbox import halves
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, Seen, client, put
 from tests.support.nodes import Cluster
@@ -17,7 +17,7 @@ LEFT = "SELECT row_id, refusal FROM tallymq_outbox"
 
 @pytest.fixture(autouse=True)
 def short_rest(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay, "SKIP_S", 0.5)
+    monkeypatch.setattr(halves, "SKIP_S", 0.5)
 
 
 def name_as(path: object, transactions: list[tuple[str, int]]) -> None:
@@ -69,7 +69,7 @@ def test_a_shipment_rolled_back_in_the_service_is_kept_and_can_be_resent(
 def test_a_shipment_undecided_for_too_long_is_set_aside(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(relay, "FOREIGN_S", 4.0)
+    monkeypatch.setattr(halves, "FOREIGN_S", 4.0)
     path = bank("lilei")
     numbers = [*range(1, 21)]
     put(path, "bank", *((topic, number, "") for number in [*numbers, 21]))

@@ -4,9 +4,10 @@ import pytest
 
 from tallymq import DeliveryPath
 from tallymq._base.records import outgoing
-from tallymq._db import outbox
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.checker import Checker
+from tallymq._outbox import leases, reading
+from tallymq._outbox import rows as outbox
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, put, spend
 from tests.sdk.transactions.test_fence import Database, checker, database  # noqa: F401 - fixtures
@@ -40,7 +41,7 @@ async def test_each_group_ships_only_the_oldest_rows_of_a_key(database: Database
         own_adapter.commit(connection)
 
     async def keys_of(group: str) -> list[bytes]:
-        lease = await checker.run(lambda dialect: outbox.claim(dialect, group, group))
+        lease = await checker.run(lambda dialect: leases.claim(dialect, group, group))
         assert lease is not None
         return [row.outgoing.key for row in lease.rows]
 
@@ -49,7 +50,7 @@ async def test_each_group_ships_only_the_oldest_rows_of_a_key(database: Database
     put_here("a", "x", "y", "z")
     assert await keys_of("a") == [b"x", b"", b"z"]
     assert await keys_of("b") == [b"y", b""]
-    lease = await checker.run(lambda dialect: outbox.claim(dialect, "b", "b", ["t", "u"]))
+    lease = await checker.run(lambda dialect: leases.claim(dialect, "b", "b", ["t", "u"]))
     assert lease is not None
     assert not lease.rows
     cursor = connection.cursor()
@@ -68,14 +69,14 @@ async def test_a_page_behind_another_group_does_not_hide_what_comes_after_it(
     page: int,
 ) -> None:
     """This holds whether the whole page is blocked or one of its rows is free."""
-    monkeypatch.setattr(outbox, "ROWS_MAX", page)
+    monkeypatch.setattr(reading, "ROWS_MAX", page)
     connection = database.connect()
     own_adapter = adapter_of(connection)
     for group, keys in (("others", "x"), ("bank", "xxxyz")):
         drive(own_adapter, connection, outbox.defer(group, [outgoing("t", b"", key=key) for key in keys]))
     own_adapter.commit(connection)
     connection.close()
-    lease = await checker.run(lambda dialect: outbox.claim(dialect, "bank", "bank"))
+    lease = await checker.run(lambda dialect: leases.claim(dialect, "bank", "bank"))
     assert lease is not None
     assert [row.outgoing.key for row in lease.rows] == [b"y", b"z"]
 
@@ -88,6 +89,6 @@ async def test_what_is_held_back_by_its_topic_does_not_hide_the_others(database:
     )
     own_adapter.commit(connection)
     connection.close()
-    lease = await checker.run(lambda dialect: outbox.claim(dialect, "bank", "bank", ["not-led"]))
+    lease = await checker.run(lambda dialect: leases.claim(dialect, "bank", "bank", ["not-led"]))
     assert lease is not None
     assert [row.outgoing.topic for row in lease.rows] == ["led"]

@@ -1,16 +1,16 @@
-"""A relay that is slow keeps its lease, and one that is frozen or misinformed does no harm."""
+"""A relay that is slow keeps its lease, and one that is frozen does no harm."""
 
 import asyncio
 import contextlib
-import sqlite3
 
 import pytest
 
 from tallymq import Tally
 from tallymq._base.records import outgoing
-from tallymq._db import outbox
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._transactions import relay
+from tallymq._outbox import leases, relay
+from tallymq._outbox import rows as outbox
+from tallymq._produce.engine import Engine
 from tests.sdk import adapters
 from tests.sdk.conftest import ask
 from tests.sdk.outbox.test_mode import WAIT_S, client, quick_retries  # noqa: F401 - a fixture
@@ -29,7 +29,7 @@ def test_a_relay_that_freezes_in_its_transaction_blocks_no_other(request, place,
         adapter = adapter_of(frozen)
         adapter.own(frozen)
         drive(adapter, frozen, outbox.defer("bank", [outgoing("transfers", "1")]))
-        claiming = outbox.claim(bank.dialect, "bank", "frozen")
+        claiming = leases.claim(bank.dialect, "bank", "frozen")
         statement = next(claiming)
         while statement.sql != "COMMIT":
             statement = claiming.send(adapter.execute(frozen, statement))
@@ -40,35 +40,21 @@ def test_a_relay_that_freezes_in_its_transaction_blocks_no_other(request, place,
 
 
 def test_relays_whose_shipments_outlast_the_lease_do_not_supersede_each_other_forever(place, path, monkeypatch):
-    store = relay.Relay._store
+    store = Engine.ship
 
     async def slow(*arguments):
-        await asyncio.sleep(2 * outbox.LEASE_MS / 1000)
+        await asyncio.sleep(2 * leases.LEASE_MS / 1000)
         await store(*arguments)
 
-    monkeypatch.setattr(outbox, "LEASE_MS", 400)
+    monkeypatch.setattr(leases, "LEASE_MS", 400)
     monkeypatch.setattr(relay, "LINGER_S", 0.01)
-    monkeypatch.setattr(relay.Relay, "_store", slow)
+    monkeypatch.setattr(Engine, "ship", slow)
     with client(place, path) as first, client(place, path) as second:
         first.start()
         second.start()
         put(path, "bank", ("transfers", 1, "k"))
         wait_for("the row to be shipped", lambda: ask(path, ROWS) == [(0,)], WAIT_S)
     assert [message.json() for message in place.messages("transfers")] == [1]
-
-
-@pytest.mark.parametrize("confirmed", [(), ("a" * 32,)])
-def test_a_row_that_a_lagging_replica_shows_again_is_not_shipped_twice(path, confirmed):
-    """A lingering relay reads outside a transaction, which a proxy may send to a replica."""
-    put(path, "bank", ("transfers", 1, "k"))
-    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
-        adapter = adapter_of(db)
-        lease = drive(adapter, db, outbox.claim("sqlite", "bank", "owner"))
-        number = lease.rows[0].number
-        assert drive(adapter, db, outbox.ship("sqlite", "bank", "owner", lease.token, [(number, "a" * 32)]))
-        again = outbox.ship("sqlite", "bank", "owner", lease.token + 1, [(number, "b" * 32)], confirmed)
-        assert not drive(adapter, db, again)
-    assert ask(path, "SELECT txn_id FROM tallymq_txn") == [("a" * 32,)]
 
 
 def test_a_relay_that_cannot_use_the_database_warns_once(place, path, caplog):

@@ -8,15 +8,14 @@ from django.db import transaction
 from django.test.utils import override_settings
 
 from tallymq import ConfigurationError, DeliveryPath, Tally
-from tallymq._db import outbox
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._transactions import relay
+from tallymq._outbox import halves, leases, relay
+from tallymq._outbox import rows as outbox
 from tests.sdk import adapters
 from tests.sdk.conftest import ask
 from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401 - a fixture
 from tests.sdk.databases.test_django import World, project  # noqa: F401 - a fixture
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, numbers_of, put, spend
-from tests.sdk.outbox.test_shipping import dies  # noqa: F401 - a fixture
 from tests.support.waiting import wait_for
 
 
@@ -124,30 +123,13 @@ def test_a_row_that_commits_after_newer_ones_is_not_skipped(postgres, place):
         wait_for("the older row", lambda: sorted(bodies(place)) == [1, 2])
 
 
-@pytest.mark.parametrize("step", ["_store", "_confirm", "_delete"])
-def test_a_relay_that_dies_while_it_lingers_repeats_and_loses_nothing(place, path, dies, monkeypatch, step):  # noqa: F811 - a fixture
-    monkeypatch.setattr(relay, "LINGER_S", 0.0 if step == "_delete" else FOR_EVER_S)
-    monkeypatch.setattr(outbox, "LEASE_MS", 100)
-    with client(place, path, shutdown_timeout_s=0) as first:
-        spend(first, path, "transfers", 0, "k")
-        assert bodies(place) == [0]
-        original, reached = getattr(relay.Relay, step), dies(step)
-        spend(first, path, "transfers", 1, "k")
-        assert reached.wait(WAIT_S)
-        monkeypatch.setattr(relay.Relay, step, original)
-        monkeypatch.setattr(relay, "LINGER_S", 0.01)
-        with client(place, path) as second:
-            spend(second, path, "transfers", 2, "k")
-        assert ([message.json() for message in place.messages("transfers")], ask(path, ROWS)) == ([0, 1, 2], [(0,)])
-
-
 def test_recording_a_shipment_again_after_a_lost_reply_changes_nothing(path):
     put(path, "bank", ("transfers", 1, "k"))
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
         adapter = adapter_of(db)
-        lease = drive(adapter, db, outbox.claim("sqlite", "bank", "owner"))
+        lease = drive(adapter, db, leases.claim("sqlite", "bank", "owner"))
         for identity, is_shipped in [("a" * 32, True), ("a" * 32, True), ("b" * 32, False)]:
-            shipment = outbox.ship("sqlite", "bank", "owner", lease.token, [(lease.rows[0].number, identity)])
+            shipment = halves.record("sqlite", lease, [(lease.rows[0].number, identity)])
             assert drive(adapter, db, shipment) is is_shipped
     assert ask(path, "SELECT txn_id FROM tallymq_outbox") == [("a" * 32,)]
 

@@ -13,12 +13,13 @@ import pytest
 
 from tallymq import AsyncTally, DeliveryPath, Tally, Unavailable
 from tallymq._base.records import outgoing
-from tallymq._db import outbox, steps
+from tallymq._db import steps
 from tallymq._db.drivers.aiosqlite import AiosqliteAdapter
+from tallymq._outbox import relay as _relay
+from tallymq._outbox import rows as outbox
+from tallymq._outbox.fallback import Deferred
+from tallymq._outbox.relay import Relay
 from tallymq._runtime.runtime import Runtime
-from tallymq._transactions import relay as _relay
-from tallymq._transactions.outbox import Deferred
-from tallymq._transactions.relay import Relay
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.sdk.conftest import Bank, ask

@@ -1,6 +1,7 @@
 """During a service outage, messages wait in the application's database and are then sent once, in key order."""
 
 import contextlib
+import logging
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -9,13 +10,15 @@ from typing import Any
 
 import pytest
 
-from tallymq import ConfigurationError, DeliveryPath, Message, Tally, UnknownTopic
-from tallymq._db import outbox, steps
+from tallymq import ConfigurationError, DeliveryPath, Message, Tally, Unavailable, UnknownTopic
+from tallymq._db import steps
 from tallymq._db.adapter import drive
 from tallymq._db.checker import KEPT_S_MAX, Checker
 from tallymq._db.drivers.sqlite import SqliteAdapter
-from tallymq._db.outbox import RelayLease
 from tallymq._db.sources import source_of
+from tallymq._outbox import halves, leases
+from tallymq._outbox import rows as outbox
+from tallymq._outbox.leases import Round
 from tallymq.databases import schema
 from tallymq.proto import admin_pb2, messaging_pb2
 from tests.sdk.conftest import Bank, ask, balance
@@ -177,15 +180,14 @@ def test_a_half_whose_prepare_timed_out_is_rolled_back_by_its_check_and_its_mess
         assert seen.wait(1) == [0]
 
         def outcomes() -> list[tuple[int, str]] | None:
-            """Return the outcomes of the half whose reply was lost and of the half that the relay made from the row."""
+            """Return the outcome of the half whose reply was lost."""
             found = transactions(cluster, topic)
             if any(each.state == admin_pb2.TRANSACTION_STATE_IN_DOUBT for each in found):
                 return None
             return [(each.state, each.decided_by) for each in found]
 
-        rolled_back, committed = wait_for("both decided", outcomes, FOR_EVER_S)
+        (rolled_back,) = wait_for("the check", outcomes, FOR_EVER_S)
         assert rolled_back == (admin_pb2.TRANSACTION_STATE_ROLLED_BACK, "check")
-        assert committed[0] == admin_pb2.TRANSACTION_STATE_COMMITTED
         identity = stored.transaction_id.hex()
         # The check left a fence, so the original transaction can no longer commit the half either.
         assert ask(path, f"SELECT state FROM tallymq_txn WHERE txn_id = '{identity}'") == [(schema.ABORTED,)]
@@ -212,9 +214,7 @@ def test_a_row_that_is_refused_holds_up_no_other(cluster: Cluster, topic: str, b
 
 
 @pytest.mark.long
-def test_the_rows_of_a_paused_topic_wait_and_hold_up_no_others(cluster, topic, bank, monkeypatch) -> None:
-    monkeypatch.setattr("tallymq._transactions.relay.SKIP_S", 0.1)
-    monkeypatch.setattr("tallymq._produce.batcher.RETRY_MARGIN_S", FOR_EVER_S)
+def test_the_rows_of_a_paused_topic_wait_and_hold_up_no_others(cluster, topic, bank) -> None:
     path, paused = bank("lilei"), f"{topic}-paused"
     with Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.admin.create_topic(paused)
@@ -238,7 +238,7 @@ def test_many_relays_ship_each_row_once(cluster: Cluster, topic: str, bank: Bank
 
 def test_a_relay_waiting_for_the_lock_inserts_nothing() -> None:
     """On MySQL, two waiting relays that inserted every second deadlocked each other and the lease holder."""
-    steps_of, said = outbox.claim("mysql", "bank", "b" * 32), []
+    steps_of, said = leases.claim("mysql", "bank", "b" * 32), []
     with contextlib.suppress(StopIteration):
         statement = next(steps_of)
         while True:
@@ -259,25 +259,25 @@ async def test_the_relay_lock_is_exclusive_on_every_database(database: Database,
     stack.commit(connection)
     connection.close()
 
-    async def claim(owner: str) -> RelayLease | None:
-        return await checker.run(lambda dialect: outbox.claim(dialect, "bank", owner))
+    async def claim(owner: str) -> Round | None:
+        return await checker.run(lambda dialect: leases.claim(dialect, "bank", owner))
 
     lease = await claim("a" * 32)
     assert lease is not None
     assert [row.outgoing for row in lease.rows] == messages
-    assert await claim("b" * 32) is outbox.HELD_ELSEWHERE
+    assert await claim("b" * 32) is leases.HELD_ELSEWHERE
     again = await claim("a" * 32)
     assert again is not None
     assert again.token > lease.token
     names = [(row.number, f"{row.number:032x}") for row in lease.rows]
-    assert not await checker.run(lambda dialect: outbox.ship(dialect, "bank", "a" * 32, lease.token, names))
-    assert await checker.run(lambda dialect: outbox.ship(dialect, "bank", "a" * 32, again.token, names))
+    assert not await checker.run(lambda dialect: halves.record(dialect, lease, names))
+    assert await checker.run(lambda dialect: halves.record(dialect, again, names))
     assert await checker.outcomes([name for _number, name in names]) == {name: True for _number, name in names}
     settled = await claim("a" * 32)
     assert settled is not None
     assert (list(settled.shipped), list(settled.rows)) == (names, [])
     assert await checker.run(lambda _dialect: outbox.is_waiting([outbox.key_hash(messages[1])]))
-    await checker.run(lambda dialect: outbox.delete(dialect, "bank", [name for _number, name in names]))
+    await checker.run(lambda dialect: halves.delete(dialect, "bank", [name for _number, name in names]))
     assert not await checker.run(lambda _dialect: outbox.is_waiting([outbox.key_hash(messages[1])]))
 
 
@@ -292,7 +292,7 @@ async def test_shipping_waits_for_no_open_transaction(
     with contextlib.closing(connection):
         drive(stack, connection, outbox.defer("bank", messages))
         stack.commit(connection)
-        lease = await checker.run(lambda dialect: outbox.claim(dialect, "bank", "a"))
+        lease = await checker.run(lambda dialect: leases.claim(dialect, "bank", "a"))
         assert lease is not None
         rows = [(row.number, name) for row in lease.rows]
         if database.waits:
@@ -301,10 +301,11 @@ async def test_shipping_waits_for_no_open_transaction(
             drive(stack, connection, outbox.defer("bank", messages))
         # Each would fail after waiting a second for the other transaction.
         await checker.run(lambda dialect: outbox.set_aside(dialect, [number for number, _name in rows], "", "x"))
-        assert await checker.run(lambda dialect: outbox.ship(dialect, "bank", "a", lease.token, rows))
-        await checker.run(lambda dialect: outbox.delete(dialect, "bank", [name]))
+        assert await checker.run(lambda dialect: halves.record(dialect, lease, rows))
+        await checker.run(lambda dialect: outbox.delete(dialect, [number for number, _name in rows[1:]]))
+        await checker.run(lambda dialect: halves.delete(dialect, "bank", [name]))
         stack.commit(connection)
-    left = await checker.run(lambda dialect: outbox.claim(dialect, "bank", "a"))
+    left = await checker.run(lambda dialect: leases.claim(dialect, "bank", "a"))
     assert (left is not None) == database.waits
     assert left is None or (len(left.shipped), len(left.rows)) == (0, len(messages))
 
@@ -362,3 +363,38 @@ def test_a_fallback_needs_a_checker_and_its_tables(cluster: Cluster, tmp_path: P
         connection.execute("CREATE TABLE tallymq_txn (txn_id TEXT PRIMARY KEY, state INTEGER, created_ms INTEGER)")
     with client(cluster, path) as tally, pytest.raises(ConfigurationError, match="tallymq_outbox"):
         tally.start()
+
+
+def test_a_row_resent_after_the_database_lost_its_deletion_is_handled_once(
+    cluster: Cluster, topic: str, bank: Bank, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A promoted replica may not know of the shipment, so the row is shipped again."""
+    caplog.set_level(logging.INFO, "tallymq")
+    path, receiver = bank("lilei"), bank("hanmeimei")
+    columns = "producer_group, topic, key_hash, delivery_time_ms, created_ms, message_key, record"
+    old = ", ".join(f"OLD.{name}" for name in columns.split(", "))
+    with contextlib.closing(sqlite3.connect(path)) as connection:
+        connection.execute(
+            "CREATE TRIGGER loses_it AFTER DELETE ON tallymq_outbox WHEN OLD.row_id = 1 "
+            f"BEGIN INSERT INTO tallymq_outbox ({columns}) VALUES ({old}); END"
+        )
+    ids: list[str] = []
+
+    def credit(message: Message, db: sqlite3.Connection) -> None:
+        ids.append(message.outbox_id)
+        db.execute("UPDATE account SET balance = balance + ?", (message.json(),))
+
+    with client(cluster, path) as tally, Tally(cluster.url, inbox=f"sqlite:///{receiver}") as consuming:
+        consuming.consumer(topic, group=f"g-{topic}")(credit)
+        consuming.start()
+        tally.start()
+        runtime = tally._host._runtime
+        assert runtime is not None
+        assert runtime._outbox is not None
+        # The relay must not detect recovery before the message is in the outbox.
+        monkeypatch.setattr(runtime._outbox, "mark_available", lambda *_: None)
+        runtime._outbox.mark_unavailable(Unavailable("It was away."))
+        assert spend(tally, path, topic, 100) is DeliveryPath.OUTBOX
+        wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
+        wait_for("the second one", lambda: len(ids) > 1 or "was done before" in caplog.text, FOR_EVER_S)
+    assert (balance(receiver), [len(each) for each in ids]) == (1_100, [32])

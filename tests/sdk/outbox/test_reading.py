@@ -8,11 +8,12 @@ import pymysql
 import pytest
 
 from tallymq._base.records import outgoing
-from tallymq._db import outbox
 from tallymq._db.adapter import drive
 from tallymq._db.drivers.pymysql import PyMySqlAdapter
 from tallymq._db.drivers.sqlite import SqliteAdapter
-from tallymq._db.outbox import RelayLease
+from tallymq._outbox import halves, leases, reading
+from tallymq._outbox import rows as outbox
+from tallymq._outbox.leases import Round
 from tallymq.databases.schema import statements
 from tests.sdk.conftest import Bank
 from tests.support.servers import MariaDb
@@ -34,7 +35,7 @@ def put(connection: sqlite3.Connection, topic: str, count: int) -> None:
     connection.execute("COMMIT")
 
 
-def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[RelayLease, int]:
+def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[Round, int]:
     """Claim the relay lease, and return the result and the work that it took."""
     work = [0]
 
@@ -42,7 +43,7 @@ def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[RelayLease, 
         work[0] += 1
 
     connection.set_progress_handler(count, STEPS)
-    lease = drive(SqliteAdapter(), connection, outbox.claim("sqlite", "bank", "a", held_back))
+    lease = drive(SqliteAdapter(), connection, leases.claim("sqlite", "bank", "a", held_back))
     connection.set_progress_handler(None, 0)
     assert lease is not None
     return lease, work[0]
@@ -50,7 +51,7 @@ def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[RelayLease, 
 
 @pytest.mark.parametrize("held_back", [(), ("other",)])
 def test_the_oldest_rows_of_a_backlog_are_shipped_first(connection, monkeypatch, held_back) -> None:
-    monkeypatch.setattr(outbox, "ROWS_MAX", 4)
+    monkeypatch.setattr(reading, "ROWS_MAX", 4)
     put(connection, "led", 9)
     lease, _ = claim(connection, *held_back)
     assert [row.number for row in lease.rows] == [1, 2, 3, 4]
@@ -61,13 +62,13 @@ def test_a_relay_pass_costs_the_same_however_many_rows_wait(connection: sqlite3.
     for count in (FEW, MANY):
         put(connection, "led", count)
         lease, work = claim(connection)
-        assert len(lease.rows) == outbox.ROWS_MAX
+        assert len(lease.rows) == reading.ROWS_MAX
         names = [(row.number, f"{row.number:032x}") for row in lease.rows]
-        assert drive(SqliteAdapter(), connection, outbox.ship("sqlite", "bank", "a", lease.token, names))
+        assert drive(SqliteAdapter(), connection, halves.record("sqlite", lease, names))
         settled, more = claim(connection)
         assert settled.shipped == names
         works.append(work + more)
-        drive(SqliteAdapter(), connection, outbox.delete("sqlite", "bank", [name for _number, name in names]))
+        drive(SqliteAdapter(), connection, halves.delete("sqlite", "bank", [name for _number, name in names]))
     assert works[1] < 2 * works[0]
 
 
@@ -109,7 +110,7 @@ def test_rejected_rows_are_not_rescanned_on_mysql(mariadb: MariaDb) -> None:
         for waiting in ([], ["led"]):
             drive(own_adapter, made, outbox.defer("bank", [outgoing(topic, b"") for topic in waiting]))
             cursor.execute("FLUSH STATUS")
-            lease = drive(own_adapter, made, outbox.claim("mysql", "bank", "a"))
+            lease = drive(own_adapter, made, leases.claim("mysql", "bank", "a"))
             cursor.execute("SHOW SESSION STATUS LIKE 'Handler_read%'")
             assert sum(int(count) for _name, count in cursor.fetchall()) < FEW / 10
             assert [row.outgoing.topic for row in (lease.rows if lease else ())] == waiting
@@ -119,11 +120,11 @@ def test_of_thousands_of_topics_no_more_is_kept_than_is_shipped(
     connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While some topics are held back, each of the others is examined."""
-    monkeypatch.setattr(outbox, "ROWS_MAX", 10)
+    monkeypatch.setattr(reading, "ROWS_MAX", 10)
     for number in range(20):
         put(connection, f"led-{number:02}", 10)
     read: list[int] = []
-    steps = outbox.claim("sqlite", "bank", "a", ["not-led"])
+    steps = leases.claim("sqlite", "bank", "a", ["not-led"])
 
     def noting() -> Iterator[object]:
         rows = None
@@ -136,11 +137,11 @@ def test_of_thousands_of_topics_no_more_is_kept_than_is_shipped(
 
     lease = drive(SqliteAdapter(), connection, noting())
     assert [row.outgoing.topic for row in lease.rows] == ["led-00"] * 10
-    # The first topic's page, then the rows themselves. The other queries return single rows.
-    assert [count for count in read if count > 1] == [10, 10]
+    # The first topic's page. The other queries return single rows.
+    assert [count for count in read if count > 1] == [10]
 
 
 def test_an_empty_outbox_causes_no_writes(connection: sqlite3.Connection) -> None:
     """Every client polls for as long as it runs."""
-    assert drive(SqliteAdapter(), connection, outbox.claim("sqlite", "bank", "a")) is None
+    assert drive(SqliteAdapter(), connection, leases.claim("sqlite", "bank", "a")) is None
     assert connection.total_changes == 0

@@ -1,191 +1,208 @@
-"""How a relay batches shipments, and what happens when it dies, is superseded or has to ship again."""
+"""A shipment is one publish. Each row enters its topic once, wherever a relay dies or freezes, and for however long."""
 
 import asyncio
 import contextlib
-import logging
 import sqlite3
-import threading
-from collections.abc import Callable, Iterator
-from typing import Any
 
 import pytest
 
-from tallymq import DeliveryPath, Message, Tally, Unavailable
-from tallymq._base.records import Outgoing
-from tallymq._db import outbox
-from tallymq._produce.batcher import HalfHandle
+from tallymq import OutcomeUnknown, Tally
+from tallymq._base.records import outgoing
+from tallymq._outbox import leases, relay, rows
+from tallymq._outbox.pacing import PAUSE_S_MAX, Pacing
 from tallymq._produce.engine import Engine
-from tallymq._transactions.cross_shard import CrossShardPreparer
-from tallymq._transactions.relay import Relay
 from tallymq.exceptions import refusal_error
-from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, numbers_of, put, spend
-from tests.sdk.transactions.test_transactions import transactions
-from tests.support.nodes import Cluster
+from tests.sdk.conftest import ask
+from tests.sdk.outbox.test_mode import WAIT_S, bodies, client, quick_retries  # noqa: F401 - a fixture
+from tests.sdk.outbox.test_outbox import ROWS, Seen, numbers_of, put, spend
+from tests.sdk.relay.conftest import db, every_dialect  # noqa: F401 - a fixture
 from tests.support.waiting import wait_for
+
+LOCKS = f"SELECT COUNT(*) FROM tallymq_relay WHERE token = {leases.LOCKED}"
+EXPIRE = "UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = 'bank'"
+
+
+def do(path, sql):
+    with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as connection, connection:
+        connection.execute(sql)
+
+
+def copy(path, target):
+    with contextlib.closing(sqlite3.connect(path)) as old, contextlib.closing(sqlite3.connect(target)) as new:
+        old.backup(new)
+    return target
+
+
+def drain(broker, path):
+    with client(broker, path) as tally:
+        tally.start()
+        wait_for("the rows to be shipped", lambda: ask(path, ROWS) == [(0,)], WAIT_S)
+
+
+def test_a_shipment_needs_no_transaction_and_a_closed_relay_leaves_no_lock(place, path):
+    with client(place, path) as tally:
+        spend(tally, path, "transfers", 1, "k")
+    assert (bodies(place), place.transactions(), ask(path, LOCKS)) == ([1], [], [(0,)])
+
+
+@every_dialect
+@pytest.mark.parametrize("when", ["before", "after"])
+def test_a_relay_that_wakes_after_its_successor_has_shipped_repeats_nothing(place, db, freeze, when):  # noqa: F811 - a fixture
+    def send(*numbers):
+        db.run(rows.defer("bank", [outgoing("transfers", each, key="k") for each in numbers]))
+
+    def start():
+        tally = stack.enter_context(Tally(place.url, group="bank", checker=db.url, mode="outbox"))
+        tally.start()
+        return tally
+
+    frozen, thawed = freeze(when)
+    send(1, 2)
+    with contextlib.ExitStack() as stack:
+        start()
+        assert frozen.wait(WAIT_S)
+        send(3)
+        db.do(EXPIRE)
+        with start():
+            wait_for("the successor", lambda: not db.count("tallymq_outbox"), WAIT_S)
+        send(4)
+        thawed.set()
+        wait_for("the first relay", lambda: not db.count("tallymq_outbox"), WAIT_S)
+    assert (bodies(place), db.ask(LOCKS)) == ([1, 2, 3, 4], [(0,)])
 
 
 @pytest.fixture
-def dies(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], threading.Event]]:
-    """Make each relay die at a given step, as if killed. The event is set when one has."""
+def crashed(path, tmp_path, freeze):
+    """Return the database as a relay leaves it that is killed after its first frame was stored."""
 
-    def at(step: str) -> threading.Event:
-        reached = threading.Event()
+    def crash(broker):
+        frozen, thawed = freeze("after")
+        with client(broker, path) as tally:
+            tally.start()
+            assert frozen.wait(WAIT_S)
+            left = copy(path, tmp_path / "crashed.db")
+            thawed.set()
+        do(left, EXPIRE)
+        return left
 
-        async def gone(self: Relay, *_: object) -> bool:
-            reached.set()
-            assert self._task is not None
-            self._task.cancel()
-            await self._engine.loop.create_future()
-            return False
-
-        monkeypatch.setattr(Relay, step, gone)
-        return reached
-
-    yield at
-    monkeypatch.undo()
+    return crash
 
 
-@pytest.mark.long
-def test_what_is_shipped_at_once_is_one_transaction_of_each_shard(cluster: Cluster, topic: str, bank: Bank) -> None:
-    path = bank("lilei")
-    put(path, "bank", *((topic, [f"key-{n % 7}", n], f"key-{n % 7}") for n in range(300)))
-    with client(cluster, path) as tally, Seen(cluster, topic) as seen:
+def test_a_shard_remembers_a_shipment_for_longer_than_any_window(place, path, crashed):
+    put(path, "bank", ("transfers", 1, ""))
+    left = crashed(place)
+    place.advance(2 * 86_400)
+    drain(place, left)
+    assert bodies(place) == [1]
+
+
+def test_a_new_row_with_the_id_of_a_shipped_one_is_sent(place, path, crashed):
+    put(path, "bank", ("transfers", 1, "k"))
+    left = crashed(place)
+    do(left, f"UPDATE tallymq_outbox SET record = x'{outgoing('transfers', 2, key='k').record.hex()}'")
+    drain(place, left)
+    assert bodies(place) == [1, 2]
+
+
+def test_a_row_that_a_successor_lacks_the_grant_for_is_not_repeated_when_it_is_retried(place, path, crashed):
+    put(path, "bank", ("transfers", 1, "k"))
+    left = crashed(place)
+    do(left, "UPDATE tallymq_outbox SET refusal = 'PERMISSION_DENIED'")
+    with client(place, left) as tally:
+        spend(tally, left, "other", 2, "k")
+    do(left, "UPDATE tallymq_outbox SET refusal = NULL")
+    drain(place, left)
+    assert bodies(place) == [1]
+
+
+def test_an_idle_relay_unlocks_the_lease_of_a_dead_one(place, path, crashed):
+    put(path, "bank", ("transfers", 1, "k"))
+    do(left := crashed(place), "DELETE FROM tallymq_outbox")
+    assert ask(left, LOCKS) == [(1,)]
+    with client(place, left) as tally:
         tally.start()
-        assert numbers_of(seen.wait(300)) == {f"key-{n}": [*range(n, 300, 7)] for n in range(7)}
-    shards = {each.handle.shard for each in transactions(cluster, topic)}
-    assert len(transactions(cluster, topic)) == len(shards)
+        wait_for("the lease", lambda: ask(left, LOCKS) == [(0,)], WAIT_S)
 
 
-def test_a_key_whose_halves_were_stored_out_of_order_is_shipped_again(
-    cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """This happens only to independent halves, which the client uses while some node runs an older version."""
-    path = bank("lilei")
-    put(path, "bank", *((topic, ["a", n], "a") for n in range(6)))
-    prepare = Engine.prepare
-    overtaken = threading.Event()
-    others = asyncio.Event()
-    stored: list[HalfHandle] = []
+def test_a_successor_finds_the_rows_on_every_shard_of_a_topic_that_has_grown(cluster, topic, path, crashed):
+    put(path, "bank", *((topic, [key, 0], key) for key in ("", *"abcdefgh")))
+    left = crashed(cluster)
+    with Tally(cluster.url) as tally:
+        tally.admin.update_topic(topic, queues=16)
+        put(left, "bank", (topic, ["a", 1], "a"))
+        drain(cluster, left)
+        assert tally.admin.describe_topic(topic).messages == 10
 
-    async def prepare_first_last(self: Engine, outgoing: Outgoing, deadline: float) -> HalfHandle:
-        if not overtaken.is_set():
-            overtaken.set()
-            await others.wait()
-        stored.append(await prepare(self, outgoing, deadline))
-        if len(stored) == 5:
-            others.set()
-        return stored[-1]
 
-    async def unsupported(*_: object) -> None: ...
+def test_a_copy_that_lags_behind_the_token_ships_its_rows_and_gets_its_own_source(place, path, tmp_path):
+    for number in range(3):
+        put(path, "bank", ("transfers", number, "k"))
+        drain(place, path)
+        if number == 0:
+            replica = copy(path, tmp_path / "replica.db")
+    for number, each in enumerate((replica, path, replica), 3):
+        put(each, "bank", ("transfers", number, "k"))
+        drain(place, each)
+    assert bodies(place) == list(range(6))
+    source = "SELECT until_ms FROM tallymq_relay WHERE producer_group LIKE 'source %'"
+    assert ask(path, source) != ask(replica, source)
 
-    monkeypatch.setattr(CrossShardPreparer, "prepare", unsupported)
-    monkeypatch.setattr(Engine, "prepare", prepare_first_last)
-    with Seen(cluster, topic) as seen, client(cluster, path) as tally:
+
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_shipment_with_an_unknown_outcome_is_stored_once(place, path, monkeypatch, is_stored):
+    ship = Engine.ship
+
+    async def unanswered(*arguments):
+        monkeypatch.setattr(Engine, "ship", ship)
+        await (ship(*arguments) if is_stored else asyncio.sleep(0))
+        raise OutcomeUnknown("No answer came in time.")
+
+    monkeypatch.setattr(Engine, "ship", unanswered)
+    put(path, "bank", *(("transfers", [number, "x" * 200_000], "k") for number in range(3)))
+    drain(place, path)
+    assert [number for number, _ in bodies(place)] == [0, 1, 2]
+
+
+def test_a_relay_that_meets_an_older_gateway_goes_on_with_half_messages(place, path, monkeypatch):
+    async def not_understood(*_):
+        raise refusal_error("WRONG_BATCH_COUNT")
+
+    monkeypatch.setattr(Engine, "ship", not_understood)
+    put(path, "bank", ("transfers", 1, "k"))
+    drain(place, path)
+    assert (bodies(place), len(place.transactions())) == ([1], 1)
+
+
+def test_only_the_row_at_fault_is_set_aside(cluster, topic, path, monkeypatch):
+    monkeypatch.setattr(relay, "LINGER_S", 0.0)
+    cluster.create_topic(ordered := f"{topic}-key", order="key")
+    put(path, "bank", *((ordered, ["k", number], "" if number == 5 else "k") for number in range(9)))
+    with client(cluster, path) as tally, Seen(cluster, ordered) as seen:
         tally.start()
-        assert seen.wait(6) == [["a", n] for n in range(6)]
-        assert len(stored) > 6
+        assert numbers_of(seen.wait(8)) == {"k": [0, 1, 2, 3, 4, 6, 7, 8]}
+        wait_for("one row", lambda: ask(path, "SELECT row_id, refusal FROM tallymq_outbox") == [(6, "KEY_MISSING")])
 
 
-@pytest.mark.parametrize("order", [None, "key"])
-@pytest.mark.parametrize("step", ["_confirm", "_delete"])
-def test_a_relay_that_dies_midway_is_succeeded_without_duplicates_or_reordering(
-    cluster: Cluster, topic: str, bank: Bank, dies: Callable[[str], threading.Event], monkeypatch: pytest.MonkeyPatch,
-    step: str, order: str | None,
-) -> None:  # fmt: skip
-    path = bank("lilei")
-    if order:
-        topic = f"{topic}-{order}"
-        cluster.create_topic(topic, order=order)
-    put(path, "bank", *((topic, ["a", n], "a") for n in range(5)))
-    # The second relay waits for the dead one's lease to expire.
-    monkeypatch.setattr(outbox, "LEASE_MS", 2_000)
-    with Seen(cluster, topic) as seen:
-        with client(cluster, path) as first:
-            reached = dies(step)
-            first.start()
-            assert reached.wait(FOR_EVER_S)
-        assert ask(path, "SELECT COUNT(*) FROM tallymq_outbox WHERE txn_id > ''") == [(5,)]
-        monkeypatch.undo()
-        with client(cluster, path) as second:
-            second.start()
-            wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
-            assert spend(second, path, topic, ["a", 5], "a") is DeliveryPath.SERVICE
-            assert seen.wait(6) == [["a", n] for n in range(6)]
+@every_dialect
+def test_a_round_that_is_repeated_or_superseded_changes_nothing(db):  # noqa: F811 - a fixture
+    db.run(rows.defer("bank", [outgoing("t", b"")] * 3))
+    first = db.run(leases.claim(db.dialect, "bank", "a", publishes=True))
+    second = db.run(leases.advance(db.dialect, first, leases.Published([first.rows[0].number])))
+    published = leases.Published([second.rows[0].number])
+    assert db.run(leases.advance(db.dialect, first, published)) is None
+    db.do(EXPIRE)
+    successor = db.run(leases.claim(db.dialect, "bank", "b"))
+    assert (successor.is_inherited, successor.source, successor.token > second.token) == (True, first.source, True)
+    assert db.run(leases.advance(db.dialect, second, published)) is None
+    db.run(leases.release(db.dialect, second, published, is_certain=True))
+    assert (db.count("tallymq_outbox"), db.ask(LOCKS)) == (2, [(1,)])
 
 
-def test_a_superseded_relay_ships_nothing(
-    cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    path = bank("lilei")
-    put(path, "bank", (topic, ["once"], "a"))
-    claim = outbox.claim
-    overtaken = threading.Event()
+def test_a_relay_gathers_only_while_its_rounds_are_slow_and_have_several_rows():
+    pacing = Pacing()
 
-    def claim_and_lose(*of_whom: Any) -> Any:
-        lease = yield from claim(*of_whom)
-        if lease is not None and lease.rows and not overtaken.is_set():
-            overtaken.set()
-            with contextlib.closing(sqlite3.connect(path, timeout=FOR_EVER_S, isolation_level=None)) as other:
-                other.execute("UPDATE tallymq_relay SET owner = 'other', token = token + 1, until_ms = 0")
-        return lease
+    def steady(count, took_s):
+        return [pacing.pause_s(count, took_s) for _ in range(20)][-1]
 
-    monkeypatch.setattr(outbox, "claim", claim_and_lose)
-    with Seen(cluster, topic) as seen, client(cluster, path) as tally:
-        tally.start()
-        wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
-        assert overtaken.is_set()
-        spend(tally, path, topic, ["next"], "a")
-        assert seen.wait(2) == [["once"], ["next"]]
-
-
-def test_a_false_already_decided_reply_loses_nothing(
-    cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The marker stays, and a check finds it."""
-    path = bank("lilei")
-    put(path, "bank", *((topic, n, "") for n in range(5)))
-
-    async def forgotten(*_: object) -> None:
-        raise refusal_error("HANDLE_EXPIRED")
-
-    monkeypatch.setattr(Engine, "decide", forgotten)
-    with client(cluster, path) as tally, Seen(cluster, topic) as seen:
-        tally.start()
-        wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
-        assert sorted(seen.wait(5)) == list(range(5))
-
-
-def test_a_row_resent_after_the_database_lost_its_deletion_is_handled_once(
-    cluster: Cluster, topic: str, bank: Bank, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A promoted replica may not know of the shipment, so the row is shipped again as another transaction."""
-    caplog.set_level(logging.INFO, "tallymq")
-    path, receiver = bank("lilei"), bank("hanmeimei")
-    columns = "producer_group, topic, key_hash, delivery_time_ms, created_ms, message_key, record"
-    old = ", ".join(f"OLD.{name}" for name in columns.split(", "))
-    with contextlib.closing(sqlite3.connect(path)) as connection:
-        connection.execute(
-            "CREATE TRIGGER loses_it AFTER DELETE ON tallymq_outbox WHEN OLD.row_id = 1 "
-            f"BEGIN INSERT INTO tallymq_outbox ({columns}) VALUES ({old}); END"
-        )
-    ids: list[str] = []
-
-    def credit(message: Message, db: sqlite3.Connection) -> None:
-        ids.append(message.outbox_id)
-        db.execute("UPDATE account SET balance = balance + ?", (message.json(),))
-
-    with client(cluster, path) as tally, Tally(cluster.url, inbox=f"sqlite:///{receiver}") as consuming:
-        consuming.consumer(topic, group=f"g-{topic}")(credit)
-        consuming.start()
-        tally.start()
-        runtime = tally._host._runtime
-        assert runtime is not None
-        assert runtime._outbox is not None
-        # The relay must not detect recovery before the message is in the outbox.
-        monkeypatch.setattr(runtime._outbox, "mark_available", lambda *_: None)
-        runtime._outbox.mark_unavailable(Unavailable("It was away."))
-        assert spend(tally, path, topic, 100) is DeliveryPath.OUTBOX
-        wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
-        wait_for("the second one", lambda: len(ids) > 1 or "was done before" in caplog.text, FOR_EVER_S)
-    assert (balance(receiver), [len(each) for each in ids]) == (1_100, [32])
+    assert [steady(1, 0.005), steady(100, 0.007), steady(1, 0.5), steady(100, 0.5)] == [0, 0, 0, PAUSE_S_MAX]
+    assert pacing.pause_s(100, 0.007) == 0

@@ -3,22 +3,21 @@
 import re
 import sqlite3
 import threading
-from collections.abc import Generator, Sequence
+from collections.abc import Generator
 from contextlib import closing
 from typing import Any
 
 import pytest
 
 from tallymq import Unavailable
-from tallymq._base.records import Outgoing, outgoing
-from tallymq._db import outbox
+from tallymq._base.records import outgoing
 from tallymq._db.adapter import drive
 from tallymq._db.checker import Checker
+from tallymq._outbox import halves, leases
+from tallymq._outbox import rows as outbox
+from tallymq._outbox.halves import HalfShipper
 from tallymq._produce.batcher import CrossShardRole, HalfHandle, Item
 from tallymq._produce.engine import Engine
-from tallymq._transactions import relay
-from tallymq._transactions.cross_shard import CrossShardPreparer
-from tallymq._transactions.relay import Relay
 from tallymq.databases.schema import IDS_MAX, statements
 from tallymq.exceptions import refusal_error
 from tests.sdk.conftest import Bank, ask
@@ -30,6 +29,7 @@ from tests.support.waiting import wait_for
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.usefixtures("by_halves")
 def test_no_transaction_of_a_relay_is_over_several_shards(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -65,15 +65,15 @@ def test_a_shipment_with_an_unknown_outcome_blocks_only_its_own_topics(
     put(path, "bank", (topic, 1, "a"), (topic, 2, "a"), (other, 3, "a"))
     with closing(sqlite3.connect(path)) as connection, connection:
         connection.execute("UPDATE tallymq_outbox SET txn_id = ? WHERE row_id = 1", ["f" * 32])
-    settle, can_tell = Relay._settle_one, threading.Event()
+    settle, can_tell = HalfShipper._settle_one, threading.Event()
 
-    async def settle_later(self: Relay, identity: str) -> None:
+    async def settle_later(self: HalfShipper, identity: str) -> None:
         if not can_tell.is_set():
             raise Unavailable("Nobody leads its shard.")
         await settle(self, identity)
 
-    monkeypatch.setattr(Relay, "_settle_one", settle_later)
-    monkeypatch.setattr(relay, "SKIP_S", 3.0)
+    monkeypatch.setattr(HalfShipper, "_settle_one", settle_later)
+    monkeypatch.setattr(halves, "SKIP_S", 3.0)
     with Seen(cluster, other) as of_other, Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         assert of_other.wait(1) == [3]
@@ -88,14 +88,14 @@ def test_rows_wait_while_the_credential_is_rejected(
 ) -> None:
     path = bank("lilei")
     put(path, "bank", (topic, 1, "a"))
-    store, errors = Relay._store, [refusal_error("UNAUTHENTICATED")]
+    store, errors = Engine.ship, [refusal_error("UNAUTHENTICATED")]
 
-    async def store_later(self: Relay, *arguments: Any) -> None:
+    async def store_later(self: Engine, *arguments: Any) -> None:
         if errors:
             raise errors.pop()
         await store(self, *arguments)
 
-    monkeypatch.setattr(Relay, "_store", store_later)
+    monkeypatch.setattr(Engine, "ship", store_later)
     with Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         assert seen.wait(1) == [1]
@@ -106,14 +106,14 @@ def test_an_oversized_shipment_is_split(
 ) -> None:
     path = bank("lilei")
     put(path, "bank", *((topic, ["a", number], "a") for number in range(30)))
-    prepare = CrossShardPreparer.prepare
+    ship = Engine.ship
 
-    async def prepare_few(self: CrossShardPreparer, sent: Sequence[Outgoing], deadline: float) -> HalfHandle | None:
-        if len(sent) > 20:
+    async def ship_few(self: Engine, shard: int, items: list[Item], shipment: Any) -> None:
+        if len(items) > 20:
             raise Unavailable("It was not stored in time.")
-        return await prepare(self, sent, deadline)
+        await ship(self, shard, items, shipment)
 
-    monkeypatch.setattr(CrossShardPreparer, "prepare", prepare_few)
+    monkeypatch.setattr(Engine, "ship", ship_few)
     with Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         assert seen.wait(30) == [["a", number] for number in range(30)]
@@ -125,14 +125,14 @@ def test_all_rows_of_a_topic_that_is_gone_are_set_aside_at_once(
     path = bank("lilei")
     count = IDS_MAX + 1
     put(path, "bank", (topic, 1, "a"), *(("no-such-topic", 2, "a") for _ in range(count)), (topic, 3, "a"))
-    claim = outbox.claim
+    claim = leases.claim
     turns: list[str] = []
 
     def claim_and_note(*of_whom: Any) -> Generator[Any, Any, Any]:
         turns.append(of_whom[1])
         return claim(*of_whom)
 
-    monkeypatch.setattr(outbox, "claim", claim_and_note)
+    monkeypatch.setattr(leases, "claim", claim_and_note)
     with Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         assert seen.wait(2) == [1, 3]
@@ -156,7 +156,7 @@ async def test_what_waits_in_a_table_of_an_earlier_build_is_found(database: Data
         drive(own_adapter, connection, outbox.defer("bank", [outgoing("t", b"since")]))
         own_adapter.commit(connection)
     for waiting in (1, 2):
-        lease = await checker.run(lambda dialect: outbox.claim(dialect, "bank", "a"))
+        lease = await checker.run(lambda dialect: leases.claim(dialect, "bank", "a"))
         assert lease is not None
         assert len(lease.rows) == waiting
         await checker.run(lambda dialect: outbox.probe_outbox(dialect, "bank"))

@@ -7,7 +7,8 @@ import pytest
 
 from tallymq import Tally
 from tallymq._base.records import RECORD_BYTES_MAX
-from tallymq._db import outbox
+from tallymq._outbox import leases
+from tallymq._outbox import rows as outbox
 from tallymq.relay import moving, status
 from tallymq.relay.holding import free_positions
 from tallymq.relay.layout import layout_of
@@ -54,7 +55,7 @@ def test_a_key_that_waits_in_the_outbox_does_not_stall_its_topic(db: Db) -> None
     db.run(outbox.set_aside(db.dialect, [1], "PERMISSION_DENIED"))
     db.do("UPDATE tallymq_outbox SET created_ms = 1", INSERT + "('t', 'j', 'j')")
     assert drain(db) == b"1 2 j"
-    assert [row.outgoing.key for row in db.run(outbox.claim(db.dialect, GROUP, "me", (), ORDERED)).rows] == [b"j"]
+    assert [row.outgoing.key for row in db.run(leases.claim(db.dialect, GROUP, "me", (), ORDERED)).rows] == [b"j"]
 
 
 @pytest.mark.long

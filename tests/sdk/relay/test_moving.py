@@ -123,7 +123,7 @@ def test_a_relay_that_freezes_before_its_commit_loses_its_locks(db: Db, monkeypa
         adapter = adapter_of(frozen)
         adapter.own(frozen)
         with monkeypatch.context() as patch:
-            patch.setattr("tallymq._db.outbox.SILENT_S_MAX", 2)
+            patch.setattr("tallymq._outbox.rows.SILENT_S_MAX", 2)
             steps = moving.move(batch, encode_rows(batch.layout.name, batch.rows), GROUP)
             statement = next(steps)
             while statement.sql != "COMMIT":

@@ -12,9 +12,10 @@ import sqlalchemy.orm
 
 from tallymq import ConfigurationError, Tally, Unavailable
 from tallymq._base.records import outgoing
-from tallymq._db import lineage, outbox, steps, tables
+from tallymq._db import lineage, steps, tables
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import Moved, identify, only_in
+from tallymq._outbox import rows as outbox
 from tallymq._runtime import sending
 from tallymq._transactions import home
 from tallymq.doctor import examine

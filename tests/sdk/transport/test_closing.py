@@ -9,8 +9,8 @@ from grpclib.exceptions import StreamTerminatedError
 from grpclib.utils import Wrapper
 
 from tallymq._base import tasks
+from tallymq._outbox.relay import Relay
 from tallymq._transactions.markers import MarkerCleaner
-from tallymq._transactions.relay import Relay
 from tallymq._transport.nodes import PerNode
 from tests.support.waiting import DEADLINE_S
 

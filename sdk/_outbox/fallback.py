@@ -16,9 +16,9 @@ import logging
 from collections.abc import Callable, Sequence
 
 from tallymq._base.records import Outgoing
-from tallymq._db import outbox
 from tallymq._db.checker import Checker
 from tallymq._db.reach import Reach
+from tallymq._outbox import rows as outbox
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError
 

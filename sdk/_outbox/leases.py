@@ -1,0 +1,219 @@
+"""The SQL of a relay's rounds, and of the lease that lets one relay of a producer group ship at a time.
+
+A round is one transaction. It raises the fencing token, deletes the rows of the last shipment, and reads the next. Its
+COMMIT proves that the relay is not superseded, that it has read the primary, and that a synchronous replica has both
+the deletion and the rows.
+
+A group has two rows in `tallymq_relay`, which every release has created:
+    - The lease, under the group's name. Its token fences shipments of half messages. It is LOCKED for as long as a
+        waiting row may have been published.
+    - The source, under a name that no group can have. Its token fences publishes, and `until_ms` is its random id.
+"""
+
+# ruff: noqa: S608 - the SQL holds only constants and "?"
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Collection, Generator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+import xxhash
+
+from tallymq._db.steps import Plain, Rows, Statement, number, text
+from tallymq._outbox import reading, rows
+from tallymq._outbox.rows import Row, begin_watched
+from tallymq.databases import schema
+from tallymq.proto.refusals import Error
+
+LEASE_MS = 5_000
+"""The lease duration, by the database's clock. An early takeover wastes a shipment but loses no message."""
+LEASE_MS_MAX = 60_000
+"""A lease that lasts longer came from a wrong clock, and is ignored. Released clients take 30 s."""
+LOCKED = 2**63 - 1
+"""Relays before 0.3.0 would send published rows again, but cannot raise this token. On SQLite it becomes a float, with
+which they cannot record a shipment."""
+
+_HELD = "producer_group = ? AND owner = ? AND token = ?"
+
+
+@dataclass(frozen=True, slots=True)
+class Round:
+    """The lease and its work: rows that were sent as half messages but not confirmed, or else rows to ship."""
+
+    group: str
+    owner: str
+    token: int
+    rows: Sequence[Row] = ()
+    shipped: Sequence[tuple[int, str]] = ()
+    topics: Mapping[str, Collection[str]] = field(default_factory=dict)
+    """The topics of each shipped transaction."""
+    source: bytes = b""
+    """The id under which to publish the rows. Empty for half messages."""
+    is_inherited: bool = False
+    """Whether an earlier relay may have published waiting rows."""
+
+
+@dataclass(slots=True)
+class Published:
+    """What a relay has learned from the service since its last round."""
+
+    numbers: list[int] = field(default_factory=list)
+    """The rows that it has published."""
+    names: list[bytes] = field(default_factory=list)
+    """The rows that an earlier relay has published, as `rows.names_of` gave them."""
+    token_min: int = 0
+
+
+HELD_ELSEWHERE = Round("", "", 0)
+"""The result when another relay holds the lease. If that relay is dead, its lease expires after LEASE_MS."""
+
+
+def claim(
+    dialect: str,
+    group: str,
+    owner: str,
+    held_back: Collection[str] = (),
+    holding: Collection[str] = (),
+    publishes: bool = False,
+) -> Generator[Statement, Rows, Round | None]:
+    """Take a group's lease and read its next work, leaving out the topics in `held_back`.
+
+    Return HELD_ELSEWHERE if another relay has the lease, and None if there is nothing to do.
+    """
+    holder, has_work = yield from _look(dialect, group)
+    if not has_work and holder == owner:
+        # Release the lease, so that the next client to write a row can ship it at once. Then look again: a client that
+        # has just found the lease taken relies on this relay.
+        yield from leave(group, owner)
+        holder, has_work = yield from _look(dialect, group)
+    if not has_work:
+        return None
+    if holder not in {"", owner}:
+        return HELD_ELSEWHERE
+    yield from begin_watched(dialect)
+    raised = f"token = CASE WHEN token < {LOCKED} THEN token + 1 ELSE {LOCKED} END, until_ms = {_expiry(dialect)}"
+    sql = f"UPDATE tallymq_relay SET owner = ?, {raised} WHERE producer_group = ?"
+    taking = Statement(f"{sql} AND (owner = ? OR NOT {_is_leased(dialect)})", [owner, group, owner])
+    if (taken := (yield from _take(dialect, taking, group, owner, 0))) is None:
+        yield Statement("ROLLBACK")
+        return HELD_ELSEWHERE
+    shipped, topics = yield from reading.unconfirmed(group, held_back)
+    found = Round(group, owner, taken[0], shipped=shipped, topics=topics, is_inherited=taken[0] == LOCKED)
+    if not shipped:
+        # The source comes first: until it is taken, a relay whose lease has expired can still delete rows.
+        found = (yield from _take_source(dialect, found)) if found.is_inherited else found
+        found = replace(found, rows=(yield from reading.oldest(dialect, group, held_back, holding)))
+    if found.rows and publishes and not found.source:
+        yield Statement(f"UPDATE tallymq_relay SET token = {LOCKED} WHERE producer_group = ?", [group])
+        found = yield from _take_source(dialect, found)
+    yield Statement("COMMIT")
+    return found
+
+
+def advance(
+    dialect: str, last: Round, published: Published, held_back: Collection[str] = (), holding: Collection[str] = ()
+) -> Generator[Statement, Rows, Round | None]:
+    """Run the next round of a relay that publishes. Return None, with no change, if it was superseded."""
+    if not (token := (yield from _finish(dialect, last, published))):
+        return None
+    found = yield from reading.oldest(dialect, last.group, held_back, holding)
+    yield Statement("COMMIT")
+    return replace(last, token=token, rows=found)
+
+
+def release(dialect: str, last: Round, published: Published, *, is_certain: bool, is_shared: bool = False) -> Plain:
+    """End the rounds of a relay that publishes. `is_certain` says that no other waiting row was published.
+
+    With `is_shared`, a copy of the database may use the same source, which therefore gets a new id if that is safe.
+    """
+    if token := (yield from _finish(dialect, last, published, is_last=True)):
+        # A relay without the grant for a topic cannot find out whether its rows were published.
+        sql = "SELECT 1 FROM tallymq_outbox WHERE producer_group = ? AND (refusal IS NULL OR refusal = ?) LIMIT 1"
+        if is_certain or not (yield Statement(sql, [last.group, Error.PERMISSION_DENIED.name])).rows:
+            yield Statement("UPDATE tallymq_relay SET token = ? WHERE producer_group = ?", [token, last.group])
+            if is_shared:
+                sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
+                yield Statement(sql, [secrets.randbits(63), _source_row(last.group)])
+        yield Statement("COMMIT")
+
+
+def renew(dialect: str, group: str, owner: str) -> Plain:
+    """Extend the lease, unless it was released or another relay has taken it."""
+    sql = f"UPDATE tallymq_relay SET until_ms = {_expiry(dialect)} WHERE producer_group = ? AND owner = ?"
+    yield Statement(f"{sql} AND until_ms > 0", [group, owner])
+
+
+def leave(group: str, owner: str) -> Plain:
+    """Release the lease if this relay holds it, so that others need not wait for it to expire."""
+    sql = "UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = ? AND owner = ? AND until_ms > 0"
+    yield Statement(sql, [group, owner])
+
+
+def raise_token(held: Round, token: int) -> Generator[Statement, Rows, bool]:
+    """Replace the token of a round. Return False if its relay was superseded."""
+    name = _source_row(held.group) if held.source else held.group
+    sql = f"UPDATE tallymq_relay SET token = ? WHERE {_HELD}"
+    return (yield Statement(sql, [token, name, held.owner, held.token])).count == 1
+
+
+def _finish(
+    dialect: str, last: Round, published: Published, *, is_last: bool = False
+) -> Generator[Statement, Rows, int]:
+    """Begin a round and delete the published rows. Return its token, or roll back and return 0."""
+    yield from begin_watched(dialect)
+    if is_last:
+        # Like a claim, lock the lease before the source.
+        yield from leave(last.group, last.owner)
+    token = max(last.token + 1, published.token_min)
+    if not (yield from raise_token(last, token)):
+        yield Statement("ROLLBACK")
+        return 0
+    yield from rows.delete(dialect, [*published.numbers, *(yield from rows.named(published.names))])
+    return token
+
+
+def _look(dialect: str, group: str) -> Generator[Statement, Rows, tuple[str, bool]]:
+    """Return the lease's holder, and whether there are rows or a lease that a dead relay has left locked."""
+    lease = "FROM tallymq_relay WHERE producer_group = ?"
+    abandoned = f"SELECT 0 {lease} AND token >= {LOCKED} AND NOT {_is_leased(dialect)}"
+    work = f"COALESCE(({reading.ANY_WAITING}), ({reading.ANY_UNCONFIRMED}), ({abandoned}))"
+    found = yield Statement(f"SELECT (SELECT owner {lease} AND {_is_leased(dialect)}), {work}", [group] * 4)
+    return text(found.rows[0][0] or "").strip(), found.rows[0][1] is not None
+
+
+def _take(
+    dialect: str, taking: Statement, name: str, owner: str, first_ms: int
+) -> Generator[Statement, Rows, tuple[int, int] | None]:
+    """Update a row of `tallymq_relay`, which may be missing. Return its two numbers if `owner` has it now."""
+    query = Statement("SELECT owner, token, until_ms FROM tallymq_relay WHERE producer_group = ?", [name])
+    yield taking
+    if not (found := (yield query).rows):
+        # Insert only if the row is missing. On MySQL the insert would lock an existing row and block other relays.
+        verb, ending = schema.INSERT_OR_IGNORE[dialect]
+        columns = "producer_group, owner, token, until_ms"
+        yield Statement(f"{verb} tallymq_relay ({columns}) VALUES (?, '', 0, ?){ending}", [name, first_ms])
+        yield taking
+        found = (yield query).rows
+    return (number(found[0][1]), number(found[0][2])) if text(found[0][0]).strip() == owner else None
+
+
+def _take_source(dialect: str, claimed: Round) -> Generator[Statement, Rows, Round]:
+    name = _source_row(claimed.group)
+    sql = "UPDATE tallymq_relay SET owner = ?, token = token + 1 WHERE producer_group = ?"
+    taken = yield from _take(dialect, Statement(sql, [claimed.owner, name]), name, claimed.owner, secrets.randbits(63))
+    assert taken is not None, "the update has no condition"
+    return replace(claimed, token=taken[0], source=taken[1].to_bytes(8) + xxhash.xxh64_digest(name.encode()))
+
+
+def _source_row(group: str) -> str:
+    return f"source {xxhash.xxh128_hexdigest(group.encode())}"
+
+
+def _expiry(dialect: str) -> str:
+    return f"{schema.CLOCK_MS[dialect]} + {LEASE_MS}"
+
+
+def _is_leased(dialect: str) -> str:
+    now = schema.CLOCK_MS[dialect]
+    return f"(until_ms BETWEEN {now} AND {now} + {LEASE_MS_MAX} AND token <= {LOCKED})"

@@ -1,0 +1,187 @@
+"""The SQL that finds the outbox rows to ship next.
+
+Every read starts at the oldest row. There is no cursor, which a slow transaction's row would appear behind. A row waits
+behind another group's row of its key and, on the topics that a relay passes as `holding`, behind a rejected one.
+"""
+
+# ruff: noqa: S608 - the SQL holds only constants and "?"
+
+from __future__ import annotations
+
+from collections.abc import Collection, Generator, Sequence
+from typing import Any
+
+from tallymq._base.records import Outgoing
+from tallymq._db.steps import (
+    Rows,
+    Statement,
+    number,
+    text,
+)
+from tallymq._outbox.rows import WAITING, Row, chunks, one_of
+from tallymq.databases import schema
+
+ROWS_MAX = 2_000
+"""The most rows per shipment. They share its fixed cost, which is mostly round trips."""
+BYTES_MAX = 4 * 1024 * 1024
+"""The most record bytes per shipment. A single larger row is still shipped."""
+INLINE_BYTES_MAX = 2_048
+"""A page brings records up to this size along. The others are read once they are chosen: one may have 4 MiB."""
+
+_NUMBER_MAX = 2**63 - 1
+ANY_WAITING, ANY_UNCONFIRMED = (
+    "SELECT row_id FROM tallymq_outbox "
+    f"WHERE producer_group = ? AND txn_id {shipped} AND refusal IS NULL ORDER BY txn_id, row_id LIMIT 1"
+    for shipped in ("= ''", "> ''")
+)
+"""Queries for unshipped and for shipped rows. A combined query would make MySQL scan all rejected rows. ORDER BY
+selects the index that skips them.
+"""
+_PAGE = (
+    "SELECT row_id, LENGTH(record), key_hash, topic, message_key, delivery_time_ms, "
+    f"CASE WHEN LENGTH(record) <= {INLINE_BYTES_MAX} THEN record END FROM tallymq_outbox"
+)
+_NEXT_TOPIC = (
+    "SELECT topic FROM tallymq_outbox WHERE producer_group = ? AND txn_id = '' AND topic > ? ORDER BY topic LIMIT 1"
+)
+_ENDS = (
+    "SELECT (SELECT MIN(producer_group) FROM tallymq_outbox), (SELECT MAX(producer_group) FROM tallymq_outbox), "
+    "(SELECT MAX(row_id) FROM tallymq_outbox)"
+)
+"""Reads the ends of indexes: a cheap test for rows of other groups, and the newest row."""
+
+
+def oldest(
+    dialect: str, group: str, held_back: Collection[str], holding: Collection[str]
+) -> Generator[Statement, Rows, list[Row]]:
+    """Return the oldest rows that fit one shipment."""
+    chosen: list[Sequence[Any]] = []
+    size = 0
+    for row in (yield from _free(dialect, group, held_back, holding)):
+        size += int(row[1])
+        if chosen and size > BYTES_MAX:
+            break
+        chosen.append(row)
+    records = {int(row[0]): row[-1] for row in chosen}
+    for chunk, marks in chunks([row_id for row_id, record in records.items() if record is None]):
+        found = yield Statement(f"SELECT row_id, record FROM tallymq_outbox WHERE row_id IN ({marks})", chunk)
+        records |= {number(row_id): record for row_id, record in found.rows}
+    return [
+        Row(int(row_id), Outgoing(text(topic), bytes(key), bytes(record), int(time_ms)))
+        for row_id, _size, _hash, topic, key, time_ms, _record in chosen
+        if (record := records[int(row_id)]) is not None
+    ]
+
+
+def is_backlog(rows: Sequence[Row]) -> bool:
+    """Return whether a shipment is so large that more rows probably wait."""
+    return len(rows) >= ROWS_MAX // 4 or sum([len(row.outgoing.record) for row in rows]) >= BYTES_MAX // 4
+
+
+def unconfirmed(
+    group: str, held_back: Collection[str]
+) -> Generator[Statement, Rows, tuple[list[tuple[int, str]], dict[str, set[str]]]]:
+    """Return the rows that were sent as half messages, with their transactions, and the topics of each of those."""
+    # These are at most a shipment or two, whatever the backlog. Sort them here, so that the query can use the index.
+    found = yield Statement(
+        "SELECT row_id, txn_id, topic FROM tallymq_outbox WHERE producer_group = ? AND txn_id > '' AND refusal IS NULL",
+        [group],
+    )
+    shipped: list[tuple[int, str]] = []
+    topics: dict[str, set[str]] = {}
+    for row_id, *names in found.rows:
+        name, topic = map(text, names)
+        if topic not in held_back:
+            shipped.append((number(row_id), name))
+            topics.setdefault(name, set()).add(topic)
+    return sorted(shipped), topics
+
+
+def has_waiting(group: str) -> Generator[Statement, Rows, bool]:
+    """Return whether a round is likely to find rows."""
+    return bool((yield Statement(ANY_WAITING, [group])).rows)
+
+
+def newest() -> Generator[Statement, Rows, int]:
+    """Return an id that no committed row exceeds."""
+    return number((yield Statement(_ENDS)).rows[0][2] or 0)
+
+
+def has_rows(group: str, up_to: int, holding: Collection[str] = ()) -> Generator[Statement, Rows, bool]:
+    """Return whether a row with an id of at most `up_to` still waits for the service's confirmation."""
+    where = f"producer_group = ? AND refusal IS NULL AND row_id <= ? AND {not_held(holding)}"
+    sql = f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1"
+    return bool((yield Statement(sql, [group, up_to, *holding])).rows)
+
+
+def not_held(holding: Collection[str]) -> str:
+    """Return the condition that a row's key has no rejected row. The topics are its parameters. It scans the table."""
+    rejected = f"refusal IS NOT NULL AND key_hash <> 0 AND {one_of('topic', holding)}"
+    return f"key_hash NOT IN (SELECT key_hash FROM tallymq_outbox WHERE {rejected})" if holding else "1 = 1"
+
+
+def _page(
+    dialect: str, group: str, held_back: Collection[str], after: int, blocked: Sequence[int]
+) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
+    """Return the oldest rows after `after`, without held-back topics and blocked keys."""
+    waiting = WAITING + (f" AND key_hash NOT IN ({', '.join('?' * len(blocked))})" if blocked else "")
+    values = [group, after, *blocked]
+    if not held_back:
+        # Without the hint, MySQL scans in primary key order, through all rejected rows.
+        hint = " FORCE INDEX (tallymq_outbox_group)" if dialect == "mysql" else ""
+        found = yield Statement(f"{_PAGE}{hint} {waiting} ORDER BY row_id LIMIT ?", [*values, ROWS_MAX])
+        return found.rows
+    rows: list[Sequence[Any]] = []
+    topic, before = "", _NUMBER_MAX
+    # Read at most a page per topic, and nothing of held-back topics, which may be most of the table.
+    while (found := (yield Statement(_NEXT_TOPIC, [group, topic]))).rows:
+        topic = text(found.rows[0][0])
+        if topic not in held_back:
+            sql = f"{_PAGE} {waiting} AND row_id < ? AND topic = ? ORDER BY row_id LIMIT ?"
+            found = yield Statement(sql, [*values, before, topic, ROWS_MAX])
+            if found.rows:
+                rows = sorted([*rows, *found.rows], key=lambda row: number(row[0]))[:ROWS_MAX]
+            if len(rows) == ROWS_MAX:
+                # There may be thousands of topics. From the remaining ones, only older rows matter.
+                before = number(rows[-1][0])
+    return rows
+
+
+def _first_blocking(
+    group: str, hashes: Sequence[int], before: int, holding: Collection[str]
+) -> Generator[Statement, Rows, dict[int, int]]:
+    """Return, for each of these keys, the oldest row below `before` that is another group's, or rejected."""
+    first: dict[int, int] = {}
+    for chunk, marks in chunks(hashes):
+        found = yield Statement(
+            f"SELECT key_hash, MIN(row_id) FROM tallymq_outbox WHERE key_hash IN ({marks}) "
+            "AND row_id < ? AND (refusal IS NULL AND (producer_group < ? OR producer_group > ?) "
+            f"OR refusal IS NOT NULL AND {one_of('topic', holding)}) GROUP BY key_hash",
+            [*chunk, before, group, group, *holding],
+        )
+        first |= {number(key): number(row_id) for key, row_id in found.rows}
+    return first
+
+
+def _free(
+    dialect: str, group: str, held_back: Collection[str], holding: Collection[str]
+) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
+    """Return the oldest rows that no blocking row of the same key precedes."""
+    *groups, last_id = (yield Statement(_ENDS)).rows[0]
+    newest_id = number(last_id or 0)
+    is_alone = all(each is None or text(each) == group for each in groups)
+    free: list[Sequence[Any]] = []
+    first: dict[int, int] = {}
+    last = 0
+    while True:
+        found = yield from _page(dialect, group, held_back, last, list(first)[: schema.IDS_MAX])
+        # A newer row may follow one of its key that committed after an earlier page was read.
+        page = [row for row in found if int(row[0]) <= newest_id]
+        if page and (holding or not is_alone):
+            last = number(page[-1][0])
+            unknown = {int(row[2]) for row in page} - {0} - first.keys()
+            first |= yield from _first_blocking(group, sorted(unknown), last, holding)
+        free += [row for row in page if first.get(int(row[2]), newest_id) >= int(row[0])] if first else page
+        # Read another page if few rows are unblocked. Tiny shipments would be too slow.
+        if len(page) < ROWS_MAX or len(free) >= ROWS_MAX // 2:
+            return free[:ROWS_MAX]

@@ -1,0 +1,392 @@
+"""The loop that sends a producer group's outbox rows, once each and in order per key, however many relays run.
+
+In outbox mode the relay lingers: after a shipment it keeps the lease and polls quickly for a moment. A shipment then
+costs one database commit and one publish, and the rows of other processes are as prompt as its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+
+from tallymq._base.tasks import stop_tasks
+from tallymq._db.checker import Checker
+from tallymq._db.reach import Reach
+from tallymq._db.tables import is_refusal
+from tallymq._outbox import leases, reading, rows
+from tallymq._outbox.fallback import Outbox, holding_topics
+from tallymq._outbox.halves import SKIP_S, HalfShipper, RelayRuntime
+from tallymq._outbox.leases import Published, Round
+from tallymq._outbox.pacing import Pacing
+from tallymq._outbox.rows import Row
+from tallymq._outbox.shipping import SUPERSEDED, UNSUPPORTED, Support, Tenure
+from tallymq._produce.engine import Engine
+from tallymq._transactions.cross_shard import RETRIED
+from tallymq._transactions.markers import MarkerCleaner
+from tallymq._transport.channel import PERMISSION_DENIED, UNAUTHENTICATED
+from tallymq.exceptions import (
+    Refused,
+    TallyError,
+    Unavailable,
+    UnknownTopic,
+)
+from tallymq.proto.refusals import Error
+from tallymq.types import jitter
+
+log = logging.getLogger("tallymq")
+
+PAUSE_S = 1.0
+"""The poll interval while rows wait that cannot be shipped yet."""
+IDLE_S_MAX = 30.0
+"""The longest poll interval of an idle fallback. Every such client polls forever, each time on a new connection."""
+LINGER_S = 0.25
+"""How long the relay of outbox mode keeps its lease after a shipment."""
+LINGER_POLL_S = 0.01
+STORE_S = 10.0
+"""The timeout for a shipment."""
+RELEASE_S = 1.0
+"""The timeout for releasing the lease, and for the round before that."""
+RETRY_S = 0.1
+"""The shortest pause before a topic that the service has rejected is tried again."""
+
+
+class Relay:
+    """The relay of one client. Runs on the engine's loop."""
+
+    def __init__(
+        self, engine: Engine, checker: Checker, outbox: Outbox, halves: RelayRuntime, cleaner: MarkerCleaner
+    ) -> None:
+        self._engine = engine
+        self._checker = checker
+        self._outbox = outbox
+        self._reach = Reach(checker, ["tallymq_outbox"])
+        self._holding: frozenset[str] = frozenset()
+        """The `holding_topics` when this round read its rows."""
+        self._owner = secrets.token_hex(16)
+        self._support = Support(engine)
+        self._tenure: Tenure | None = None
+        self._renewing: asyncio.Task[None] | None = None
+        self._rows_max = reading.ROWS_MAX
+        """The shipment size. It is halved after a rejection, to isolate the offending row."""
+        self._failed = False
+        """Whether the last shipment failed at the service, perhaps on only one of its shards."""
+        self._failures = 0
+        self._skipped_until: dict[str, float] = {}
+        """Skipped topics, each with the loop time at which it is tried again."""
+        self._halves = HalfShipper(engine, checker, halves, cleaner, self._skipped_until)
+        self._created: set[str] = set()
+        """Topics that exist now, and may have rows that were rejected before they did."""
+        self._idle_s = 0.0
+        """The current poll interval. It doubles while there is nothing to do."""
+        self._is_primary = engine.settings.mode == "outbox"
+        """Whether the outbox carries all messages, and not only those of an outage."""
+        self._linger_s = LINGER_S if self._is_primary else 0.0
+        self._linger_until = 0.0
+        self._pacing = Pacing()
+        self._gather_s = 0.0
+        self._stepping = asyncio.Lock()
+        self._is_held_elsewhere = False
+        self._has_written = False
+        self._is_resting = False
+        """True while it waits after a round that left nothing to ship."""
+        self._wake = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Start the relay task."""
+        if self._task is None:
+            self._task = asyncio.create_task(self._run())
+
+    def wake(self) -> None:
+        """Poll now: this client has written rows."""
+        self._has_written = True
+        self._wake.set()
+
+    def retry_topic(self, topic: str) -> None:
+        """Ship the rows that were rejected because this topic did not exist yet."""
+
+        def note() -> None:
+            self._created.add(topic)
+            self._wake.set()
+
+        note()
+        # Another relay may have looked for the topic just before it was created, and reject its rows only now.
+        self._engine.loop.call_later(STORE_S, note)
+
+    @property
+    def is_woken(self) -> bool:
+        """Whether it will look for this client's rows again without a further `wake`. Thread-safe."""
+        return self._has_written and self._wake.is_set()
+
+    @property
+    def is_settled(self) -> bool:
+        """False while rows of outbox mode are known to wait. Thread-safe."""
+        return not self._is_primary or (self._is_resting and not self._wake.is_set())
+
+    async def close(self, deadline: float) -> None:
+        """Stop and release the lease. The next relay completes an interrupted shipment.
+
+        In outbox mode, first wait until the rows that exist now are shipped, at most until `deadline` (loop time).
+        """
+        if self._task is None:
+            return
+        self._linger_s = self._linger_until = 0.0
+        if self._is_primary and self._has_written and not await self._drain(deadline):
+            log.warning(
+                "Messages of producer group %s wait in tallymq_outbox. They go out once a client of the group with "
+                'mode="outbox", or `tallymq relay`, runs and reaches the service',
+                self._outbox.group,
+            )
+        with contextlib.suppress(TimeoutError):
+            # An interrupted round would leave the lease locked.
+            async with asyncio.timeout(0 if self._failed else RELEASE_S):
+                await self._stepping.acquire()
+        await stop_tasks([self._task])
+        try:
+            async with asyncio.timeout(RELEASE_S):
+                await self._release()
+                await self._checker.run(lambda _dialect: leases.leave(self._outbox.group, self._owner))
+        except Exception as error:  # noqa: BLE001 - the lease also expires by itself
+            log.info("The outbox relay's lease could not be released: %s: %s", type(error).__name__, error)
+
+    async def _drain(self, deadline: float) -> bool:
+        """Return True once any relay has shipped the rows that exist now, and False if that fails or takes too long."""
+        self._wake.set()
+        failures = self._failures
+        with contextlib.suppress(Exception):
+            async with asyncio.timeout_at(deadline + RELEASE_S):
+                up_to = await self._checker.run(lambda _dialect: reading.newest())
+                while await self._checker.run(
+                    lambda _dialect: reading.has_rows(self._outbox.group, up_to, self._holding)
+                ):
+                    if self._failures > failures or self._engine.loop.time() >= deadline:
+                        return False
+                    await asyncio.sleep(2 * LINGER_POLL_S)
+                return True
+        return False
+
+    async def _run(self) -> None:
+        has_warned = False
+        while True:
+            self._is_resting = False
+            try:
+                async with self._stepping:
+                    has_more, has_warned = await self.step(), False
+                if has_more:
+                    continue
+                self._is_resting = not self._is_held_elsewhere and not (self._tenure and self._tenure.round.rows)
+            except TallyError as error:
+                level = logging.WARNING if self._is_primary and not self._failed else logging.INFO
+                log.log(level, "The outbox cannot be shipped now; its messages wait: %s", error)
+                self._failed = True
+                self._failures += 1
+            except Exception as error:  # noqa: BLE001 - any driver error is retried
+                level = logging.WARNING if is_refusal(error) or (self._is_primary and not has_warned) else logging.INFO
+                has_warned = True
+                log.log(
+                    level, "The outbox cannot be shipped from the database now: %s: %s", type(error).__name__, error
+                )
+            await self._pause()
+
+    async def _pause(self) -> None:
+        """Wait for new rows or the next poll.
+
+        While a topic is unavailable, every commit adds rows for it, so wake-ups are ignored. Rows of other topics then
+        wait for up to a second too. They are also ignored while another relay lingers, because that one finds the rows.
+        """
+        if not self._outbox.is_fully_available or (self._is_primary and self._failed):
+            await asyncio.sleep(jitter(PAUSE_S))
+        elif self._is_primary and self._is_held_elsewhere:
+            await asyncio.sleep(LINGER_S)
+        elif self._gather_s:
+            await asyncio.sleep(self._gather_s)
+        else:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LINGER_POLL_S if self._tenure else jitter(self._idle_s or PAUSE_S)):
+                    await self._wake.wait()
+                    self._idle_s = 0.0
+
+    async def step(self) -> bool:
+        """Do one round of work and return whether to continue at once. Raises TallyError or a driver error."""
+        is_woken, self._gather_s, self._is_held_elsewhere = self._wake.is_set(), 0.0, False
+        self._wake.clear()
+        try:
+            return await self._step(is_woken)
+        except Exception:
+            # Another relay may fare better.
+            with contextlib.suppress(Exception):
+                await self._release()
+            raise
+
+    async def _step(self, is_woken: bool) -> bool:
+        await self._reach.check()
+        for topic in list(self._created):
+            retry = partial(rows.retry_topic, group=self._outbox.group, topic=topic, reason=Error.UNKNOWN_TOPIC.name)
+            await self._checker.run_in_time(retry)
+            self._created.discard(topic)
+        must_probe = self._failed or not self._outbox.is_fully_available
+        held_back = await self._learn_leaders() if must_probe else frozenset()
+        started = self._engine.loop.time()
+        for topic in [topic for topic, until in self._skipped_until.items() if until <= started]:
+            del self._skipped_until[topic]
+        self._holding, routes = holding_topics(self._engine), dict(self._engine.routes.topics)
+        found = await self._next_round(held_back.union(self._skipped_until), is_woken)
+        if found is not None and found.shipped:
+            await self._halves.settle(found)
+            return True
+        self._halves.note_settled()
+        if found is not None and found.rows:
+            return await self._ship(found, routes, held_back, started)
+        if must_probe:
+            # The outbox is empty or another relay holds the lease, so no shipment will show that the service is back.
+            self._failed = False
+            self._outbox.mark_available(held_back)
+        return False
+
+    async def _next_round(self, skipped: frozenset[str], is_woken: bool) -> Round | None:
+        """Continue the tenure while there are rows or the relay lingers. Otherwise claim the lease anew."""
+        group, tenure, run = self._outbox.group, self._tenure, self._checker.run_in_time
+        lingers = self._engine.loop.time() < self._linger_until
+        if tenure is not None and not tenure.must_end and tenure.skipped <= skipped and (tenure.round.rows or lingers):
+            if not (is_woken or tenure.round.rows or await run(lambda _dialect: reading.has_waiting(group))):
+                return None
+            # If the round fails, its token is unknown.
+            self._tenure = None
+            if found := await run(
+                lambda it: leases.advance(it, tenure.round, tenure.published, skipped, self._holding)
+            ):
+                self._tenure, tenure.round, tenure.published = tenure, found, Published()
+                return found
+        await self._release()
+        publishes = self._support.is_known
+        found = await run(lambda dialect: leases.claim(dialect, group, self._owner, skipped, self._holding, publishes))
+        is_idle = found is None and not self._is_primary
+        self._idle_s = min(IDLE_S_MAX, max(PAUSE_S, 2 * self._idle_s)) if is_idle else 0.0
+        self._is_held_elsewhere = found is leases.HELD_ELSEWHERE
+        if found is not None and found.source:
+            self._tenure = Tenure(self._engine, found, skipped)
+        if found is not None and found.rows:
+            self._renewing = asyncio.create_task(self._renew())
+        else:
+            await self._release()
+        return found
+
+    async def _renew(self) -> None:
+        """Keep the lease while rows are shipped. Otherwise slow relays would supersede each other forever."""
+        while True:
+            await asyncio.sleep(leases.LEASE_MS / 3_000)
+            # If the lease is lost, the next round finds that out.
+            with contextlib.suppress(Exception):
+                await self._checker.run_in_time(lambda dialect: leases.renew(dialect, self._outbox.group, self._owner))
+
+    async def _release(self) -> None:
+        """End the tenure, if there is one."""
+        if self._renewing is not None:
+            self._renewing.cancel()
+        tenure, self._tenure, self._renewing = self._tenure, None, None
+        if tenure is not None:
+            state = {"is_certain": tenure.is_certain, "is_shared": tenure.is_shared}
+            await self._checker.run_in_time(lambda it: leases.release(it, tenure.round, tenure.published, **state))
+
+    async def _ship(
+        self, found: Round, routes: Mapping[str, Sequence[int]], held_back: frozenset[str], started: float
+    ) -> bool:
+        """Ship a round's rows, or prepare the next round for that. Return whether to continue at once."""
+        chosen, tenure, loop = found.rows[: self._rows_max], self._tenure, self._engine.loop
+        if not await self._is_ready(chosen, routes):
+            return True
+        if tenure is None:
+            failures = await self._halves.ship(found, chosen, STORE_S)
+        else:
+            failures = await tenure.ship(chosen, routes, loop.time() + STORE_S)
+        for failure in failures:
+            await self._on_failure(*failure)
+        if failures:
+            return True
+        self._failed = False
+        self._outbox.mark_available(held_back)
+        self._rows_max = min(reading.ROWS_MAX, 2 * self._rows_max)
+        self._linger_until = loop.time() + self._linger_s
+        if not self._linger_s or len(chosen) < len(found.rows) or reading.is_backlog(chosen):
+            return True
+        self._gather_s = self._pacing.pause_s(len(chosen), loop.time() - started)
+        if tenure is None:
+            self._wake.set()
+        return False
+
+    async def _is_ready(self, chosen: Sequence[Row], routes: Collection[str]) -> bool:
+        """Return whether the rows can go out now. If not, learn what a round must know before it reads them."""
+        tenure = self._tenure
+        topics = dict.fromkeys([row.outgoing.topic for row in chosen])
+        missing = [each for each in topics if each not in routes or (tenure and tenure.needs_fence(each))]
+        for topic in missing:
+            try:
+                await self._engine.routes.queue_shards(topic, self._engine.loop.time() + STORE_S)
+                if tenure is not None and tenure.needs_fence(topic):
+                    await tenure.fence(topic, STORE_S)
+            except TallyError as error:
+                if isinstance(error, UnknownTopic) or error.name == PERMISSION_DENIED:
+                    await self._set_topic_aside(topic, error)
+                elif not self._skips(topic, error):
+                    raise
+        return not (tenure is None and await self._support.ask(STORE_S / 3)) and not missing
+
+    def _skips(self, topic: str, error: TallyError) -> bool:
+        """Let the rows of other topics go first if this one is paused, throttled or shed. Return whether it is."""
+        if not isinstance(error, Refused) or not (error.topic or (self._tenure and error.retry_after_s)):
+            return False
+        # Half messages hold up the other topics while they wait, so they are tried less often.
+        skip_s = max(RETRY_S if self._tenure else SKIP_S, error.retry_after_s)
+        self._skipped_until[error.topic or topic] = self._engine.loop.time() + skip_s
+        self._engine.loop.call_later(skip_s, self._wake.set)
+        return True
+
+    async def _on_failure(self, failed: Sequence[Row], error: TallyError) -> None:
+        """Halve the size of shipments, and set a row aside once it is rejected alone. Raise if no row is at fault."""
+        topic = failed[0].outgoing.topic
+        if self._skips(topic, error) or error.name in SUPERSEDED:
+            return
+        if self._tenure is not None and error.name in UNSUPPORTED:
+            self._support.deny()
+            raise error
+        if isinstance(error, UnknownTopic) or error.name in RETRIED:
+            for row in failed:
+                self._engine.routes.forget_topic(row.outgoing.topic)
+            await asyncio.sleep(jitter(RETRY_S))
+            return
+        self._rows_max = max(1, min(self._rows_max, len(failed) // 2))
+        if error.retryable or not error.definite or error.name == UNAUTHENTICATED:
+            raise error
+        if len(failed) == 1:
+            log.error("A message of topic %s stays in the outbox because it was refused: %s", topic, error)
+            await self._checker.run_in_time(lambda dialect: rows.set_aside(dialect, [failed[0].number], error.name))
+
+    async def _learn_leaders(self) -> frozenset[str]:
+        """Refresh the leaders and return the known topics that have a leaderless shard.
+
+        Raises TallyError if no shard has a leader: an isolated node answers but cannot store anything. Cached leaders
+        prove nothing either, since a partitioned leader keeps its connections open. So this queries with an empty
+        routing table. It copies the leaders found into the client's table, which other callers share, and removes none
+        from it.
+        """
+        known = self._engine.routes
+        asked = known.cleared()
+        try:
+            await asked.refresh()
+        finally:
+            await asked.close()
+        if not asked.leaders:
+            raise Unavailable("No node leads any shard.")
+        for shard, address in asked.leaders.items():
+            if known.leaders.get(shard) != address:
+                known.learn_leader(shard, address)
+        return frozenset(topic for topic, shards in known.topics.items() if not asked.leaders.keys() >= set(shards))
+
+    async def _set_topic_aside(self, topic: str, error: TallyError) -> None:
+        group = self._outbox.group
+        count = await self._checker.run_in_time(lambda dialect: rows.set_topic_aside(dialect, group, topic, error.name))
+        log.error("%d messages of topic %s stay in the outbox because they were refused: %s", count, topic, error)

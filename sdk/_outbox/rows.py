@@ -1,0 +1,201 @@
+"""The SQL that changes the outbox table, where messages wait for the relay.
+
+Invariants:
+    - A row is written in the application's transaction, so it exists if and only if that committed.
+    - A row is deleted only after the service has confirmed its message. Until then no message of its key can overtake
+        it, from any producer group of this database.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Collection, Generator, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+import xxhash
+
+from tallymq._base.records import Outgoing
+from tallymq._db.reach import require_all_rows
+from tallymq._db.steps import (
+    LOCK_TIMEOUT_S,
+    Plain,
+    Rows,
+    Statement,
+    begin,
+    now_ms,
+    number,
+)
+from tallymq.databases import schema
+
+Value = TypeVar("Value", int, str)
+
+SILENT_S_MAX = 10
+"""The database ends the transaction of a relay that is silent for this long."""
+INSERT_BYTES_MAX = 1024 * 1024
+"""The most record bytes in an insert of several rows. MySQL limits the size of a statement."""
+
+WAITING = "WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND row_id > ?"
+_NAME = struct.Struct(">qQ")
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """A message in the outbox."""
+
+    number: int
+    outgoing: Outgoing
+
+
+def key_hash(outgoing: Outgoing) -> int:
+    """Return the signed 64-bit hash by which rows of a topic and key are found. 0 for a message without a key."""
+    if not outgoing.key:
+        return 0
+    return xxhash.xxh64_intdigest(outgoing.topic.encode() + b"\0" + outgoing.key) - (1 << 63)
+
+
+def defer(group: str, messages: Sequence[Outgoing]) -> Plain:
+    """Insert messages into the outbox, in the application's transaction: with one statement, unless they are many."""
+    # Set `txn_id` explicitly: in older tables it has no default, and queries would miss a NULL.
+    columns = "producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, created_ms"
+    for chunk in _statement_sized(messages):
+        rows = [(group, each.topic, key_hash(each), each.key, each.record, each.delivery_time_ms) for each in chunk]
+        marks = ", ".join(["(?, ?, ?, '', ?, ?, ?, ?)"] * len(rows))
+        values = [value for row in rows for value in (*row, now_ms())]
+        yield Statement(f"INSERT INTO tallymq_outbox ({columns}) VALUES {marks}", values)  # noqa: S608 - only "?"
+
+
+def _statement_sized(messages: Sequence[Outgoing]) -> Iterator[Sequence[Outgoing]]:
+    start = size = 0
+    for at, each in enumerate(messages):
+        size += len(each.record)
+        if at > start and (size > INSERT_BYTES_MAX or at - start == schema.IDS_MAX // 4):
+            yield messages[start:at]
+            start, size = at, len(each.record)
+    if messages:
+        yield messages[start:]
+
+
+def is_waiting(hashes: Sequence[int], strict: Collection[int] = ()) -> Generator[Statement, Rows, bool]:
+    """Return whether any of these keys has rows waiting, or one in `strict` has a rejected row.
+
+    Run it outside a transaction, to see the latest commits.
+    """
+    for chunk, marks in chunks(hashes):
+        held = [each for each in chunk if each in strict]
+        where = f"key_hash IN ({marks}) AND (refusal IS NULL OR {one_of('key_hash', held)})"
+        found = yield Statement(f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1", [*chunk, *held])  # noqa: S608 - only "?"
+        if found.rows:
+            return True
+    return False
+
+
+def begin_watched(dialect: str) -> Plain:
+    """Begin a relay's transaction. If the relay freezes or its host dies, the locks must not block all others."""
+    if dialect == "postgresql":
+        yield Statement("BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE")
+        # A session that is stuck sending a result is not idle.
+        timeouts_s = dict.fromkeys(("idle_in_transaction_session", "tcp_user"), SILENT_S_MAX) | {"lock": LOCK_TIMEOUT_S}
+        settings = [f"set_config('{name}_timeout', '{seconds}s', true)" for name, seconds in timeouts_s.items()]
+        yield Statement(f"SELECT {', '.join(settings)}")
+        return
+    yield from begin(dialect)
+    if dialect == "mysql":
+        yield Statement(f"SET SESSION wait_timeout = {SILENT_S_MAX}")
+
+
+def one_of(column: str, values: Collection[object]) -> str:
+    """Return the condition that a column has one of the values, which are its parameters."""
+    return f"{column} IN ({', '.join('?' * len(values))})" if values else "1 = 0"
+
+
+def names_of(rows: Sequence[Row]) -> bytes:
+    """Return what a shard remembers of rows. A failover may give a row's id to another, so a hash goes with it."""
+    return b"".join([_NAME.pack(row.number, xxhash.xxh64_intdigest(row.outgoing.record)) for row in rows])
+
+
+def named(names: Sequence[bytes]) -> Generator[Statement, Rows, list[int]]:
+    """Return the ids of the rows that still exist, of those that `names_of` has named."""
+    wanted = {name for each in names for name in _NAME.iter_unpack(each)}
+    found: list[int] = []
+    for chunk, marks in chunks(sorted({row_id for row_id, _hash in wanted})):
+        rows: Any = yield Statement(f"SELECT row_id, record FROM tallymq_outbox WHERE row_id IN ({marks})", chunk)  # noqa: S608 - only "?"
+        found += [int(each) for each, record in rows.rows if (int(each), xxhash.xxh64_intdigest(record)) in wanted]
+    return found
+
+
+def delete(dialect: str, numbers: Sequence[int]) -> Plain:
+    """Delete rows, in a relay's transaction."""
+    if dialect == "postgresql" and numbers:
+        # One text for any number of rows, which the driver and the server need not parse again.
+        sql = "DELETE FROM tallymq_outbox WHERE row_id = ANY(CAST(string_to_array(?, ',') AS bigint[]))"
+        yield Statement(sql, [",".join(map(str, numbers))])
+        return
+    for chunk, marks in chunks(numbers):
+        sql = f"DELETE FROM tallymq_outbox WHERE row_id IN ({marks})"  # noqa: S608 - only "?"
+        yield Statement(delete_by_join("tallymq_outbox", "row_id", len(chunk)) if dialect == "mysql" else sql, chunk)
+
+
+def delete_by_join(table: str, column: str, count: int, index: str = "PRIMARY", parameter: str = "?") -> str:
+    """Return MySQL's DELETE of so many ids.
+
+    For a list of most of a table's ids, MariaDB scans the table despite any hint, and waits for each row of an open
+    application transaction. A join looks up each id.
+    """
+    listed = " UNION ALL ".join([f"SELECT {parameter} AS id"] * count)
+    joined = f"({listed}) AS listed STRAIGHT_JOIN {table} AS gone FORCE INDEX (`{index}`)"
+    return f"DELETE gone FROM {joined} ON gone.{column} = listed.id"
+
+
+def set_aside(dialect: str, numbers: Sequence[int], reason: str, identity: str = "") -> Plain:
+    """Mark rows as permanently rejected, with the error name. They stay until they are retried or deleted.
+
+    `identity` is the transaction that they were shipped as. If it has changed, another relay has taken them over.
+    """
+    yield from begin_watched(dialect)
+    for chunk, marks in chunks(numbers):
+        sql = f"UPDATE tallymq_outbox SET refusal = ? WHERE txn_id = ? AND row_id IN ({marks})"  # noqa: S608 - only "?"
+        yield Statement(sql, [reason[:255], identity, *chunk])
+    yield Statement("COMMIT")
+
+
+def set_topic_aside(dialect: str, group: str, topic: str, reason: str) -> Generator[Statement, Rows, int]:
+    """Mark all waiting rows of a topic as rejected, a page at a time, and return their number."""
+    last = count = 0
+    while True:
+        sql = f"SELECT row_id FROM tallymq_outbox {WAITING} AND topic = ? ORDER BY row_id LIMIT ?"  # noqa: S608 - a constant
+        found = yield Statement(sql, [group, last, topic, schema.IDS_MAX])
+        numbers = [number(each) for (each,) in found.rows]
+        if not numbers:
+            return count
+        yield from set_aside(dialect, numbers, reason)
+        last = numbers[-1]
+        count += len(numbers)
+
+
+def retry_topic(dialect: str, group: str, topic: str, reason: str) -> Plain:
+    """Let a topic's rows that were rejected for this reason be tried again. It takes no lock if there are none."""
+    rejected, parameters = "producer_group = ? AND topic = ? AND refusal = ?", [group, topic, reason]
+    if (yield Statement(f"SELECT 1 FROM tallymq_outbox WHERE {rejected} LIMIT 1", parameters)).rows:  # noqa: S608 - a constant
+        yield from begin(dialect)
+        yield Statement(f"UPDATE tallymq_outbox SET refusal = NULL WHERE {rejected}", parameters)  # noqa: S608 - a constant
+        yield Statement("COMMIT")
+
+
+def probe_outbox(dialect: str, group: str) -> Plain:
+    """Query the tables, so that a missing one raises. Also adopt rows that older clients left with a NULL `txn_id`."""
+    yield Statement("SELECT token FROM tallymq_relay WHERE producer_group = ?", [""])
+    yield from require_all_rows(dialect, "tallymq_outbox", allow_filter=True)
+    unnamed = "producer_group = ? AND txn_id IS NULL"
+    found = yield Statement(f"SELECT row_id, refusal FROM tallymq_outbox WHERE {unnamed} LIMIT 1", [group])  # noqa: S608 - only "?"
+    if found.rows:
+        yield from begin_watched(dialect)
+        yield Statement(f"UPDATE tallymq_outbox SET txn_id = '' WHERE {unnamed}", [group])  # noqa: S608 - only "?"
+        yield Statement("COMMIT")
+
+
+def chunks(values: Sequence[Value]) -> Iterator[tuple[Sequence[Value], str]]:
+    """Yield the values in chunks that fit one statement, each with its "?" placeholders."""
+    for start in range(0, len(values), schema.IDS_MAX):
+        chunk = values[start : start + schema.IDS_MAX]
+        yield chunk, ", ".join("?" * len(chunk))

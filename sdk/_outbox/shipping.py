@@ -1,0 +1,140 @@
+"""Ships outbox rows with one publish for each topic and shard.
+
+The shard remembers the rows of the last shipment, and rejects a lower token. A relay that inherits a locked lease
+fences each topic before it ships there, and deletes the rows that the shards name. After any doubt about its own
+shipment, a relay leaves the lease locked, and so recovers in the same way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from tallymq._base.records import queue_of_key
+from tallymq._outbox.leases import Published, Round
+from tallymq._outbox.rows import Row, names_of
+from tallymq._produce.batcher import Item, cut_frames
+from tallymq._produce.engine import Engine
+from tallymq._transport.channel import MESSAGING
+from tallymq.exceptions import Refused, TallyError
+from tallymq.proto import frames_pb2, messaging_pb2
+from tallymq.proto.refusals import Error
+
+SUPERSEDED = frozenset((Error.SHIPMENT_FENCED, Error.SHIPMENT_TOO_LARGE))
+"""Errors that mean that another relay has used a higher token, or the same."""
+UNSUPPORTED = frozenset((Error.UPGRADE_UNFINISHED, Error.WRONG_BATCH_COUNT))
+UNSUPPORTED_S = 60.0
+"""How long a relay uses half messages after it has found a server that does not support shipments."""
+LEAP = 1 << 20
+"""How far a token moves past one that the database lacks. The relay of a copy may be raising that one."""
+
+
+class Failure(NamedTuple):
+    """Rows that were not shipped, or not certainly."""
+
+    rows: Sequence[Row]
+    error: TallyError
+
+
+class Support:
+    """Knows whether the cluster accepts shipments."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._ask_time = 0.0
+        self.is_known = False
+
+    async def ask(self, timeout_s: float) -> bool:
+        """Return whether it does, and False if that cannot be found out now."""
+        if self._engine.loop.time() >= self._ask_time:
+            request, reply = messaging_pb2.EnableShipmentsRequest(), messaging_pb2.EnableShipmentsReply
+            try:
+                await self._engine.call_any(MESSAGING + "EnableShipments", request, reply, timeout_s)
+                self.is_known = True
+            except TallyError as error:
+                if not error.retryable:
+                    self.deny()
+        return self.is_known
+
+    def deny(self) -> None:
+        """Note that a server does not."""
+        self.is_known, self._ask_time = False, self._engine.loop.time() + UNSUPPORTED_S
+
+
+class Tenure:
+    """The shipments of one relay from its claim of the lease to the release. `round` is the latest."""
+
+    def __init__(self, engine: Engine, claimed: Round, skipped: frozenset[str]) -> None:
+        self._engine = engine
+        self._fenced: set[str] = set()
+        self._in_doubt = 0
+        """The frames whose outcome is unknown."""
+        self.round = claimed
+        self.skipped = skipped
+        """The topics that the claim left out. Only another claim finds their unconfirmed half messages."""
+        self.published = Published()
+        self.is_shared = False
+        """Whether a shard had a higher token than the database, which has then failed over or was copied."""
+
+    @property
+    def must_end(self) -> bool:
+        """Whether a further shipment could repeat rows."""
+        return self._in_doubt > 0
+
+    @property
+    def is_certain(self) -> bool:
+        """Whether `published` has every waiting row that is in a topic, or may still get there."""
+        return not self.must_end and not self.round.is_inherited
+
+    def needs_fence(self, topic: str) -> bool:
+        """Return whether an earlier relay may have published waiting rows of a topic."""
+        return self.round.is_inherited and topic not in self._fenced
+
+    async def fence(self, topic: str, timeout_s: float) -> None:
+        """Take a topic over. Its rows can be shipped after the next round. Raises TallyError."""
+        request = messaging_pb2.FenceSourceRequest(topic=topic, source=self.round.source, token=self.round.token)
+        reply = await self._engine.call_any(
+            MESSAGING + "FenceSource", request, messaging_pb2.FenceSourceReply, timeout_s
+        )
+        self.published.names += reply.rows
+        if reply.token > request.token:
+            self.is_shared = True
+            self.published.token_min = max(self.published.token_min, reply.token + LEAP)
+        self._fenced.add(topic)
+
+    async def ship(self, rows: Sequence[Row], routes: Mapping[str, Sequence[int]], deadline: float) -> list[Failure]:
+        """Publish rows of the latest round.
+
+        `routes` must be older than that round. A successor then fences every shard that these frames can reach.
+        """
+        parts: dict[tuple[str, int], list[tuple[Row, int]]] = {}
+        spread = random.getrandbits(16)
+        for row in rows:
+            shards, key = routes[row.outgoing.topic], row.outgoing.key
+            queue = queue_of_key(key, len(shards)) if key else spread % len(shards)
+            parts.setdefault((row.outgoing.topic, shards[queue]), []).append((row, queue))
+        sends = [self._send(shard, part, len(routes[topic]), deadline) for (topic, shard), part in parts.items()]
+        failures = [await sends[0]] if len(sends) == 1 else await asyncio.gather(*sends)
+        return [each for each in failures if each is not None]
+
+    async def _send(self, shard: int, part: Sequence[tuple[Row, int]], queues: int, deadline: float) -> Failure | None:
+        """Send the frames of one topic and shard in order, up to the first that fails."""
+        items: dict[Item, Row] = {}
+        for row, queue in part:
+            item = Item(self._engine.loop.create_future(), deadline)
+            item.outgoing, item.queue, item.queue_count = row.outgoing, queue, queues
+            items[item] = row
+        for frame in cut_frames(list(items)):
+            rows = [items[item] for item in frame]
+            shipment = frames_pb2.Shipment(source=self.round.source, token=self.round.token, rows=names_of(rows))
+            self._in_doubt += 1
+            try:
+                await self._engine.ship(shard, frame, shipment)
+            except TallyError as error:
+                self._in_doubt -= isinstance(error, Refused) and error.definite and error.name not in SUPERSEDED
+                return Failure(rows, error)
+            self._in_doubt -= 1
+            self.published.numbers += [row.number for row in rows]
+        return None

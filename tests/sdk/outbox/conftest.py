@@ -1,0 +1,39 @@
+"""Fixtures: relays that use half messages, and relays that stop at a chosen point."""
+
+import asyncio
+import threading
+
+import pytest
+
+from tallymq._outbox.shipping import Support
+from tallymq._produce.engine import Engine
+
+
+@pytest.fixture
+def by_halves():
+    """Relays take the cluster for one of an earlier version."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Support, "ask", lambda *_: asyncio.sleep(0, False))
+        yield
+
+
+@pytest.fixture
+def freeze(monkeypatch):
+    """Stop the next frame of a shipment "before" or "after" it is stored. Return the events `frozen` and `thawed`."""
+    ship, frozen, thawed = Engine.ship, threading.Event(), threading.Event()
+
+    def at(when):
+        async def stopping(*arguments):
+            monkeypatch.setattr(Engine, "ship", ship)
+            if when == "after":
+                await ship(*arguments)
+            frozen.set()
+            await asyncio.to_thread(thawed.wait)
+            if when == "before":
+                await ship(*arguments)
+
+        monkeypatch.setattr(Engine, "ship", stopping)
+        return frozen, thawed
+
+    yield at
+    thawed.set()
