@@ -7,7 +7,8 @@ the deletion and the rows.
 A group has two rows in `tallymq_relay`, which every release has created:
     - The lease, under the group's name. Its token fences shipments of half messages. It is LOCKED for as long as a
         waiting row may have been published.
-    - The source, under a name that no group can have. Its token fences publishes, and `until_ms` is its random id.
+    - The source, under a name that no group can have. Its token fences publishes, and `until_ms` is its id: a
+        random half, and a hash of the database, so that a copy does not replace what shards remember of the original.
 """
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"
@@ -20,6 +21,7 @@ from dataclasses import dataclass, field, replace
 
 import xxhash
 
+from tallymq._db.identity import identify
 from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq._outbox import reading, rows
 from tallymq._outbox.rows import Row, begin_watched
@@ -34,6 +36,8 @@ LOCKED = 2**63 - 1
 """Relays before 0.3.0 would send published rows again, but cannot raise this token. On SQLite it becomes a float, with
 which they cannot record a shipment."""
 
+_DENIED = f"refusal = '{Error.PERMISSION_DENIED.name}'"
+"""A relay without the grant for a topic cannot find out whether its rows were published."""
 _HELD = "producer_group = ? AND owner = ? AND token = ?"
 
 
@@ -63,6 +67,8 @@ class Published:
     names: list[bytes] = field(default_factory=list)
     """The rows that an earlier relay has published, as `rows.names_of` gave them."""
     token_min: int = 0
+    fenced: Collection[str] = ()
+    """If it has fenced a topic: all that it has fenced so far."""
 
 
 HELD_ELSEWHERE = Round("", "", 0)
@@ -106,7 +112,7 @@ def claim(
         found = replace(found, rows=(yield from reading.oldest(dialect, group, held_back, holding)))
     if found.rows and publishes and not found.source:
         yield Statement(f"UPDATE tallymq_relay SET token = {LOCKED} WHERE producer_group = ?", [group])
-        found = yield from _take_source(dialect, found)
+        found = yield from _with_own_id(dialect, (yield from _take_source(dialect, found)))
     yield Statement("COMMIT")
     return found
 
@@ -117,24 +123,18 @@ def advance(
     """Run the next round of a relay that publishes. Return None, with no change, if it was superseded."""
     if not (token := (yield from _finish(dialect, last, published))):
         return None
+    if published.fenced and (yield from _is_recovered(last.group, published.fenced)):
+        last = yield from _with_own_id(dialect, replace(last, is_inherited=False))
     found = yield from reading.oldest(dialect, last.group, held_back, holding)
     yield Statement("COMMIT")
     return replace(last, token=token, rows=found)
 
 
-def release(dialect: str, last: Round, published: Published, *, is_certain: bool, is_shared: bool = False) -> Plain:
-    """End the rounds of a relay that publishes. `is_certain` says that no other waiting row was published.
-
-    With `is_shared`, a copy of the database may use the same source, which therefore gets a new id if that is safe.
-    """
+def release(dialect: str, last: Round, published: Published, fenced: Collection[str], *, has_doubt: bool) -> Plain:
+    """End the rounds of a relay that publishes. The lease stays locked if a waiting row may have been published."""
     if token := (yield from _finish(dialect, last, published, is_last=True)):
-        # A relay without the grant for a topic cannot find out whether its rows were published.
-        sql = "SELECT 1 FROM tallymq_outbox WHERE producer_group = ? AND (refusal IS NULL OR refusal = ?) LIMIT 1"
-        if is_certain or not (yield Statement(sql, [last.group, Error.PERMISSION_DENIED.name])).rows:
+        if not has_doubt and (not last.is_inherited or (yield from _is_recovered(last.group, fenced))):
             yield Statement("UPDATE tallymq_relay SET token = ? WHERE producer_group = ?", [token, last.group])
-            if is_shared:
-                sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
-                yield Statement(sql, [secrets.randbits(63), _source_row(last.group)])
         yield Statement("COMMIT")
 
 
@@ -164,7 +164,7 @@ def _finish(
     yield from begin_watched(dialect)
     if is_last:
         # Like a claim, lock the lease before the source.
-        yield from leave(last.group, last.owner)
+        yield Statement("UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = ?", [last.group])
     token = max(last.token + 1, published.token_min)
     if not (yield from raise_token(last, token)):
         yield Statement("ROLLBACK")
@@ -173,10 +173,19 @@ def _finish(
     return token
 
 
+def _is_recovered(group: str, fenced: Collection[str]) -> Generator[Statement, Rows, bool]:
+    """Return whether all rows that an earlier relay may have published are on these topics."""
+    topics = list(fenced)[: schema.IDS_MAX]
+    where = f"producer_group = ? AND (refusal IS NULL OR {_DENIED}) AND NOT {rows.one_of('topic', topics)}"
+    return not (yield Statement(f"SELECT 1 FROM tallymq_outbox WHERE {where} LIMIT 1", [group, *topics])).rows
+
+
 def _look(dialect: str, group: str) -> Generator[Statement, Rows, tuple[str, bool]]:
     """Return the lease's holder, and whether there are rows or a lease that a dead relay has left locked."""
     lease = "FROM tallymq_relay WHERE producer_group = ?"
-    abandoned = f"SELECT 0 {lease} AND token >= {LOCKED} AND NOT {_is_leased(dialect)}"
+    denied = f"SELECT 1 FROM tallymq_outbox WHERE producer_group = tallymq_relay.producer_group AND {_DENIED}"
+    abandoned = f"SELECT CASE WHEN NOT EXISTS ({denied}) THEN 0 END {lease}"
+    abandoned += f" AND token >= {LOCKED} AND NOT {_is_leased(dialect)}"
     work = f"COALESCE(({reading.ANY_WAITING}), ({reading.ANY_UNCONFIRMED}), ({abandoned}))"
     found = yield Statement(f"SELECT (SELECT owner {lease} AND {_is_leased(dialect)}), {work}", [group] * 4)
     return text(found.rows[0][0] or "").strip(), found.rows[0][1] is not None
@@ -204,6 +213,16 @@ def _take_source(dialect: str, claimed: Round) -> Generator[Statement, Rows, Rou
     taken = yield from _take(dialect, Statement(sql, [claimed.owner, name]), name, claimed.owner, secrets.randbits(63))
     assert taken is not None, "the update has no condition"
     return replace(claimed, token=taken[0], source=taken[1].to_bytes(8) + xxhash.xxh64_digest(name.encode()))
+
+
+def _with_own_id(dialect: str, held: Round) -> Generator[Statement, Rows, Round]:
+    """Tie the source's id to this database. No waiting row may have been published under the former one."""
+    database = xxhash.xxh32_digest(repr((yield from identify(dialect)).stamp[:2]).encode())
+    source = held.source[:4] + database + held.source[8:]
+    if source != held.source:
+        sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
+        yield Statement(sql, [int.from_bytes(source[:8]), _source_row(held.group)])
+    return replace(held, source=source)
 
 
 def _source_row(group: str) -> str:

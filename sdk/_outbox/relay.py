@@ -20,7 +20,7 @@ from tallymq._db.tables import is_refusal
 from tallymq._outbox import leases, reading, rows
 from tallymq._outbox.fallback import Outbox, holding_topics
 from tallymq._outbox.halves import SKIP_S, HalfShipper, RelayRuntime
-from tallymq._outbox.leases import Published, Round
+from tallymq._outbox.leases import Round
 from tallymq._outbox.pacing import Pacing
 from tallymq._outbox.rows import Row
 from tallymq._outbox.shipping import SUPERSEDED, UNSUPPORTED, Support, Tenure
@@ -50,6 +50,8 @@ STORE_S = 10.0
 """The timeout for a shipment."""
 RELEASE_S = 1.0
 """The timeout for releasing the lease, and for the round before that."""
+TOPICS_AT_ONCE = 32
+"""The most topics that are fenced or looked up between two rounds."""
 RETRY_S = 0.1
 """The shortest pause before a topic that the service has rejected is tried again."""
 
@@ -252,15 +254,11 @@ class Relay:
         group, tenure, run = self._outbox.group, self._tenure, self._checker.run_in_time
         lingers = self._engine.loop.time() < self._linger_until
         if tenure is not None and not tenure.must_end and tenure.skipped <= skipped and (tenure.round.rows or lingers):
-            if not (is_woken or tenure.round.rows or await run(lambda _dialect: reading.has_waiting(group))):
-                return None
             # If the round fails, its token is unknown.
             self._tenure = None
-            if found := await run(
-                lambda it: leases.advance(it, tenure.round, tenure.published, skipped, self._holding)
-            ):
-                self._tenure, tenure.round, tenure.published = tenure, found, Published()
-                return found
+            if await run(lambda dialect: tenure.advance(dialect, skipped, self._holding, is_woken)):
+                self._tenure = tenure
+                return tenure.round
         await self._release()
         publishes = self._support.is_known
         found = await run(lambda dialect: leases.claim(dialect, group, self._owner, skipped, self._holding, publishes))
@@ -289,8 +287,7 @@ class Relay:
             self._renewing.cancel()
         tenure, self._tenure, self._renewing = self._tenure, None, None
         if tenure is not None:
-            state = {"is_certain": tenure.is_certain, "is_shared": tenure.is_shared}
-            await self._checker.run_in_time(lambda it: leases.release(it, tenure.round, tenure.published, **state))
+            await self._checker.run_in_time(tenure.release)
 
     async def _ship(
         self, found: Round, routes: Mapping[str, Sequence[int]], held_back: frozenset[str], started: float
@@ -311,7 +308,7 @@ class Relay:
         self._outbox.mark_available(held_back)
         self._rows_max = min(reading.ROWS_MAX, 2 * self._rows_max)
         self._linger_until = loop.time() + self._linger_s
-        if not self._linger_s or len(chosen) < len(found.rows) or reading.is_backlog(chosen):
+        if held_back or not self._linger_s or len(chosen) < len(found.rows) or reading.is_backlog(chosen):
             return True
         self._gather_s = self._pacing.pause_s(len(chosen), loop.time() - started)
         if tenure is None:
@@ -323,17 +320,22 @@ class Relay:
         tenure = self._tenure
         topics = dict.fromkeys([row.outgoing.topic for row in chosen])
         missing = [each for each in topics if each not in routes or (tenure and tenure.needs_fence(each))]
-        for topic in missing:
-            try:
-                await self._engine.routes.queue_shards(topic, self._engine.loop.time() + STORE_S)
-                if tenure is not None and tenure.needs_fence(topic):
-                    await tenure.fence(topic, STORE_S)
-            except TallyError as error:
-                if isinstance(error, UnknownTopic) or error.name == PERMISSION_DENIED:
-                    await self._set_topic_aside(topic, error)
-                elif not self._skips(topic, error):
-                    raise
+        for result in await asyncio.gather(*map(self._learn, missing[:TOPICS_AT_ONCE]), return_exceptions=True):
+            if result is not None:
+                raise result
         return not (tenure is None and await self._support.ask(STORE_S / 3)) and not missing
+
+    async def _learn(self, topic: str) -> None:
+        """Find a topic's route. A fence comes first, since only that is certain whether the topic exists."""
+        try:
+            if self._tenure is not None and self._tenure.needs_fence(topic):
+                await self._tenure.fence(topic, STORE_S)
+            await self._engine.routes.queue_shards(topic, self._engine.loop.time() + STORE_S)
+        except TallyError as error:
+            if isinstance(error, UnknownTopic) or error.name == PERMISSION_DENIED:
+                await self._set_topic_aside(topic, error)
+            elif not self._skips(topic, error):
+                raise
 
     def _skips(self, topic: str, error: TallyError) -> bool:
         """Let the rows of other topics go first if this one is paused, throttled or shed. Return whether it is."""

@@ -9,16 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Generator, Mapping, Sequence
 from typing import NamedTuple
 
 from tallymq._base.records import queue_of_key
+from tallymq._db.steps import Plain, Rows, Statement
+from tallymq._outbox import leases, reading
 from tallymq._outbox.leases import Published, Round
 from tallymq._outbox.rows import Row, names_of
 from tallymq._produce.batcher import Item, cut_frames
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import MESSAGING
-from tallymq.exceptions import Refused, TallyError
+from tallymq.exceptions import TallyError
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
 
@@ -54,13 +56,12 @@ class Support:
                 await self._engine.call_any(MESSAGING + "EnableShipments", request, reply, timeout_s)
                 self.is_known = True
             except TallyError as error:
-                if not error.retryable:
-                    self.deny()
+                self.deny(3 * timeout_s if error.retryable else UNSUPPORTED_S)
         return self.is_known
 
-    def deny(self) -> None:
+    def deny(self, for_s: float = UNSUPPORTED_S) -> None:
         """Note that a server does not."""
-        self.is_known, self._ask_time = False, self._engine.loop.time() + UNSUPPORTED_S
+        self.is_known, self._ask_time = False, self._engine.loop.time() + for_s
 
 
 class Tenure:
@@ -74,19 +75,32 @@ class Tenure:
         self.round = claimed
         self.skipped = skipped
         """The topics that the claim left out. Only another claim finds their unconfirmed half messages."""
-        self.published = Published()
-        self.is_shared = False
-        """Whether a shard had a higher token than the database, which has then failed over or was copied."""
+        self._published = Published()
+        self._has_blocked_rows = False
 
     @property
     def must_end(self) -> bool:
         """Whether a further shipment could repeat rows."""
         return self._in_doubt > 0
 
-    @property
-    def is_certain(self) -> bool:
-        """Whether `published` has every waiting row that is in a topic, or may still get there."""
-        return not self.must_end and not self.round.is_inherited
+    def advance(
+        self, dialect: str, skipped: Collection[str], holding: Collection[str], is_woken: bool
+    ) -> Generator[Statement, Rows, bool]:
+        """Run the next round, unless it would have nothing to do. Return False if the relay was superseded."""
+        group, is_poll = self.round.group, not (is_woken or self.round.rows)
+        if is_poll and not (yield from reading.has_waiting(group)):
+            return True
+        if is_poll and self._has_blocked_rows and not (yield from reading.oldest(dialect, group, skipped, holding)):
+            return True
+        if (found := (yield from leases.advance(dialect, self.round, self._published, skipped, holding))) is None:
+            return False
+        self.round, self._published = found, Published()
+        self._has_blocked_rows |= is_poll and not found.rows
+        return True
+
+    def release(self, dialect: str) -> Plain:
+        """Delete the published rows and release the lease."""
+        return leases.release(dialect, self.round, self._published, self._fenced, has_doubt=self.must_end)
 
     def needs_fence(self, topic: str) -> bool:
         """Return whether an earlier relay may have published waiting rows of a topic."""
@@ -96,13 +110,13 @@ class Tenure:
         """Take a topic over. Its rows can be shipped after the next round. Raises TallyError."""
         request = messaging_pb2.FenceSourceRequest(topic=topic, source=self.round.source, token=self.round.token)
         reply = await self._engine.call_any(
-            MESSAGING + "FenceSource", request, messaging_pb2.FenceSourceReply, timeout_s
+            MESSAGING + "FenceSource", request, messaging_pb2.FenceSourceReply, timeout_s, waits=False
         )
-        self.published.names += reply.rows
+        self._published.names += reply.rows
         if reply.token > request.token:
-            self.is_shared = True
-            self.published.token_min = max(self.published.token_min, reply.token + LEAP)
+            self._published.token_min = max(self._published.token_min, reply.token + LEAP)
         self._fenced.add(topic)
+        self._published.fenced = self._fenced
 
     async def ship(self, rows: Sequence[Row], routes: Mapping[str, Sequence[int]], deadline: float) -> list[Failure]:
         """Publish rows of the latest round.
@@ -133,8 +147,9 @@ class Tenure:
             try:
                 await self._engine.ship(shard, frame, shipment)
             except TallyError as error:
-                self._in_doubt -= isinstance(error, Refused) and error.definite and error.name not in SUPERSEDED
+                if error.definite and error.name not in SUPERSEDED:
+                    self._in_doubt -= 1
                 return Failure(rows, error)
             self._in_doubt -= 1
-            self.published.numbers += [row.number for row in rows]
+            self._published.numbers += [row.number for row in rows]
         return None

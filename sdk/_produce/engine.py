@@ -416,8 +416,13 @@ class Engine:
         if self._closed:
             raise ClosedError("The client is closed.")
 
-    async def call_any(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
-        """Make an idempotent call on any node, with redirects and retries. Raises TallyError."""
+    async def call_any(
+        self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float, *, waits: bool = True
+    ) -> Reply:
+        """Make an idempotent call on any node, with redirects and retries. Raises TallyError.
+
+        Without `waits`, an error that names a retry time is raised at once.
+        """
         deadline = self.loop.time() + timeout_s
         attempt, attempts = 0, Attempts()
         address = hint = ""
@@ -437,7 +442,7 @@ class Engine:
                     name = path.rpartition("/")[2]
                     unsupported = refusal_error(Error.UPGRADE_UNFINISHED, f"{address} does not support {name}.")
                     raise attempts.final(unsupported) from error
-                if not error.retryable or left_s <= 0:
+                if not error.retryable or left_s <= 0 or (not waits and getattr(error, "retry_after_s", 0)):
                     if error.name == Error.NOT_LEADER:
                         message = f"No leader was found in time. {error.message}{self.routes.connect_error}"
                         raise attempts.final(Unavailable(message)) from error

@@ -38,7 +38,7 @@ def fence(shard, token):
 
 def test_the_rows_of_one_token_are_joined_and_a_higher_one_replaces_them(shard):
     shard.apply(ship(shard, 1, b"a"), ship(shard, 2, b"b"), ship(shard, 2, b"c"))
-    assert [fence(shard, token) for token in (3, 3, 1)] == [SourceFenced(3, 2, b"bc")] * 3
+    assert [fence(shard, token) for token in (3, 3, 1)] == [SourceFenced(3, b"bc")] * 3
 
 
 def test_a_lower_token_is_rejected_but_a_retry_and_another_source_are_not(shard):
@@ -55,7 +55,7 @@ def test_the_rows_of_a_rejected_frame_are_not_remembered(shard):
     shard.do(ship(shard, 1, b"a"))
     assert shard.do(ship(shard, 2, b"b", late_ms=1)) is Rejection.DEADLINE_PASSED
     assert shard.do(ship(shard, 1, bytes(ROWS_BYTES_MAX))) is Rejection.SHIPMENT_TOO_LARGE
-    assert fence(shard, 1) == SourceFenced(1, 1, b"a")
+    assert fence(shard, 1) == SourceFenced(1, b"a")
 
 
 def test_a_shipped_message_counts_as_that_of_a_transaction(shard):

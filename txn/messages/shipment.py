@@ -52,4 +52,4 @@ def fence(draft: Draft, command: FenceSource) -> SourceFenced | Rejection:
     state = known or SourceState(0, 0, b"")
     state = replace(state, token_min=max(state.token_min, command.token))
     usage.put(draft, key, known, state)
-    return SourceFenced(state.token_min, state.token, state.rows)
+    return SourceFenced(state.token_min, state.rows)

@@ -295,10 +295,9 @@ class Resolved(Struct, frozen=True):
 
 
 class SourceFenced(Struct, frozen=True):
-    """The lowest token that is still accepted, and the token and rows of the last shipment."""
+    """The lowest token that is still accepted, and the rows of the last shipment."""
 
     token_min: int
-    token: int
     rows: bytes
 
 

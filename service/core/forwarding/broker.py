@@ -179,12 +179,11 @@ class ForwardingBroker:
     async def fence_source(
         self, principal: Principal, topic: str, source: bytes, token: int
     ) -> tuple[int, list[bytes]]:
-        """Fence a source on all shards of a topic. Return its highest token, and the rows of its last shipment."""
+        """Fence a source on all shards of a topic. Return its highest token, and its last rows on each."""
         topic_id, homes = await self.call(Sources.locate_shipments, principal, topic)
         fences = {shard: FenceSource(topic, topic_id, queue, source, token) for shard, queue in homes.items()}
         found = await asyncio.gather(*(self.call(Sources.fence_source, principal, *each) for each in fences.items()))
-        last = max(each.token for each in found)
-        return max(each.token_min for each in found), [each.rows for each in found if each.rows and each.token == last]
+        return max(each.token_min for each in found), [each.rows for each in found if each.rows]
 
     def submit_publish(self, principal: Principal, frame: Frame) -> None:
         """Decline: a forwarded frame needs the task of `publish`."""

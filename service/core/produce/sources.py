@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tallymq.proto.broker_logic.limits import PAUSED_RETRY_MS
 from tallymq.proto.broker_logic.validation import check_name, check_source
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
@@ -29,7 +30,7 @@ class Sources:
         await self._cluster.catch_up(self._cluster.metadata)
         found = self._cluster.topic(topic)
         if found.deleting:
-            raise Refused(Error.TOPIC_DELETING, topic)
+            raise Refused(Error.TOPIC_DELETING, topic, retry_after_ms=PAUSED_RETRY_MS)
         return found.topic_id, {shard: found.queue_shards.index(shard) for shard in set(found.queue_shards)}
 
     async def fence_source(self, principal: Principal, shard: int, fence: FenceSource) -> SourceFenced:

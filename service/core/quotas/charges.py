@@ -53,8 +53,8 @@ class Charges:
                 if (subject := self.full(batch.topic, principal, headroom)) and not _is_repeat(shard, command):
                     self._reject(subject, "stored_bytes", batch.topic)
             return [(tenant_subject(batch.topic), batch.length) for batch in command.batches]
-        if isinstance(command, commands.FenceSource) and (subject := self.full(command.topic, "")):
-            self._reject(subject, "stored_bytes", command.topic)
+        if isinstance(command, commands.FenceSource) and _is_new_source(shard, command):
+            self.require_space(command.topic, "")
         if isinstance(command, RetainMqttMessage):
             # Like a commit, it completes a publish that was admitted.
             return [(tenant_subject(command.topic), len(command.message))]
@@ -120,6 +120,10 @@ def _is_repeat(shard: Shard, command: Publish | Prepare | StoreCopies) -> bool:
         shard.view.get(keys.request_key(command.principal, each.id)) is not None
         for each in getattr(command, "requests", requests)
     )
+
+
+def _is_new_source(shard: Shard, fence: commands.FenceSource) -> bool:
+    return shard.view.get(keys.source_key(fence.topic_id, fence.queue, fence.source)) is None
 
 
 def _takes_space(shard: Shard, command: OpenMqttSession) -> bool:

@@ -118,11 +118,10 @@ def test_an_unacknowledged_half_message_resent_by_the_outbox_is_visible_once(
         assert spend(tally, path, topic, 1, "a") is DeliveryPath.OUTBOX
         assert unanswered
         wait_for(
-            "both decided",
-            lambda: [each.state for each in transactions(cluster, topic)] == [ROLLED_BACK, COMMITTED],
-            FOR_EVER_S,
+            "the check", lambda: [each.state for each in transactions(cluster, topic)] == [ROLLED_BACK], FOR_EVER_S
         )
-    assert asked == []
+        wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
+        assert (asked, tally.admin.describe_topic(topic).messages) == ([], 1)
 
 
 def test_a_message_at_the_header_limit_is_shipped_unchanged() -> None:

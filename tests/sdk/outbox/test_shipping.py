@@ -10,6 +10,7 @@ from tallymq import OutcomeUnknown, Tally
 from tallymq._base.records import outgoing
 from tallymq._outbox import leases, relay, rows
 from tallymq._outbox.pacing import PAUSE_S_MAX, Pacing
+from tallymq._outbox.shipping import Tenure
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import refusal_error
 from tests.sdk.conftest import ask
@@ -134,18 +135,40 @@ def test_a_successor_finds_the_rows_on_every_shard_of_a_topic_that_has_grown(clu
         assert tally.admin.describe_topic(topic).messages == 10
 
 
-def test_a_copy_that_lags_behind_the_token_ships_its_rows_and_gets_its_own_source(place, path, tmp_path):
+def test_a_database_that_was_restored_to_an_earlier_token_ships_its_rows(place, path):
     for number in range(3):
         put(path, "bank", ("transfers", number, "k"))
         drain(place, path)
-        if number == 0:
-            replica = copy(path, tmp_path / "replica.db")
-    for number, each in enumerate((replica, path, replica), 3):
-        put(each, "bank", ("transfers", number, "k"))
-        drain(place, each)
-    assert bodies(place) == list(range(6))
-    source = "SELECT until_ms FROM tallymq_relay WHERE producer_group LIKE 'source %'"
-    assert ask(path, source) != ask(replica, source)
+        do(path, f"UPDATE tallymq_relay SET token = {50 - 25 * number}")
+    assert bodies(place) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("is_locked", [True, False])
+def test_a_copy_of_the_database_does_not_make_a_shard_forget_the_original(place, path, crashed, tmp_path, is_locked):
+    put(path, "bank", ("transfers", 1, "k"))
+    left = crashed(place)
+    staging = copy(left if is_locked else path, tmp_path / "staging.db")
+    put(staging, "bank", ("transfers", 2, "k"))
+    drain(place, staging)
+    drain(place, left)
+    assert bodies(place) == [1, 2]
+
+
+def test_a_successor_unlocks_the_lease_although_rows_of_a_paused_topic_wait(place, path, crashed):
+    put(path, "bank", ("transfers", 1, "k"))
+    put(left := crashed(place), "bank", ("transfers", 2, "k"))
+    with Tally(place.url) as operator:
+        operator.admin.update_topic("transfers", paused=True)
+    with client(place, left) as tally:
+        tally.start()
+        wait_for("the lease", lambda: (ask(left, ROWS), ask(left, LOCKS)) == ([(1,)], [(0,)]), WAIT_S)
+
+
+def test_polls_commit_nothing_while_all_rows_are_blocked(db):  # noqa: F811 - a fixture
+    db.run(rows.defer("bank", [outgoing("t", b"")]))
+    tenure = Tenure(None, db.run(leases.claim("sqlite", "bank", "a", publishes=True)), frozenset())
+    tokens = [db.run(tenure.advance("sqlite", ["t"], (), False)) and tenure.round.token for _ in range(4)]
+    assert tokens == [2, 3, 3, 3]
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
@@ -194,7 +217,7 @@ def test_a_round_that_is_repeated_or_superseded_changes_nothing(db):  # noqa: F8
     successor = db.run(leases.claim(db.dialect, "bank", "b"))
     assert (successor.is_inherited, successor.source, successor.token > second.token) == (True, first.source, True)
     assert db.run(leases.advance(db.dialect, second, published)) is None
-    db.run(leases.release(db.dialect, second, published, is_certain=True))
+    db.run(leases.release(db.dialect, second, published, (), has_doubt=False))
     assert (db.count("tallymq_outbox"), db.ask(LOCKS)) == (2, [(1,)])
 
 
