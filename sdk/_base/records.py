@@ -228,15 +228,14 @@ def with_header(message: Outgoing, name: str, value: str) -> Outgoing:
 
 def relayed(message: Outgoing) -> Outgoing:
     """Add the outbox header, which makes the marker row decide. A message with no space for it is unchanged."""
-    return _with_reserved_header(message, b"1")
+    return _with_reserved_header(message, messaging_pb2.Record.FromString(message.record), "1")
 
 
 def numbered(message: Outgoing, number: str = "") -> Outgoing:
     """Add the outbox header with an outbox id, which begins with the 16 digits of `number` or else random ones."""
     record = messaging_pb2.Record.FromString(message.record)
-    return _with_reserved_header(
-        message, ((number or secrets.token_hex(8)) + content_hash(message.topic, record)).encode()
-    )
+    value = (number or secrets.token_hex(8)) + content_hash(message.topic, record)
+    return _with_reserved_header(message, record, value)
 
 
 def is_relayed(message: Outgoing) -> bool:
@@ -244,15 +243,16 @@ def is_relayed(message: Outgoing) -> bool:
     return bool(header_of(messaging_pb2.Record.FromString(message.record), RELAYED_HEADER))
 
 
-def _with_reserved_header(message: Outgoing, value: bytes) -> Outgoing:
-    record = messaging_pb2.Record.FromString(message.record)
-    if header_of(record, RELAYED_HEADER):
+def _with_reserved_header(message: Outgoing, record: messaging_pb2.Record, value: str) -> Outgoing:
+    if RELAYED_HEADER.encode() in message.record and header_of(record, RELAYED_HEADER):
         return message
-    record.headers.add(name=RELAYED_HEADER, value=value)
-    size = sum(len(header.name.encode()) + len(header.value) for header in record.headers)
-    if len(record.headers) > HEADERS_MAX or size > HEADER_BYTES_MAX or record.ByteSize() > RECORD_BYTES_MAX:
+    headers = record.headers
+    headers.add(name=RELAYED_HEADER, value=value.encode())
+    encoded = record.SerializeToString()
+    size = sum(len(each.name.encode()) + len(each.value) for each in headers) if len(encoded) > HEADER_BYTES_MAX else 0
+    if len(headers) > HEADERS_MAX or size > HEADER_BYTES_MAX or len(encoded) > RECORD_BYTES_MAX:
         return message
-    return replace(message, record=record.SerializeToString())
+    return Outgoing(message.topic, message.key, encoded, message.delivery_time_ms)
 
 
 def readable(record: messaging_pb2.Record) -> dict[str, object]:

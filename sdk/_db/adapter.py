@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import importlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
@@ -128,14 +129,18 @@ def adapter_of(connection: object) -> Adapter:
     for each in connection.__class__.__mro__:
         package = each.__module__.partition(".")[0]
         if package in _MODULES and hasattr(connection, _OF_CONNECTIONS.get(package, "commit")):
-            module = importlib.import_module(f"tallymq.{_MODULES[package]}")
-            return cast("Adapter", module.adapter_for(connection))
+            return cast("Adapter", _module_of(package).adapter_for(connection))
     kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
     raise ConfigurationError(
         f"A {kind} is not a connection we know.",
         hint="Give a connection or a session of sqlite3, aiosqlite, psycopg, psycopg2, asyncpg, PyMySQL, mysqlclient, "
         "aiomysql, SQLAlchemy or Django.",
     )
+
+
+@functools.cache
+def _module_of(package: str) -> Any:
+    return importlib.import_module(f"tallymq.{_MODULES[package]}")
 
 
 def execute(adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Flow[Result]:

@@ -13,6 +13,8 @@ import time
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 
+import msgspec
+
 from tallymq._db.tables import MYSQL_READ_ONLY, is_refusal
 from tallymq.databases import schema
 
@@ -259,6 +261,14 @@ def write_markers(ids: Sequence[str]) -> Plain:
     for start in range(0, len(ids), schema.IDS_MAX // 3):
         sql, parameters = schema.insert_markers(sorted(ids)[start : start + schema.IDS_MAX // 3], now_ms())
         yield Statement(sql, parameters)
+
+
+def insert_as_json(table: str, columns: str, rows: Sequence[Sequence[object]], ending: str = "") -> Statement:
+    """Return PostgreSQL's INSERT of many rows, in order. One parameter costs the driver far less than thousands."""
+    names = columns.split(", ")
+    given = f"json_populate_recordset(CAST(NULL AS {table}), CAST(CAST(? AS text) AS json))"
+    values = msgspec.json.encode([dict(zip(names, row, strict=True)) for row in rows]).decode()
+    return Statement(f"INSERT INTO {table} ({columns}) SELECT {columns} FROM {given}{ending}", [values])  # noqa: S608 - constants
 
 
 def with_style(sql: str, style: str) -> str:

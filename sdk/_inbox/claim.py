@@ -11,13 +11,14 @@ from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.adapter import Adapter, execute
 from tallymq._db.guard import Guard
-from tallymq._db.steps import Plain, Rows, Statement, now_ms, replicate_reads, text
+from tallymq._db.steps import Plain, Rows, Statement, insert_as_json, now_ms, replicate_reads, text
 from tallymq._db.visibility import Unreadable, may_have_rows
 from tallymq.databases import schema
 
 log = logging.getLogger("tallymq")
 
 _IN_FAILED_TRANSACTION = "25P02"
+_NOTE_CLAIM = " RETURNING set_config('tallymq.claim', CAST(created_ms AS text), true)"
 _OF_CLAIM = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
 
 
@@ -52,11 +53,14 @@ class InboxClaim:
         """Insert a row under each of these distinct ids. Return how many were new."""
         # Sorted, so that concurrent claims of overlapping messages cannot deadlock.
         rows = sorted((self._group, name, each.topic, each.queue, each.offset, self.time_ms) for name, each in named)
+        if dialect == "postgresql" and len(rows) > 1:
+            ending = schema.INSERT_OR_IGNORE[dialect][1] + _NOTE_CLAIM
+            return (yield insert_as_json("tallymq_inbox", schema.INBOX_COLUMNS, rows, ending)).count
         claimed = 0
         for start in range(0, len(rows), schema.IDS_MAX // 6):
             sql, parameters = schema.insert_inbox(dialect, rows[start : start + schema.IDS_MAX // 6])
             if dialect == "postgresql":
-                sql += " RETURNING set_config('tallymq.claim', CAST(created_ms AS text), true)"
+                sql += _NOTE_CLAIM
             claimed += (yield Statement(sql, parameters)).count
         return claimed
 

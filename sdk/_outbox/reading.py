@@ -73,9 +73,9 @@ def oldest(
     ]
 
 
-def is_backlog(rows: Sequence[Row]) -> bool:
+def is_backlog(messages: Sequence[Outgoing]) -> bool:
     """Return whether a shipment is so large that more rows probably wait."""
-    return len(rows) >= ROWS_MAX // 4 or sum([len(row.outgoing.record) for row in rows]) >= BYTES_MAX // 4
+    return len(messages) >= ROWS_MAX // 4 or sum([len(each.record) for each in messages]) >= BYTES_MAX // 4
 
 
 def unconfirmed(

@@ -308,7 +308,8 @@ class Relay:
         self._outbox.mark_available(held_back)
         self._rows_max = min(reading.ROWS_MAX, 2 * self._rows_max)
         self._linger_until = loop.time() + self._linger_s
-        if held_back or not self._linger_s or len(chosen) < len(found.rows) or reading.is_backlog(chosen):
+        has_more = len(chosen) < len(found.rows) or reading.is_backlog([row.outgoing for row in chosen])
+        if has_more or held_back or not self._linger_s:
             return True
         self._gather_s = self._pacing.pause_s(len(chosen), loop.time() - started)
         if tenure is None:

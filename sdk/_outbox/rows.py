@@ -23,6 +23,7 @@ from tallymq._db.steps import (
     Rows,
     Statement,
     begin,
+    insert_as_json,
     now_ms,
     number,
 )
@@ -36,6 +37,8 @@ INSERT_BYTES_MAX = 1024 * 1024
 """The most record bytes in an insert of several rows. MySQL limits the size of a statement."""
 
 WAITING = "WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND row_id > ?"
+_COLUMNS = "producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, created_ms"
+"""In older tables `txn_id` has no default, and queries would miss a NULL."""
 _NAME = struct.Struct(">qQ")
 
 
@@ -56,13 +59,24 @@ def key_hash(outgoing: Outgoing) -> int:
 
 def defer(group: str, messages: Sequence[Outgoing]) -> Plain:
     """Insert messages into the outbox, in the application's transaction: with one statement, unless they are many."""
-    # Set `txn_id` explicitly: in older tables it has no default, and queries would miss a NULL.
-    columns = "producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, created_ms"
     for chunk in _statement_sized(messages):
         rows = [(group, each.topic, key_hash(each), each.key, each.record, each.delivery_time_ms) for each in chunk]
         marks = ", ".join(["(?, ?, ?, '', ?, ?, ?, ?)"] * len(rows))
         values = [value for row in rows for value in (*row, now_ms())]
-        yield Statement(f"INSERT INTO tallymq_outbox ({columns}) VALUES {marks}", values)  # noqa: S608 - only "?"
+        yield Statement(f"INSERT INTO tallymq_outbox ({_COLUMNS}) VALUES {marks}", values)  # noqa: S608 - only "?"
+
+
+def defer_many(dialect: str, group: str, messages: Sequence[Outgoing]) -> Plain:
+    """Like `defer`, in a relay's transaction."""
+    if dialect != "postgresql" or sum([len(each.record) for each in messages]) > INSERT_BYTES_MAX:
+        yield from defer(group, messages)
+        return
+    time_ms = now_ms()
+    rows = [
+        (group, it.topic, key_hash(it), "", rf"\x{it.key.hex()}", rf"\x{it.record.hex()}", it.delivery_time_ms, time_ms)
+        for it in messages
+    ]
+    yield insert_as_json("tallymq_outbox", _COLUMNS, rows)
 
 
 def _statement_sized(messages: Sequence[Outgoing]) -> Iterator[Sequence[Outgoing]]:

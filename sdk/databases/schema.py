@@ -159,6 +159,7 @@ CLOCK_MS = {
 }
 """The database's time in Unix milliseconds, for values that clients compare. Their own clocks may be wrong."""
 
+INBOX_COLUMNS = "consumer_group, message_id, topic, queue, queue_offset, created_ms"
 _TABLE = re.compile(r"CREATE TABLE IF NOT EXISTS (\w+)")
 INSERT_OR_IGNORE = {
     "sqlite": ("INSERT OR IGNORE INTO", ""),
@@ -266,9 +267,8 @@ def select_old(state: int, after: str, since_ms: int, before_ms: int) -> tuple[s
 def insert_inbox(dialect: str, rows: Sequence[Sequence[object]]) -> tuple[str, list[object]]:
     """Return the insert that claims messages. It adds a row only for a message that was not handled before."""
     verb, ending = INSERT_OR_IGNORE[dialect]
-    columns = "consumer_group, message_id, topic, queue, queue_offset, created_ms"
     values = [value for row in rows for value in row]
-    return f"{verb} tallymq_inbox ({columns}) VALUES {_rows(len(rows), 6)}{ending}", values
+    return f"{verb} tallymq_inbox ({INBOX_COLUMNS}) VALUES {_rows(len(rows), 6)}{ending}", values
 
 
 def look_up_inbox(dialect: str, group: str, ids: Sequence[str]) -> tuple[str, list[object]]:

@@ -4,5 +4,5 @@ r"""The implementation of `tallymq relay`, which publishes the rows of a table w
          \-------------------> tallymq_rejected
 
 The intake only encodes rows and moves them, in one database transaction. Delivering each once and in key order is the
-job of the relay that every client has (`_transactions/relay.py`).
+job of the relay that every client has (`_outbox/relay.py`).
 """

@@ -11,7 +11,9 @@ from dataclasses import replace
 from tallymq._base.records import Outgoing
 from tallymq._db.checker import Checker
 from tallymq._db.reach import Reach
+from tallymq._outbox import reading
 from tallymq._outbox.fallback import holding_topics, may_hold_keys
+from tallymq._outbox.pacing import Pacing
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import UnknownTopic
 from tallymq.relay import moving
@@ -25,7 +27,7 @@ from tallymq.types import jitter
 log = logging.getLogger("tallymq.relay")
 
 POLL_S_MIN, POLL_S_MAX = 0.005, 0.25
-"""The poll interval doubles from the first to the second while no rows arrive."""
+"""The poll interval grows by a quarter from the first to the second while no rows arrive."""
 FULL_S = 0.05
 """The poll interval while the outbox has enough rows."""
 PAUSE_S = 1.0
@@ -55,6 +57,7 @@ class Intake:
         self._wake = wake
         self._layout: Layout | None = None
         self._poll_s = POLL_S_MIN
+        self._pacing = Pacing()
         self._wake_time = 0.0
         self._log_time = 0.0
         self._warned: set[str] = set()
@@ -123,7 +126,9 @@ class Intake:
         for refusal, count in refusals.items():
             log.error("Set aside %d rows of %s as %s; see `tallymq relay status`", count, layout.name, refusal)
         self._poll_s = POLL_S_MIN
-        return POLL_S_MIN
+        if reading.is_backlog([each for each in results if isinstance(each, Outgoing)]):
+            return 0.0
+        return max(POLL_S_MIN, self._pacing.pause_s(len(results), self._engine.loop.time() - started))
 
     def _idle(self, batch: moving.Batch, took_s: float) -> float:
         now = self._engine.loop.time()
@@ -133,7 +138,7 @@ class Intake:
             self._wake()
         if batch.is_full:
             return FULL_S
-        self._poll_s = min(POLL_S_MAX, 2 * self._poll_s)
+        self._poll_s = min(POLL_S_MAX, 1.25 * self._poll_s)
         return max(self._poll_s, min(IDLE_S_MAX, took_s / IDLE_SHARE - took_s))
 
     async def _without_unknown_topics(self, results: Sequence[Outgoing | Rejection]) -> list[Outgoing | Rejection]:

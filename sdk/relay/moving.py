@@ -43,6 +43,12 @@ _WAITING = (
     f"WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND {{}} LIMIT {STALLED_ROWS_MAX}) AS waiting "
     "GROUP BY topic"
 )
+_OVERVIEW = (
+    "SELECT producer_group, token, waiting, oldest_ms, (SELECT MIN(id) FROM tallymq_rejected "
+    "WHERE source_table = ? AND refusal IS NULL) FROM tallymq_intake, (SELECT COUNT(*) AS waiting, MIN(created_ms) AS "
+    f"oldest_ms FROM (SELECT created_ms FROM tallymq_outbox {outbox.WAITING} ORDER BY row_id LIMIT {{}}) "
+    "AS page) AS outbox WHERE source_table = ?"
+)
 
 
 class RowsChanged(Exception):
@@ -102,17 +108,24 @@ def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator
     if layout.dialect == "mysql":
         # The server's default may show uncommitted rows.
         yield Statement("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
-    default_group, token = yield from register(layout.dialect, layout.name)
-    counts, stalled = yield from _waiting(group, ())
-    if stalled and holding:
+    overview = Statement(_OVERVIEW.format(WAITING_MAX), [layout.name, group, 0, layout.name])
+    if not (found := (yield overview).rows):
+        yield from register(layout.dialect, layout.name)
+        found = (yield overview).rows
+    default_group, token, waiting = text(found[0][0]), number(found[0][1]), number(found[0][2])
+    oldest_ms, retried_id = found[0][3:]
+    stalled: list[str] = []
+    flowing = waiting
+    if waiting and now_ms() - number(oldest_ms) > STALLED_MS:
         # Rows behind a rejected one must not stall the other keys of their topic.
         counts, stalled = yield from _waiting(group, holding)
-    waiting = sum(counts.values())
+        waiting = sum(counts.values())
+        flowing = waiting - sum(counts[topic] for topic in stalled)
     if waiting >= STALLED_ROWS_MAX or len(stalled) > schema.IDS_MAX:
         return Batch(layout, token, (), waiting)
-    if waiting - sum(counts[topic] for topic in stalled) >= WAITING_MAX:
+    if flowing >= WAITING_MAX:
         return Batch(layout, token, (), waiting, is_full=True)
-    for each in (layout.retries(), layout):
+    for each in (layout,) if retried_id is None else (layout.retries(), layout):
         if sizes := (yield from _oldest(each, stalled, holding)):
             values = yield from _values(each, [identity for identity, size in sizes if size <= RECORD_BYTES_MAX])
             # A row that has gone since the first query fails the move.
@@ -211,7 +224,7 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
             "column must be unique and not NULL, and only relays may delete rows."
         )
     if messages := [each for each in results if isinstance(each, Outgoing)]:
-        yield from outbox.defer(group, messages)
+        yield from outbox.defer_many(layout.dialect, group, messages)
     yield Statement("COMMIT")
     return True
 
