@@ -47,6 +47,7 @@ from tallymq.service.features.webhooks import admin as webhooks
 from tallymq.service.features.webhooks import values as webhook_values
 from tallymq.txn.consumption import lease
 from tallymq.txn.messages import frame
+from tallymq.txn.messages.shipment import ROWS_BYTES_MAX
 from tallymq.txn.metadata.audit import PLACE_BYTES
 from tests.proto.schema import comments_of, public_schema
 from tests.support.tables import for_each
@@ -68,7 +69,7 @@ COUNTS = {
 }  # fmt: skip
 PLACES = {
     "batch number", "check number", "correlation", "CRC32C", "hash", "format version", "index", "lease token", "level",
-    "position", "queue number", "random number", "sequence", "shard number", "term", "topic number",
+    "position", "queue number", "random number", "sequence", "shard number", "term", "token", "topic number",
 }  # fmt: skip
 UNITS = COUNTS | PLACES | {"ms", "Unix ms", "bytes", "offset", "messages/s", "bytes/s", "connections", "overload stage"}
 UNITS |= {"microseconds", "messages/min", "cores", "samples"}
@@ -229,7 +230,7 @@ LIST_MAX = {
     "BrowseForMirrorRequest.checkpoints": validation.QUEUE_COUNT_MAX,
     "ReleaseRequest.ranges": validation.RANGES_MAX,
     "AddGrantsRequest.grants": access.GRANTS_MAX, "RemoveGrantsRequest.grants": access.GRANTS_MAX,
-    "Participants.halves": validation.PARTICIPANTS_MAX,
+    "Participants.halves": validation.PARTICIPANTS_MAX, "Shipment.batches": batches.BATCHES_MAX,
 }  # fmt: skip
 SHARDS_MAX = next(setting.high for setting in settings.CORE_SETTINGS if setting.key == "shards")
 FILTERED = ("SubscribeStart", "FetchRequest", "ClaimFilterRequest", "ReadRequest", "GroupOptions")
@@ -275,6 +276,7 @@ LENGTH_MAX = {
     **{f"ListRetainedMessagesRequest.{name}": batches.KEY_BYTES_MAX for name in ("prefix", "after")},
     "DeleteRetainedMessageRequest.name": batches.KEY_BYTES_MAX,
     "ListDelayedMessagesRequest.after": delayed.PLACE.size,
+    "Shipment.rows": ROWS_BYTES_MAX,
     "IdempotentBatch.request_id": request_ids.REQUEST_ID_BYTES_MAX,
     "JoinRequest.certificate_request": joining.REQUEST_BYTES_MAX,
     "JoinRequest.client_address": joining.ADDRESS_BYTES_MAX,
@@ -294,6 +296,7 @@ TOKEN_LIFETIME = (validation.TOKEN_LIFETIME_MS_MIN, validation.TOKEN_LIFETIME_MS
 LEASE = (validation.LEASE_MS_MIN, validation.LEASE_MS_MAX)
 # Ranges that are narrower than the field's type.
 RANGES = {
+    **dict.fromkeys(("Shipment.token", "FenceSourceRequest.token"), (1, 2**63 - 1)),
     "Coordinator.instance": (1, None),
     "Coordinator.deadline_ms": (1, frame.DEADLINE_AHEAD_MS_MAX),
     "UpdateTopicRequest.queue_count": (1, validation.QUEUE_COUNT_MAX),

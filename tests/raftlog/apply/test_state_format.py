@@ -172,11 +172,12 @@ def test_a_snapshot_raises_the_format_and_never_lowers_it(sender: int, receiver:
     assert state_format.format_of(pair.b.store) == 9
 
 
-def test_version_12_raises_the_format_beyond_what_the_second_release_opens(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("version", "number"), [(12, 10), (13, 11)])
+def test_a_version_raises_the_format_beyond_what_the_release_before_it_opens(monkeypatch, version, number) -> None:
     store, replica = of_five()
-    replica.apply(6, 1, entry(RaiseVersion(12)))
+    replica.apply(6, 1, entry(RaiseVersion(version)))
     replica.apply(7, 1, entry(RaiseVersion(11)))
-    assert state_format.format_of(store) == 10
-    monkeypatch.setattr(state_format, "STATE_FORMAT_MAX", 9)
-    with pytest.raises(DirectoryFormatUnknown, match="format 10"):
+    assert state_format.format_of(store) == number
+    monkeypatch.setattr(state_format, "STATE_FORMAT_MAX", number - 1)
+    with pytest.raises(DirectoryFormatUnknown, match=f"format {number}"):
         check_format(store)

@@ -174,8 +174,6 @@ REFUNDS = [
     c.DiscardDeadLetters("g", "t", 1, 2, (0, (1 << 63) - 1)),
     c.RedriveDeadLetters("g", "t", 1, 2, (3, 4), (0, (1 << 64) - 1), 1 << 63),
     c.PublishOnce(IDENTITY, "group", "principal", (batch(5),), Request("é" * 127, bytes(range(16)), 1 << 40)),
-    c.Ship(IDENTITY, "group", "principal", (batch(5),), 7, 1, Shipment(bytes(16), 2**63 - 1, b"rows")),
-    c.FenceSource("topic", 7, 1, bytes(16), 9),
     c.PublishEach(IDENTITY, "group", "principal", (batch(5),), (Request("é", b"f", 1), Request("r", b"g", 2))),
     c.PrepareEach(IDENTITY, "group", "principal", (keyed(5, 7),), 9, (Request("r", b"f", 1),)),
     c.PrepareOnce(IDENTITY, "group", "principal", (keyed(5, 7),), 9, LISTED, Request("r", b"f", 1)),
@@ -197,7 +195,11 @@ BY_OFFSETS = [
     c.SendBack("g", "t", 5, 1_023, 1 << 40, 7_200_000, True),
     c.LockQueue("g", "t", 5, 1_023, (1 << 64) - 1, 60_000),
 ]
-COMMANDS += BY_OFFSETS
+SHIPMENTS = [
+    c.Ship(IDENTITY, "group", "principal", (batch(5),), 7, 1, Shipment(bytes(16), 2**63 - 1, b"rows")),
+    c.FenceSource("topic", 7, 1, bytes(16), 9),
+]
+COMMANDS += BY_OFFSETS + SHIPMENTS
 NODES = (c.PutNode, c.BeginAdd, c.Join, c.BeginRemove, c.BeginReplace, c.CancelOperation, c.EndOperation)
 
 
@@ -397,7 +399,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert [type(command) for command in COMMANDS if c.machine_version([command]) == 10] == [c.DropDeadLetters]
     assert [command for command in COMMANDS if c.machine_version([command]) == 11] == REFUNDS
     assert {c.machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
-    assert STATE_MACHINE_VERSION == 13
+    assert {c.machine_version([command]) for command in SHIPMENTS} == {STATE_MACHINE_VERSION} == {13}
     assert c.machine_version([c.RaiseVersion(8)]) == 8
 
 
