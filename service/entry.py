@@ -27,7 +27,7 @@ def main() -> int:
             raise
         sys.stderr.write(
             f"tallymqd: {missing} is not installed, a server needs more than a client: "
-            "pip install 'tallymq[server]', or from a clone pip install '.[server]'\n"
+            "in a clone of TallyMQ, run pip install '.[server]'\n"
         )
         return 1
 

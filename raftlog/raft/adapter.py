@@ -82,9 +82,7 @@ def _digest(module: Path) -> str:
 def _installed_package() -> Path:
     package = util.find_spec("pysyncobj")
     if package is None or package.origin is None:
-        raise EngineRefused(
-            f"pysyncobj is not installed: python -m pip install 'tallymq[server]' (it brings {VERSION})"
-        )
+        raise EngineRefused(f"pysyncobj is not installed: python -m pip install pysyncobj=={VERSION}")
     return Path(package.origin).parent
 
 

@@ -131,7 +131,7 @@ class Bucket:
             import s3fs
             from botocore.config import Config
         except ImportError:
-            raise BackupError(Error.BACKUP_URL_INVALID, 'An s3:// URL needs `pip install "tallymq[s3]"`.') from None
+            raise BackupError(Error.BACKUP_URL_INVALID, "An s3:// URL needs `pip install s3fs`.") from None
         self._files = s3fs.S3FileSystem(use_listings_cache=False, skip_instance_cache=True)
         # From 1.36 on, botocore adds checksum headers that many other stores reject. All of them know Content-MD5.
         for name in ("request_checksum_calculation", "response_checksum_validation"):

@@ -82,4 +82,5 @@ def _from_lz4(library: Any, body: bytes, size: int) -> bytes | None:  # noqa: AN
 
 
 def _library(name: str) -> Any:  # noqa: ANN401 - a module
-    return load(*_LIBRARIES[name], purpose=f"Compression with {name}", install=f"tallymq[{name}]")
+    module, attribute = _LIBRARIES[name]
+    return load(module, attribute, purpose=f"Compression with {name}", install=module.partition(".")[0])

@@ -357,8 +357,8 @@ def _installed(module: str) -> bool:
     return importlib.util.find_spec(module) is not None
 
 
-def _missing(message: str, extra: str) -> ConfigurationError:
-    return ConfigurationError(message, hint=f"Install it with: pip install 'tallymq[{extra}]'.")
+def _missing(message: str, requirement: str) -> ConfigurationError:
+    return ConfigurationError(message, hint=f"Install it with: pip install '{requirement}'.")
 
 
 def _sqlalchemy_url(given: urls.DatabaseUrl) -> Source:
@@ -369,7 +369,7 @@ def _sqlalchemy_url(given: urls.DatabaseUrl) -> Source:
     url, arguments = _for_sqlalchemy(given)
     if make_url(url).get_dialect().is_async:
         if not _installed("greenlet"):
-            raise _missing("SQLAlchemy needs greenlet for asyncio.", "sqlalchemy")
+            raise _missing("SQLAlchemy needs greenlet for asyncio.", "greenlet")
         from sqlalchemy.ext.asyncio import create_async_engine
 
         return _from_engine(create_async_engine(url, connect_args=arguments))
@@ -472,7 +472,7 @@ def _postgresql_url(url: urls.DatabaseUrl) -> Source:
         return source
     if _installed("psycopg2"):
         return _psycopg2_url(url)
-    raise _missing("None of psycopg, psycopg2 and asyncpg is installed.", "psycopg")
+    raise _missing("None of psycopg, psycopg2 and asyncpg is installed.", "psycopg[binary]")
 
 
 def _psycopg2_url(url: urls.DatabaseUrl) -> Source:
@@ -512,7 +512,7 @@ def _mysql_url(url: urls.DatabaseUrl) -> Source:
         translated = {"charset": "utf8mb4"} | url_options.for_mysqlclient(options)
         connect = partial(MySQLdb.connect, database=database, **settings, **translated)
     else:
-        raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql")
+        raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql[rsa]")
     source = Source(connect)
     # Not for handlers, whose statements may take any length of time.
     source.open_own = lambda: connect(read_timeout=SILENT_S)

@@ -362,7 +362,7 @@ def _with_broker(settings: Settings) -> Settings:
     """Resolve a memory:// address to its broker. The broker's package is imported only then."""
     if not settings.addresses[0].startswith(MEMORY):
         return settings
-    load("msgspec", "Struct", purpose="A broker in memory", install="tallymq[memory]")
+    load("msgspec", "Struct", purpose="A broker in memory", install="msgspec")
     from tallymq.memory.broker import broker_at
 
     broker = broker_at(settings.addresses[0])

@@ -172,7 +172,7 @@ def _run_measurement(
 ) -> tuple[list[Result], Item, bool]:
     """Create the topic, measure, and delete it. Return the results, the nodes' figures and if the topic is left."""
     try:
-        load("hdrh.histogram", "HdrHistogram", purpose="Measuring", install="tallymq[bench]")
+        load("hdrh.histogram", "HdrHistogram", purpose="Measuring", install="hdrhistogram")
     except ConfigurationError as error:
         raise Failure(Exit.FAILURE, error.message, hint=error.hint, definite=True) from error
     from tallymq.cli.bench_processes import measure

@@ -105,7 +105,7 @@ def open_authority(directory: Path) -> Authority:
     """Load the directory's CA, or create one. Raises Failure."""
     try:
         # A plain client installs without cryptography.
-        load("cryptography.x509", "Certificate", purpose="Making certificates", install="tallymq[certs]")
+        load("cryptography.x509", "Certificate", purpose="Making certificates", install="cryptography")
     except ConfigurationError as error:
         raise Failure(Exit.FAILURE, f"{error.message} Nothing was written.", hint=error.hint, definite=True) from error
     from tallymq.cli.authority import Authority

@@ -186,7 +186,7 @@ def test_it_says_what_is_missing_before_it_makes_a_topic(node: Tallymq, cluster:
     command = (sys.executable, "-P", "-c", code, "--server", cluster.addresses, "bench")
     ran = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, stdin=subprocess.DEVNULL)
     assert (ran.returncode, ran.stdout) == (1, "")
-    assert "pip install 'tallymq[bench]'" in ran.stderr
+    assert "pip install 'hdrhistogram'" in ran.stderr
     assert topics(node) == before
 
 

@@ -155,5 +155,5 @@ def test_without_cryptography_one_sentence_says_what_is_missing(
     failed = bare("certs", "node1", "--out", str(tmp_path))
     assert failed.code == 1
     assert "needs the package cryptography" in failed.err
-    assert "pip install 'tallymq[certs]'" in failed.err
+    assert "pip install 'cryptography'" in failed.err
     assert list(tmp_path.iterdir()) == []

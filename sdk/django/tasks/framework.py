@@ -25,7 +25,7 @@ elif django.VERSION >= (6, 0):
 else:
     raise ConfigurationError(
         "Before version 6, Django has no tasks framework of its own.",
-        hint="Install 'tallymq[django-tasks]', and add \"django_tasks\" to INSTALLED_APPS.",
+        hint='Run `pip install django-tasks`, and add "django_tasks" to INSTALLED_APPS.',
     )
 
 __all__ = [

@@ -135,7 +135,7 @@ def test_bad_input_is_explained_and_changes_nothing(backup, monkeypatch):
         "create . --max-rate 50": "less than 1MB/s",
         "list s3:/bucket": "s3://BUCKET/PREFIX",
         "list s3://key:hunter2@bucket": "without credentials",
-        "list s3://bucket": "tallymq[s3]",
+        "list s3://bucket": "pip install s3fs",
         f"list chunks/{digest(b'10')}": "Not a directory",
     }.items():
         done = backup(line)
