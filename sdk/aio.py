@@ -15,7 +15,8 @@ from tallymq._base.flows import Flow, run, run_async
 from tallymq._base.records import outgoing, published, with_request_id
 from tallymq._base.settings import Forwarding, Mode, OnRejected, settings_of
 from tallymq._base.tasks import Done
-from tallymq._consume.options import pull_spec, subscribe_spec
+from tallymq._consume.options import pull_spec
+from tallymq._db.tables import is_missing_table
 from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -42,8 +43,8 @@ Result = TypeVar("Result")
 class AsyncTally(Registry):
     """A TallyMQ client for asyncio.
 
-    It takes the same arguments as `Tally`; `checker` and `inbox` may also be async. It belongs to the event loop and
-    the process that first use it.
+    It takes the same arguments as `Tally`; `database`, `checker` and `inbox` may also be async. It belongs to the
+    event loop and the process that first use it.
 
     Raises:
         ConfigurationError: An argument is invalid.
@@ -59,6 +60,8 @@ class AsyncTally(Registry):
         self,
         url: str = "tally://localhost:7070",
         *,
+        service: str = "",
+        database: object = None,
         group: str = "",
         checker: object = None,
         inbox: object = None,
@@ -82,6 +85,7 @@ class AsyncTally(Registry):
     ) -> None:
         settings = settings_of(
             url,
+            service=service,
             group=group,
             timeout_s=timeout_s,
             shutdown_timeout_s=shutdown_timeout_s,
@@ -100,12 +104,14 @@ class AsyncTally(Registry):
             credential_file=credential_file,
             inbox_keep=inbox_keep,
         )
-        super().__init__(settings, checker, inbox, check_by)
+        super().__init__(settings, checker, inbox, check_by, database)
         self._pid = os.getpid()
         self._runtime: Runtime | None = None
         self._opening: asyncio.Lock | None = None
         self._end: asyncio.Event | None = None
         self._closed = False
+        self._may_migrate = database is not None
+        self._awaits_tables = False
         watch_fork(self)
 
     @property
@@ -314,7 +320,8 @@ class AsyncTally(Registry):
 
         Args:
             topic: The topic to consume.
-            group: The consumer group. Its consumers and receivers share the messages. Not with `broadcast`.
+            group: The consumer group, by default the client's `service`. Its consumers and receivers share the
+                messages. Not with `broadcast`.
             limit: End the loop after this many messages.
             idle_timeout_s: End the loop once it has waited this long for a message. An outage does not count.
             hold_s: How long the program may hold a message, at most 86,400. Its lease is extended until then.
@@ -331,11 +338,37 @@ class AsyncTally(Registry):
                 await run(message.json())
                 await message.ack()
         """
-        spec = pull_spec(subscribe_spec(topic, group, **options), limit, idle_timeout_s, hold_s)
-        return AsyncReceiver(self._drive, spec)
+        spec = self._subscription(topic, group, options)
+        self._require_own_group(spec)
+        return AsyncReceiver(self._drive, pull_spec(spec, limit, idle_timeout_s, hold_s))
+
+    async def migrate(self, *, timeout_s: float | None = None) -> list[str]:
+        """Create the tables that are missing in the client's databases. It needs no server.
+
+        Any number of processes may call it at once. If nothing is missing, it takes no lock and needs no right to
+        create tables.
+
+        Args:
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The names of the tables and indexes that were missing.
+
+        Raises:
+            ConfigurationError: The client has no database, or its role may not create what is missing.
+            Unavailable: The database cannot be used.
+            OutcomeUnknown: It did not finish in time. Calling again is safe.
+
+        Example:
+            await tally.migrate()
+        """
+        created = await self._migrate(timeout_s)
+        if self._awaits_tables:
+            await self._opened()
+        return created
 
     async def start(self, *, timeout_s: float | None = None) -> None:
-        """Connect, begin answering transaction checks and start the consumers.
+        """Connect, create the declared topics, begin answering transaction checks and start the consumers.
 
         Args:
             timeout_s: Bounds the wait for the service. Overrides the client's timeout.
@@ -377,7 +410,13 @@ class AsyncTally(Registry):
             await self._runtime.close()
 
     async def __aenter__(self) -> Self:
-        await self._opened()
+        try:
+            await self._opened()
+        except ConfigurationError as error:
+            # The block may begin with migrate(). Any other call raises this error again.
+            if not (self._may_migrate and is_missing_table(error.__cause__ or error)):
+                raise
+            self._awaits_tables = True
         return self
 
     async def __aexit__(

@@ -14,7 +14,7 @@ from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run
 from tallymq._base.records import outgoing, published, with_request_id
 from tallymq._base.settings import Forwarding, Mode, OnRejected, settings_of
-from tallymq._consume.options import pull_spec, subscribe_spec
+from tallymq._consume.options import pull_spec
 from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -42,6 +42,10 @@ class Tally(Registry):
 
     Args:
         url: One or more nodes, as `tally://host:port,host2:port`, or `memory://` for an in-process broker.
+        service: The name of this service, the same in all of its processes. It is the default for `group` and for the
+            groups of consumers. Under a new name, they read their topics again from the start.
+        database: The service's database: a URL, an SQLAlchemy engine or session maker, a pool, or a function that
+            connects. It is the default for `inbox` and, given a `service` or `group`, for `checker`.
         group: The producer group, needed for transactions. Its members answer checks for one another, so they must
             share one database.
         checker: The database that holds the marker rows: a URL, an SQLAlchemy engine, a pool, or a function that
@@ -89,6 +93,8 @@ class Tally(Registry):
         self,
         url: str = "tally://localhost:7070",
         *,
+        service: str = "",
+        database: object = None,
         group: str = "",
         checker: object = None,
         inbox: object = None,
@@ -112,6 +118,7 @@ class Tally(Registry):
     ) -> None:
         settings = settings_of(
             url,
+            service=service,
             group=group,
             timeout_s=timeout_s,
             shutdown_timeout_s=shutdown_timeout_s,
@@ -130,7 +137,7 @@ class Tally(Registry):
             credential_file=credential_file,
             inbox_keep=inbox_keep,
         )
-        super().__init__(settings, checker, inbox, check_by)
+        super().__init__(settings, checker, inbox, check_by, database)
         self._host = Host(self)
         self._end = threading.Event()
 
@@ -356,7 +363,8 @@ class Tally(Registry):
 
         Args:
             topic: The topic to consume.
-            group: The consumer group. Its consumers and receivers share the messages. Not with `broadcast`.
+            group: The consumer group, by default the client's `service`. Its consumers and receivers share the
+                messages. Not with `broadcast`.
             limit: End the loop after this many messages.
             idle_timeout_s: End the loop once it has waited this long for a message. An outage does not count.
             hold_s: How long the program may hold a message, at most 86,400, or None for no limit. Its lease is extended
@@ -376,10 +384,34 @@ class Tally(Registry):
                 run(message.json())
                 message.ack()
         """
-        return Receiver(self._drive, pull_spec(subscribe_spec(topic, group, **options), limit, idle_timeout_s, hold_s))
+        spec = self._subscription(topic, group, options)
+        self._require_own_group(spec)
+        return Receiver(self._drive, pull_spec(spec, limit, idle_timeout_s, hold_s))
+
+    def migrate(self, *, timeout_s: float | None = None) -> list[str]:
+        """Create the tables that are missing in the client's databases. It needs no server.
+
+        Any number of processes may call it at once. If nothing is missing, it takes no lock and needs no right to
+        create tables.
+
+        Args:
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The names of the tables and indexes that were missing.
+
+        Raises:
+            ConfigurationError: The client has no database, or its role may not create what is missing.
+            Unavailable: The database cannot be used.
+            OutcomeUnknown: It did not finish in time. Calling again is safe.
+
+        Example:
+            tally.migrate()
+        """
+        return Host(self).run_without_runtime(self._migrate(timeout_s))
 
     def start(self, *, timeout_s: float | None = None) -> None:
-        """Connect, begin answering transaction checks and start the consumers.
+        """Connect, create the declared topics, begin answering transaction checks and start the consumers.
 
         Args:
             timeout_s: Bounds the wait for the service. Overrides the client's timeout.

@@ -251,6 +251,12 @@ def test_no_client_module_shadows_a_package() -> None:
     assert not inside & set(PACKAGES)
 
 
+def test_no_install_command_asks_an_index_for_tallymq() -> None:
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "examples").glob("*/README.md")]
+    by_name = re.compile(r"pip install \W?tallymq(?!\S* @)|tallymq\[[\w,{}-]+\](?! @)")
+    assert [path for path in (*pages, *files(*PACKAGES)) if by_name.search(path.read_text(encoding="utf-8"))] == []
+
+
 def test_every_folder_of_code_is_a_package() -> None:
     holding = {path.parent for path in files(*PACKAGES)}
     assert all((folder / "__init__.py").exists() for folder in holding), "a folder with code and no __init__.py"

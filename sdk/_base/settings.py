@@ -73,6 +73,8 @@ class Settings:
     inbox_keep_ms: int = 0
     """How long inbox rows are kept; 0 for ever."""
     on_rejected: OnRejected = "wait"
+    service: str = ""
+    """The default of `group`, and of the groups of consumers."""
 
     @property
     def has_relay(self) -> bool:
@@ -120,6 +122,12 @@ def check_seconds(name: str, value: object) -> None:
         raise ConfigurationError(f"{name} is a number of seconds, not {value!r}.")
 
 
+def check_count(name: str, value: object, low: int, high: int) -> None:
+    """Raise ConfigurationError unless an argument is a whole number in [low, high]."""
+    if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
+        raise ConfigurationError(f"{name} is a whole number from {low:,} to {high:,}, not {value!r}.")
+
+
 def keep_ms_of(name: str, keep: object) -> int:
     """Return the milliseconds of the argument that says how long rows are kept. Raises ConfigurationError."""
     if (keep_ms := duration_ms(name, keep)) < INBOX_KEEP_MS_MIN:
@@ -149,6 +157,17 @@ def _credential_of(url: str, tls: Tls | None, credential: object, file: object) 
     if source is not None and tls is None:
         check_local(addresses_of(url), "Pass tls=Tls(CA_FILE).")
     return source
+
+
+def _check_group(name: object, what: str) -> None:
+    if not name:
+        return
+    if not isinstance(name, str):
+        raise ConfigurationError(f"{what} {name!r} is not a string.")
+    try:
+        check_name(name, what)
+    except Refused as error:
+        raise ConfigurationError(error.message, hint=error.hint) from error
 
 
 def _check_outbox(mode: object, fallback: object, fallback_after_s: float, on_rejected: object) -> None:
@@ -182,6 +201,7 @@ def settings_of(
     mode: Mode = "half",
     inbox_keep: object = None,
     on_rejected: OnRejected = "wait",
+    service: str = "",
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     for name, value in (
@@ -193,11 +213,8 @@ def settings_of(
         check_seconds(name, value)
     if not isinstance(url, str):
         raise ConfigurationError(f"A TallyMQ address is a string, not {url!r}.", hint=ADDRESS_HINT)
-    if group:
-        try:
-            check_name(group, "Producer group")
-        except Refused as error:
-            raise ConfigurationError(error.message, hint=error.hint) from error
+    _check_group(service, "Service")
+    _check_group(group, "Producer group")
     if not 0 < timeout_s <= TIMEOUT_S_MAX:
         raise ConfigurationError(f"timeout_s is above 0 and at most {TIMEOUT_S_MAX:g}, not {timeout_s}.")
     if shutdown_timeout_s < 0:
@@ -212,7 +229,7 @@ def settings_of(
     url = _trimmed(url)
     return Settings(
         (url,) if url.startswith(MEMORY) else addresses_of(url),
-        group,
+        group or service,
         timeout_s,
         shutdown_timeout_s,
         check_after_ms,
@@ -229,4 +246,5 @@ def settings_of(
         mode,
         0 if inbox_keep is None else keep_ms_of("inbox_keep", inbox_keep),
         on_rejected,
+        service,
     )

@@ -9,7 +9,8 @@ import functools
 import logging
 import os
 import sys
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from tallymq._base.records import Outgoing
@@ -74,6 +75,14 @@ def flow(method: str) -> Callable[[FlowFunction[First, Rest, Result]], FlowFunct
         return run
 
     return decorate
+
+
+@contextmanager
+def suppressed() -> Iterator[None]:
+    """Keep instrumented drivers from tracing the client's own statements, each of which would start a trace."""
+    # Every instrumentation imports this module. It does not matter whether the client's own spans are on.
+    with getattr(sys.modules.get("opentelemetry.instrumentation.utils"), "suppress_instrumentation", nullcontext)():
+        yield
 
 
 def carried(function: Callable[Rest, Result]) -> Callable[Rest, Result]:

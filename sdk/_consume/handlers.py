@@ -71,6 +71,8 @@ class ConsumerSpec:
     where: str = ""
     broadcast: bool = False
     """If set, `group` is empty."""
+    has_default_group: bool = False
+    """Whether `group` comes from the client's `service`."""
     sender: Sender | None = None
     """Set when the consumer starts."""
     interceptor: Interceptor | None = None
@@ -362,9 +364,11 @@ class Worker:
             return
         statements = functools.partial(make, self._inbox)
         if self._thread is None:
-            await self._inbox.run(statements, commit)
+            with tracing.suppressed():
+                await self._inbox.run(statements, commit)
         else:
-            await asyncio.get_running_loop().run_in_executor(self._thread, self._inbox.run, statements, commit)
+            run = tracing.suppressed()(self._inbox.run)
+            await asyncio.get_running_loop().run_in_executor(self._thread, run, statements, commit)
 
     async def close(self, *, wait: bool) -> None:
         """Close the inbox connection and end the thread once the handler has returned; `wait` waits for that."""

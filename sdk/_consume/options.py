@@ -11,7 +11,8 @@ from tallymq._base.records import check_name
 from tallymq._base.settings import check_seconds
 from tallymq._consume.handlers import ConsumerSpec, Ordered
 from tallymq._consume.puller import PullSpec
-from tallymq.exceptions import ConfigurationError
+from tallymq.exceptions import ConfigurationError, refusal_error
+from tallymq.proto.refusals import Error
 from tallymq.types import Retry, Time
 
 PREFETCH_MAX = 65_536
@@ -94,6 +95,8 @@ def _check_group(group: str, retry: object, *, broadcast: object) -> None:
     if not isinstance(broadcast, bool):
         raise ConfigurationError(f"broadcast is True or False, not {broadcast!r}.")
     if not broadcast:
+        if group == "":
+            raise refusal_error(Error.ILLEGAL_NAME, "A consumer needs group=, or a client with service=.")
         check_name(group, "Consumer group")
     elif group or retry is not None:
         raise ConfigurationError(

@@ -11,7 +11,7 @@ from concurrent.futures import Executor
 from functools import partial
 from typing import Any, TypeVar
 
-from tallymq._base import flows
+from tallymq._base import flows, tracing
 from tallymq._base.threads import DaemonThreads
 from tallymq._db import steps
 from tallymq._db.adapter import adapter_of, drive, execute
@@ -197,7 +197,8 @@ class Checker:
     async def run(self, make: Make[Result]) -> Result:
         """Run steps on a fresh connection or the kept one. A blocking driver runs in a thread."""
         if not self._keeps:
-            working = asyncio.create_task(self._run_fresh(make))
+            with tracing.suppressed():
+                working = asyncio.create_task(self._run_fresh(make))
             try:
                 return await asyncio.shield(working)
             except asyncio.CancelledError:
@@ -207,7 +208,8 @@ class Checker:
                 raise
         async with self._lock:
             try:
-                return await self._run_kept_or_fresh(make)
+                with tracing.suppressed():
+                    return await self._run_kept_or_fresh(make)
             except asyncio.CancelledError:
                 self._abandon_kept()
                 raise
@@ -283,7 +285,7 @@ class Checker:
         if adapter.is_async:
             return await flows.run_async(execute(adapter, connection, steps_of))
         return await asyncio.get_running_loop().run_in_executor(
-            self._kept.executor, drive, adapter, connection, steps_of
+            self._kept.executor, tracing.suppressed()(drive), adapter, connection, steps_of
         )
 
     async def _run_fresh(self, make: Make[Result]) -> Result:
@@ -294,6 +296,7 @@ class Checker:
             return result
         return await self._run_async(make, value)
 
+    @tracing.suppressed()
     def _run_blocking(self, kept: _Kept, make: Make[Any]) -> tuple[bool, Any]:
         connection = self._source.open_own()
         if inspect.isawaitable(connection):

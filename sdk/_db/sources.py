@@ -115,6 +115,16 @@ def source_of(where: object) -> Source:
     )
 
 
+def without_sessions(source: Source) -> Source:
+    """Return the source of a session maker's engine, or else the source itself. Raises ConfigurationError."""
+    if not source.gives_sessions:
+        return source
+    # Making a session does not connect.
+    if (engine := getattr(source.open(), "bind", None)) is None:
+        raise ConfigurationError("The session maker is bound to no single engine.", hint="Give it bind=engine.")
+    return source_of(engine)
+
+
 # No driver has a public way to connect as its pool does. If a version lacks the private attribute used below,
 # `unpooled` stays the pool itself, and its users may have to wait for a free connection.
 

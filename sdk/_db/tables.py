@@ -45,7 +45,8 @@ def misconfiguration(error: BaseException, table: str) -> ConfigurationError | N
     """Explain a driver's error if it is due to a missing table or right."""
     if is_missing_table(error):
         return ConfigurationError(
-            f"There is no table {table} in the database.", hint="Create it with the SQL that `tallymq migrate` prints."
+            f"There is no table {table} in the database.",
+            hint="Call tally.migrate() first, or run `tallymq migrate --apply DATABASE_URL` or Django's migrations.",
         )
     if hint := next((_NOT_ALLOWED[code] for code in codes(error) if code in _NOT_ALLOWED), ""):
         return ConfigurationError(f"The database refuses the statements that {table} needs: {error}", hint=hint)

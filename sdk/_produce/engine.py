@@ -36,7 +36,7 @@ from tallymq._produce.linger import DecisionLinger
 from tallymq._produce.sequences import Shuffle
 from tallymq._transport.attempts import STORES_AGAIN, Attempts, copy_of, forbid_repeat
 from tallymq._transport.channel import Channels, Reply
-from tallymq._transport.routes import Routes
+from tallymq._transport.routes import BeforeLookup, Routes
 from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
 from tallymq.proto import frames_pb2
 from tallymq.proto.refusals import Error
@@ -56,7 +56,7 @@ DEADLINE_AHEAD_S_MAX = 870.0
 class Engine:
     """Sends messages and decisions. Create and use it on one loop."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, before_lookup: BeforeLookup | None = None) -> None:
         self.settings = settings
         self.loop = asyncio.get_running_loop()
         self.channels: Channels = (
@@ -64,7 +64,8 @@ class Engine:
             if settings.broker is None
             else settings.broker.channels()
         )
-        self.routes = Routes(settings.addresses, self.channels, "never" if settings.broker else settings.forwarding)
+        forwarding = "never" if settings.broker else settings.forwarding
+        self.routes = Routes(settings.addresses, self.channels, forwarding, before_lookup, warns=not settings.broker)
         self.instance = _new_instance()
         self.open_ids: set[str] = set()
         """Transactions of this process whose database transaction has not ended."""

@@ -12,7 +12,7 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._base.backoff import backoff_s
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.checker import Checker, Make
-from tallymq._db.sources import Source, source_of
+from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.tables import is_missing_table, is_refusal
 from tallymq._transport.channel import Reply
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
@@ -69,13 +69,7 @@ async def opened(where: object) -> AsyncIterator[Database]:
 
 def own_source(where: object) -> Source:
     """Return a source of connections outside the application's pool. Raises ConfigurationError."""
-    source = source_of(where)
-    if not source.gives_sessions:
-        return source.unpooled
-    # Making a session does not connect.
-    if (engine := getattr(source.open(), "bind", None)) is None:
-        raise ConfigurationError("The session maker is bound to no single engine.", hint="Give it bind=engine.")
-    return source_of(engine).unpooled
+    return without_sessions(source_of(where)).unpooled
 
 
 @contextmanager

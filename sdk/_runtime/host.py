@@ -70,6 +70,14 @@ class Host:
 
         return self.run(run)
 
+    def run_without_runtime(self, work: Awaitable[Result]) -> Result:
+        """Use a new host for one coroutine that must run before a runtime can open."""
+        self._start_loop()
+        try:
+            return self._wait(self._submit(work))
+        finally:
+            self._stop()
+
     def post(self, work: Callable[[Runtime], Awaitable[object]]) -> None:
         """Start a coroutine on the engine's loop without waiting, which saves two thread switches. Log its error."""
         runtime = self.runtime()
@@ -122,16 +130,19 @@ class Host:
                 raise ClosedError("The client is closed.")
             if self._runtime is not None:
                 return self._runtime
-            self._greenlet_loop = _new_greenlet_loop()
-            self._loop = self._greenlet_loop or asyncio.new_event_loop()
-            self._thread = threading.Thread(target=self._serve, args=(self._loop,), name="tallymq", daemon=True)
-            self._thread.start()
+            self._start_loop()
             try:
                 self._runtime = self._wait(self._submit(self._open()))
             except BaseException:
                 self._stop()
                 raise
             return self._runtime
+
+    def _start_loop(self) -> None:
+        self._greenlet_loop = _new_greenlet_loop()
+        self._loop = self._greenlet_loop or asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._serve, args=(self._loop,), name="tallymq", daemon=True)
+        self._thread.start()
 
     async def _open(self) -> Runtime:
         runtime = Runtime(self._registry)

@@ -6,18 +6,19 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack
 
 from tallymq._base.callables import check_function, name_of
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, check_name
 from tallymq._base.settings import MEMORY, Settings, check_seconds
+from tallymq._base.topics import topic_request
 from tallymq._consume.handlers import ConsumerSpec, Handler
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import Signature, signature_of, warn_if_not_decoded
 from tallymq._db.adapter import adapter_of, packages_of
-from tallymq._db.sources import Source, source_of
+from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq._optional import load
 from tallymq._runtime.handles import BaseTransaction
@@ -30,6 +31,7 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.types import DeliveryPath, Duration, SubscribeOptions
 
 if TYPE_CHECKING:
+    from tallymq.proto.admin_pb2 import CreateTopicRequest
     from tallymq.sagas.definition import BaseSaga, SagaOptions
     from tallymq.sagas.progress import Step
 
@@ -41,6 +43,10 @@ AnySaga = TypeVar("AnySaga", bound="BaseSaga")
 
 CONCURRENCY_MAX = 1_024
 BATCH_MAX = 1_000
+_WITHOUT_DB = (
+    "The handler %s of %s takes no db, so what it does may happen twice. Let it take (message, db) and write through "
+    "db, or pass inbox=False if a repeat is harmless"
+)
 
 
 class Registry(ABC):
@@ -48,13 +54,21 @@ class Registry(ABC):
 
     _takes_async = False
 
-    def __init__(self, settings: Settings, checker: object, inbox: object, check_by: str = "marker") -> None:
+    def __init__(
+        self, settings: Settings, checker: object, inbox: object, check_by: str = "marker", database: object = None
+    ) -> None:
+        if database is not None:
+            source = source_of(database)
+            inbox = source if inbox is None else inbox
+            if checker is None and settings.group:
+                checker = without_sessions(source)
         settings = _with_broker(settings)
         self.by_status = _by_status(check_by, checker)
         self.settings = replace(settings, group=settings.group + GROUP_ENDING) if self.by_status else settings
         self.checker: Source | None = None if checker is None else source_of(checker)
         self.functions: dict[str, CheckFunction] = {}
         self.consumers: list[ConsumerSpec] = []
+        self._topics: dict[str, CreateTopicRequest] = {}
         self._asked_to_start = 0
         """The length of `consumers` at the last start()."""
         self._bound: list[type[Any]] = []
@@ -89,19 +103,44 @@ class Registry(ABC):
 
     def _require_group(self, what: str) -> None:
         if not self.settings.group:
-            raise ConfigurationError(f"{what} needs a producer group.", hint='Give group="..." to the client.')
+            raise ConfigurationError(f"{what} needs a producer group.", hint="Give the client service= or group=.")
 
     def _require_checker(self, what: str) -> None:
         self._require_group(what)
         if self.checker is None:
             raise ConfigurationError(
-                f"{what} needs checker=, the database that resolves transactions in doubt.",
+                f"{what} needs checker= or database=, to resolve transactions in doubt.",
                 hint="Give the client a URL, an engine, a pool, or a function that connects to the same database.",
             )
 
     def _inbox_source(self, inbox: object) -> Source:
         """Return the checker's own source for the same argument, which spares comparing the two databases."""
         return self.checker if self.checker is not None and inbox == self._checker_argument else source_of(inbox)
+
+    async def _migrate(self, timeout_s: float | None) -> list[str]:
+        from tallymq._db.migration import migrate
+
+        sources = dict.fromkeys(filter(None, (self.checker, self._inbox, *(spec.source for spec in self.consumers))))
+        if not sources:
+            raise ConfigurationError("migrate() needs a database.", hint="Give the client database=.")
+        return await migrate([without_sessions(each).unpooled for each in sources], self._timeout(timeout_s))
+
+    def _subscription(self, topic: str, group: str, options: SubscribeOptions) -> ConsumerSpec:
+        """Validate what `consumer()` and `receive()` share. The group is the service's, unless one is given."""
+        if group or options.get("broadcast") or not self.settings.service:
+            return subscribe_spec(topic, group, **options)
+        return replace(subscribe_spec(topic, self.settings.service, **options), has_default_group=True)
+
+    def _require_own_group(self, spec: ConsumerSpec) -> None:
+        """Refuse to divide a topic's messages between different code, unless the program names the group for both."""
+        for other in self.consumers:
+            is_shared = (other.group, other.topic) == (spec.group, spec.topic) and other.handler != spec.handler
+            if is_shared and (spec.has_default_group or other.has_default_group):
+                raise ConfigurationError(
+                    f"{name_of(other.handler)} already consumes {spec.topic!r} in group {spec.group!r}. With a second "
+                    "consumer, each would get only some of the messages.",
+                    hint=f'Give the new one a group of its own, such as group="{spec.group}-audit".',
+                )
 
     def _sender(self, runtime: Runtime, inbox: Source | None) -> HandlerSender:
         return HandlerSender(self._transactions, runtime, inbox_is_checker=inbox is self.checker)
@@ -186,13 +225,17 @@ class Registry(ABC):
         if any(spec.topic == coordinator.reply_topic and spec.interceptor for spec in self.consumers):
             raise ConfigurationError(f"The client has a saga {name!r} already.")
         saga = kind(coordinator)
+        if self.settings.service:
+            self.declare_topic(coordinator.reply_topic)
         arguments: dict[str, Any] = {"inbox": self.checker, **options}
         self.consumer(coordinator.reply_topic, group=coordinator.group, **arguments)(saga._handle_reply)
         self.consumers[-1] = replace(self.consumers[-1], interceptor=coordinator)
         return saga
 
     def _require_check_source(self) -> None:
-        if self.settings.group and self.checker is None and not self.functions:
+        # A service's name does not say that it prepares messages.
+        is_producer = self.settings.group and self.settings.group != self.settings.service
+        if is_producer and self.checker is None and not self.functions:
             raise ConfigurationError(
                 f"The client is of producer group {self.settings.group!r} and can answer no check.",
                 hint="Give it checker= or an @check; leave group= out where it only publishes or consumes.",
@@ -224,6 +267,45 @@ class Registry(ABC):
 
     way = delivery_path
     """The earlier name of `delivery_path`."""
+
+    def declare_topic(
+        self,
+        name: str,
+        *,
+        queues: int | None = None,
+        order: Literal["key"] | None = None,
+        priority: bool = False,
+        retention: Duration | None = None,
+        retention_bytes: int | None = None,
+        dedup_window: Duration | None = None,
+        spread: bool = False,
+    ) -> None:
+        """Have a topic created if it is missing, in start() or before its first use. This call needs no server.
+
+        An existing topic is never changed. If it lacks the declared `order` or `priority`, start() fails.
+
+        Args:
+            name: The topic.
+            queues: The number of queues, 1 to 1,024 (default 4). With `priority`, the number per priority (default 1).
+            order: "key" delivers the messages of each key in order.
+            priority: Deliver messages with a higher `priority=` first. It cannot be combined with `order`.
+            retention: How long messages are kept at least. By default 7 days.
+            retention_bytes: The most data to keep per queue. By default there is no limit.
+            dedup_window: How long a `request_id` is remembered, 1 minute to 7 days. By default an hour.
+            spread: Place the queues on different shards.
+
+        Raises:
+            ConfigurationError: An option is invalid, or the topic was declared with other options.
+
+        Example:
+            tally.declare_topic("transfers", order="key")
+        """
+        request = topic_request(name, queues, order, priority, retention, retention_bytes, dedup_window, spread)
+        plain = topic_request(name)
+        if self._topics.get(name, plain) == plain:
+            self._topics[name] = request
+        elif request not in (plain, self._topics[name]):
+            raise ConfigurationError(f"Topic {name!r} is declared already, with other options.")
 
     def check(self, topic: str) -> Callable[[AnyCheck], AnyCheck]:
         """Return a decorator that registers a transaction check for a topic.
@@ -279,10 +361,12 @@ class Registry(ABC):
 
         Args:
             topic: The topic to consume.
-            group: The consumer group. Its consumers share the messages. Not with `broadcast`.
+            group: The consumer group, by default the client's `service`. Its consumers share the messages, so a second
+                handler of a topic needs a group of its own. Not with `broadcast`.
             concurrency: Concurrent handler calls, 1 to 1,024.
             inbox: Where `db` comes from, in place of the client's. The handler's transaction is opened and committed
-                for it, and a duplicate message is acknowledged without a call.
+                for it, and a duplicate message is acknowledged without a call. False says that the handler is meant to
+                have no `db`, and may run twice; a `service` with a database warns of that otherwise.
             batch: Pass the handler lists of up to this many messages (1 to 1,000), in one transaction. If a call fails,
                 its messages are retried in lists of one.
             group_commit: Let up to this many messages (1 to 1,000) that have already arrived share one database
@@ -298,25 +382,27 @@ class Registry(ABC):
             ConfigurationError: An option is out of range, or the handler cannot be run.
 
         Example:
-            @tally.consumer("transfers", group="bank-b")
+            @tally.consumer("transfers")
             def credit(message: Message, db: sqlite3.Connection) -> None:
                 db.execute("UPDATE account SET balance = balance + ? WHERE id = 2", [message.json()["amount"]])
 
-            @tally.consumer("transfers", group="audit")
+            @tally.consumer("transfers", group="audit", inbox=False)
             def record(transfer: Transfer, message: Message) -> None:
                 print(message.id, transfer.amount)
         """
-        spec = subscribe_spec(topic, group, **options)
+        spec = self._subscription(topic, group, options)
         _check_handler_options(concurrency, batch, group_commit, handler_timeout_s)
         spec = replace(spec, concurrency=concurrency, timeout_s=handler_timeout_s)
         spec = replace(spec, batch=batch or group_commit, group_commit=group_commit > 0)
-        source = self._inbox if inbox is None else self._inbox_source(inbox)
+        source = self._inbox if inbox is None else None if inbox is False else self._inbox_source(inbox)
 
         def register(handler: AnyHandler) -> AnyHandler:
             check_function(handler, "handler")
             signature = signature_of(handler, batch=batch > 0, decode=decode)
             warn_if_not_decoded(handler, signature)
             self._add(replace(spec, handler=handler, signature=signature, source=self._source_for(signature, source)))
+            if self.settings.service and source is not None and not (signature.wants_database or spec.broadcast):
+                log.warning(_WITHOUT_DB, name_of(handler), topic)
             return handler
 
         return register
@@ -328,6 +414,7 @@ class Registry(ABC):
             raise ConfigurationError("group_commit is for a handler of (message, db).", hint="Leave it out.")
         if spec.broadcast and spec.source is not None:
             raise ConfigurationError("A broadcast handler has no inbox.", hint="Leave out its db parameter.")
+        self._require_own_group(spec)
         for other in self.consumers:
             is_shared = not spec.broadcast and (other.group, other.topic) == (spec.group, spec.topic)
             if is_shared and (conflicts := _conflicts(other, spec)):
@@ -340,8 +427,8 @@ class Registry(ABC):
             return None
         if source is None:
             raise ConfigurationError(
-                "A handler of (message, db) needs inbox=.",
-                hint="Give an engine, a pool, a session maker or a function that connects.",
+                "A handler of (message, db) needs inbox= or database=.",
+                hint="Give a URL, an engine, a pool, a session maker or a function that connects.",
             )
         return source
 

@@ -32,12 +32,14 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
 from tallymq._pruning.upkeep import Upkeep
+from tallymq._runtime.topics import DeclaredTopics
 from tallymq._transactions.checks import CheckFunction, Checks
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.home import Expected, Home
 from tallymq._transactions.markers import MarkerCleaner
 from tallymq._transactions.sessions import Sessions
 from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError, Unavailable
+from tallymq.proto.admin_pb2 import CreateTopicRequest
 
 Result = TypeVar("Result")
 
@@ -53,6 +55,7 @@ class Registrations(Protocol):
     functions: dict[str, CheckFunction]
     consumers: list[ConsumerSpec]
     _expected: Expected
+    _topics: dict[str, CreateTopicRequest]
 
     def _sender(self, runtime: Runtime, inbox: Source | None) -> Sender: ...
 
@@ -83,7 +86,8 @@ class Runtime:
 
     def __init__(self, registry: Registrations) -> None:
         self._registry = registry
-        self.engine = Engine(registry.settings)
+        self.engine = Engine(registry.settings, lambda topic, deadline: self._topics.ensure(topic, deadline))
+        self._topics: DeclaredTopics = DeclaredTopics(self.engine, registry._topics, self.retry_topic)
         # With a fallback, a half message whose reply is lost must roll back, because its message goes to the outbox. So
         # the marker decides it. The application's check would see the committed work, but not the delivery path.
         self._mark = relayed if registry.settings.fallback else _unchanged
@@ -128,6 +132,7 @@ class Runtime:
             await self._home.open()
         if self._relay is not None:
             self._relay.start()
+            self._topics.ensure_soon()
         self._cleaner.start()
         self.open_sessions()
 
@@ -169,6 +174,7 @@ class Runtime:
                 raise Unavailable(
                     f"No node accepted a session within {timeout_s:g} s, of {addresses}.{connect_error}"
                 ) from None
+        await self._topics.ensure_all(deadline)
         for number, registered in enumerate(self._registry.consumers):
             if number not in self._started:
                 spec = await _with_inbox_kind(registered, probe_s())
@@ -231,6 +237,7 @@ class Runtime:
         """Tell the relay that there may be new outbox rows."""
         if self._relay is not None:
             self._relay.wake()
+            self._topics.ensure_soon()
 
     async def prepare_all(self, outgoing: Sequence[Outgoing], timeout_s: float, opened: dict[int, HalfHandle]) -> None:
         """Store the half messages of one database transaction, as one service transaction.
@@ -353,6 +360,7 @@ class Runtime:
         if self._relay is not None:
             await self._relay.close(deadline)
             deadline = max(deadline, self.engine.loop.time() + SETTLE_S_MIN)
+        await self._topics.close()
         await self.engine.drain(deadline)
         await self._cleaner.close(deadline)
         if self._sessions is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.settings import Forwarding
@@ -32,6 +32,11 @@ ISOLATED_S = 3.0
 """Reconnect to a forwarder that has known no leader for this long: a load balancer may then pick another node."""
 UNKNOWN_TOPIC_LOOKUPS = 3
 """A new topic may not have reached the first node that is asked."""
+NO_SERVER_S = 1.0
+"""Warn if no server could be reached for this long after the first attempt. Calls go on waiting: it may be starting."""
+
+BeforeLookup = Callable[[str, float], Awaitable[None]]
+"""Gets a topic without a route and a deadline (loop time), and may create the topic."""
 
 
 class Leaderless:
@@ -48,7 +53,18 @@ class Routes:
     While the client forwards, the address of every node is that of the forwarder, so callers see a single node.
     """
 
-    def __init__(self, seeds: tuple[str, ...], channels: Channels, forwarding: Forwarding = "never") -> None:
+    def __init__(
+        self,
+        seeds: tuple[str, ...],
+        channels: Channels,
+        forwarding: Forwarding = "never",
+        before_lookup: BeforeLookup | None = None,
+        *,
+        warns: bool = False,
+    ) -> None:
+        self._before_lookup = before_lookup
+        self._warns = warns
+        """Whether a warning that there is no server is still to be scheduled."""
         self.clock = ServiceClock()
         self._seeds = seeds
         self._channels = channels
@@ -165,6 +181,12 @@ class Routes:
 
         Raises UnknownTopic, Unavailable, ClosedError, or Refused if the client has no grant for the topic.
         """
+        if self._before_lookup is not None and topic not in self.topics:
+            await self._before_lookup(topic, deadline)
+        return self.topics.get(topic) or await self.look_up(topic, deadline, UNKNOWN_TOPIC_LOOKUPS)
+
+    async def look_up(self, topic: str, deadline: float, lookups_max: int) -> tuple[int, ...]:
+        """Like `queue_shards`, without `before_lookup`. The topic is unknown once `lookups_max` replies lack it."""
         asked = retry = 0
         loop = asyncio.get_running_loop()
         while topic not in self.topics:
@@ -184,7 +206,7 @@ class Routes:
                 raise refusal_error(PERMISSION_DENIED, denial.message)
             # Count only a reply that lacked the topic. Another waiter may have dropped the route since the reply came.
             asked += problem is None and topic in self._denied
-            if asked >= UNKNOWN_TOPIC_LOOKUPS:
+            if asked >= lookups_max:
                 raise refusal_error(Error.UNKNOWN_TOPIC, f"There is no topic {topic!r}.")
             if loop.time() >= deadline:
                 # A node may wait on every request that names an unknown topic, so stop naming it. Other waiters add it
@@ -242,6 +264,8 @@ class Routes:
         names = list(dict.fromkeys([*self._wanted, *self.topics]))[:TOPICS_MAX]
         found_others, forwarder = False, self._forwarder
         cannot_forward = []
+        loop = asyncio.get_running_loop()
+        began = loop.time()
         for address in self._candidates():
             if self._forwarder != forwarder:
                 # The remaining candidates are those of the other mode.
@@ -283,7 +307,18 @@ class Routes:
             # An idle consumer sees no error, and this condition may persist.
             self._has_warned = True
             log.warning("%s", problem.message)
+        if self._warns:
+            self._warns = False
+            loop.call_at(began + NO_SERVER_S, self._warn_of_no_server)
         raise problem
+
+    def _warn_of_no_server(self) -> None:
+        errors = self._channels.connect_errors()
+        if not self._closed and not self._last_good and errors.keys() >= set(self._seeds):
+            log.warning(
+                "No TallyMQ server answers. Start one with `tallymqd`, or correct the address. Still trying: %s",
+                " ".join(errors.values()),
+            )
 
     async def _drop_forbidden(self, address: str, names: list[str]) -> bool:
         """Stop asking for the topics that lack a grant, because one fails a whole request. Return whether any does."""

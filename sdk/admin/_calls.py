@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.credential import check_local
+from tallymq._base.settings import check_count as check_count
 from tallymq._cluster.survey import Survey
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import Channels, Reply
@@ -164,12 +165,6 @@ class operation(Generic[Parameters, Result]):  # noqa: N801 - a decorator, like 
             return caller._run(start)
 
         return run if caller is None else MethodType(run, caller)
-
-
-def check_count(name: str, value: object, low: int, high: int) -> None:
-    """Raise ConfigurationError unless an argument is a whole number in [low, high]."""
-    if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
-        raise ConfigurationError(f"{name} is a whole number from {low:,} to {high:,}, not {value!r}.")
 
 
 def built(kind: Callable[Parameters, Reply], /, *args: Parameters.args, **fields: Parameters.kwargs) -> Reply:

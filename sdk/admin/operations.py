@@ -14,6 +14,7 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._base import times
 from tallymq._base.compression import plain_body
 from tallymq._base.records import check_name
+from tallymq._base.topics import QUEUES_MAX, RETENTION_BYTES_MAX, topic_request
 from tallymq._consume.received import message_of
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq._transport.channel import Reply
@@ -41,8 +42,6 @@ from tallymq.types import Duration, Message, Retry, Time, duration_ms
 
 PAGE = 1_000
 RATE_MAX = 1_000_000_000
-QUEUES_MAX = 1_024
-RETENTION_BYTES_MAX = 1 << 62
 LEASE_MS_MIN, LEASE_MS_MAX = 1_000, 43_200_000
 FOREVER_MS = 36_500 * 86_400_000
 EXPIRES_AFTER_MS_MIN = 60_000
@@ -124,23 +123,8 @@ class Operations(
         Example:
             tally.admin.create_topic("transfers", queues=8, order="key", retention="30d")
         """
-        check_name(name, "Topic")
-        if queues is not None:
-            check_count("queues", queues, 1, QUEUES_MAX)
-        if priority and order:
-            raise ConfigurationError("A topic with priorities cannot be ordered by key.")
-        if order not in (None, "key"):
-            raise ConfigurationError(f'order is None or "key", not {order!r}.')
-        settings = pb.TopicSettings(order=pb.TOPIC_ORDER_KEY if order else pb.TOPIC_ORDER_NONE, priority=bool(priority))
-        if retention is not None:
-            settings.retention_ms = duration_ms("retention", retention)
-        if retention_bytes is not None:
-            check_count("retention_bytes", retention_bytes, 1, RETENTION_BYTES_MAX)
-            settings.retention_bytes = retention_bytes
-        if dedup_window is not None:
-            settings.dedup_window_ms = duration_ms("dedup_window", dedup_window)
-        settings.topic_class = _class_number(topic_class)
-        request = pb.CreateTopicRequest(name=name, queue_count=queues, settings=settings, spread=bool(spread))
+        request = topic_request(name, queues, order, priority, retention, retention_bytes, dedup_window, spread)
+        request.settings.topic_class = _class_number(topic_class)
         reply = await self._call(request, pb.CreateTopicReply, timeout_s)
         self._engine.routes.forget_topic(name)
         if priority and not reply.topic.settings.priority:
@@ -148,7 +132,7 @@ class Operations(
         if dedup_window is not None and not reply.topic.settings.dedup_window_ms:
             raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} exists now, but the server ignored dedup_window.")
         # A server that knows classes always reports a window.
-        if settings.topic_class and not reply.topic.settings.dedup_window_ms:
+        if request.settings.topic_class and not reply.topic.settings.dedup_window_ms:
             raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} exists now, but the server ignored topic_class.")
         return results.topic_of(reply.topic)
 

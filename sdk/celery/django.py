@@ -30,8 +30,8 @@ class Django:
         client = tally()
         if not client.settings.group:
             raise ConfigurationError(
-                'Transactional tasks need settings.TALLYMQ["GROUP"].',
-                hint='Write TALLYMQ = {"URL": CELERY_BROKER_URL, "GROUP": "shop"}.',
+                'Transactional tasks need settings.TALLYMQ["SERVICE"] or ["GROUP"].',
+                hint='Write TALLYMQ = {"URL": CELERY_BROKER_URL, "SERVICE": "shop"}.',
             )
         return client
 

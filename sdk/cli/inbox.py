@@ -23,12 +23,12 @@ inbox = Group(name="inbox", help="Look after the inbox table in a consumer's dat
 
 
 @contextmanager
-def database(url: str) -> Iterator[Source]:
+def database(url: str, *, may_be_new: bool = False) -> Iterator[Source]:
     """Check a database URL, and keep its password out of the block's failures."""
     from tallymq.relay.database import Database
 
     with usage_errors():
-        given = Database(url, problem="That is not a database URL.")
+        given = Database(url, problem="That is not a database URL.", may_be_new=may_be_new)
     try:
         yield given.source
     except Failure as failure:

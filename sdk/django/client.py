@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar, Unpack, cast
+from typing import Any, Literal, TypeVar, Unpack, cast
 
 from django.conf import settings
 from django.core.signals import setting_changed
@@ -15,6 +15,7 @@ from django.utils.module_loading import import_string
 from tallymq._base.callables import check_function, is_async
 from tallymq._consume.handlers import Handler
 from tallymq._consume.signature import Signature, signature_of, warn_if_not_decoded
+from tallymq._db.urls import is_url
 from tallymq.client import Tally
 from tallymq.django.sources import source_of_alias
 from tallymq.exceptions import ConfigurationError
@@ -37,7 +38,7 @@ OPTIONS = (
     "CREDENTIAL_FILE",
     "INBOX_KEEP",
 )
-KNOWN = {"URL", "GROUP", "DATABASE", "TLS", "SECRET", *OPTIONS}
+KNOWN = {"URL", "SERVICE", "GROUP", "TOPICS", "DATABASE", "TLS", "SECRET", *OPTIONS}
 _lock = threading.Lock()
 _client: Tally | None = None
 
@@ -47,7 +48,10 @@ def tally() -> Tally:
 
     Its keys:
 
-    - URL, GROUP: The address and the producer group.
+    - URL: The address.
+    - SERVICE: The project's name. It is the default for GROUP, the producer group, and for the groups of consumers.
+    - TOPICS: Topics to create if they are missing: a list of names, or a dict with the options of
+      `Tally.declare_topic` for each name.
     - DATABASE: The alias that holds the tables and whose transactions carry the messages. "default" if not set.
     - TLS: A dict with CA, CERTIFICATE and KEY.
     - SECRET: The argument `credential`, under a name that Django's error pages hide.
@@ -58,7 +62,7 @@ def tally() -> Tally:
         ConfigurationError: The setting is invalid.
 
     Example:
-        TALLYMQ = {"URL": "tally://localhost:7070", "GROUP": "bank-a"}
+        TALLYMQ = {"URL": "tally://localhost:7070", "SERVICE": "bank-a", "TOPICS": ["transfers"]}
     """
     global _client
     with _lock:
@@ -87,6 +91,8 @@ def _configuration() -> Mapping[str, Any]:
 def _create_client() -> Tally:
     config = _configuration()
     if alias() not in settings.DATABASES:
+        if is_url(alias()):
+            raise ConfigurationError("settings.TALLYMQ['DATABASE'] is an alias of settings.DATABASES, not a URL.")
         raise ConfigurationError(f"settings.TALLYMQ names database {alias()!r}, which is not in settings.DATABASES.")
     options: dict[str, Any] = {name.lower(): config[name] for name in OPTIONS if name in config}
     if isinstance(options.get("encoder"), str):
@@ -96,20 +102,33 @@ def _create_client() -> Tally:
             raise ConfigurationError(f"settings.TALLYMQ['ENCODER'] cannot be imported: {error}.") from error
     tls: Mapping[str, str] | None = config.get("TLS")
     source = source_of_alias(alias())
-    return Tally(
+    client = Tally(
         config.get("URL", "tally://localhost:7070"),
         group=config.get("GROUP", ""),
-        checker=source if config.get("GROUP") else None,
-        inbox=source,
+        service=config.get("SERVICE", ""),
+        database=source,
         tls=None if tls is None else Tls(tls["CA"], tls.get("CERTIFICATE"), tls.get("KEY")),
         client="tallymq-python-django",
         credential=config.get("SECRET"),
         **options,
     )
+    _declare_topics(client, config.get("TOPICS", ()))
+    return client
+
+
+def _declare_topics(client: Tally, topics: object) -> None:
+    hint = 'Write ["orders"], or {"orders": {"order": "key"}}.'
+    if not isinstance(topics, Mapping | list | tuple | set):
+        raise ConfigurationError("settings.TALLYMQ['TOPICS'] is a list or a dict.", hint=hint)
+    try:
+        for name in topics:
+            client.declare_topic(name, **(topics[name] if isinstance(topics, Mapping) else {}))
+    except TypeError as error:
+        raise ConfigurationError(f"settings.TALLYMQ['TOPICS'] is invalid: {error}.", hint=hint) from error
 
 
 def _changed(*, setting: str, **_others: object) -> None:
-    """On override_settings(TALLYMQ=...) in tests, replace the client and keep its consumers and checks."""
+    """On override_settings(TALLYMQ=...) in tests, replace the client and keep its consumers, checks and topics."""
     global _client
     if setting != "TALLYMQ":
         return
@@ -120,6 +139,7 @@ def _changed(*, setting: str, **_others: object) -> None:
         after = tally()
         after.consumers.extend(before.consumers)
         after.functions.update(before.functions)
+        after._topics.update(before._topics | after._topics)
 
 
 setting_changed.connect(_changed)
@@ -130,6 +150,7 @@ def consumer(
     *,
     group: str = "",
     concurrency: int = 8,
+    inbox: Literal[False] | None = None,
     batch: int = 0,
     group_commit: int = 0,
     handler_timeout_s: float | None = None,
@@ -145,7 +166,7 @@ def consumer(
         ConfigurationError: An option is out of range, or the handler cannot be run.
 
     Example:
-        @consumer("transfers", group="bank-b")
+        @consumer("transfers")
         def credit(message, db):
             Account.objects.filter(pk=message.key).update(balance=F("balance") + message.json()["amount"])
     """
@@ -158,6 +179,7 @@ def consumer(
             topic,
             group=group,
             concurrency=concurrency,
+            inbox=inbox,
             batch=batch,
             group_commit=group_commit,
             handler_timeout_s=handler_timeout_s,

@@ -62,7 +62,7 @@ def saga(
         The object that starts such sagas, and registers `on_done` and `on_failed`.
 
     Raises:
-        ConfigurationError: settings.TALLYMQ has no GROUP, the saga exists already, or an argument is invalid.
+        ConfigurationError: settings.TALLYMQ has no SERVICE or GROUP, the saga exists, or an argument is invalid.
 
     Example:
         transfer = saga("transfer", [Step("credits", group="bank-b")])

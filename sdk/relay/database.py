@@ -22,13 +22,13 @@ _NEITHER = "The argument is neither a database URL nor a command of `tallymq rel
 class Database:
     """A database URL. Raises ConfigurationError if it is invalid, with `problem` if it is no URL at all."""
 
-    def __init__(self, url: str, problem: str = _NEITHER) -> None:
+    def __init__(self, url: str, problem: str = _NEITHER, *, may_be_new: bool = False) -> None:
         if not urls.is_url(url):
             raise ConfigurationError(problem, hint=urls.URL_HINT)
         parsed = urls.parse(url)
         self._secrets = sorted(parsed.secrets, key=len, reverse=True)
         self.source = source_of(url)
-        if parsed.family == "sqlite" and not Path(file := parsed.file).is_file():
+        if parsed.family == "sqlite" and not may_be_new and not Path(file := parsed.file).is_file():
             # Connecting would create it.
             raise ConfigurationError(f"There is no file {file}.", hint="An absolute path has four slashes: sqlite:////")
 

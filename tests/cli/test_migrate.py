@@ -1,4 +1,4 @@
-"""What `tallymq migrate --alembic` prints is a revision that Alembic runs, on each database."""
+"""`tallymq migrate` creates the tables, or prints a revision that Alembic runs on each database."""
 
 import contextlib
 from pathlib import Path
@@ -6,10 +6,14 @@ from pathlib import Path
 import pytest
 import sqlalchemy
 from alembic import command
+from alembic.autogenerate import compare_metadata
 from alembic.config import Config
+from alembic.migration import MigrationContext
+from alembic.script import ScriptDirectory
 from sqlalchemy import Engine
 
 from tallymq.cli.exits import Exit
+from tallymq.databases.alembic import include_object
 from tallymq.databases.schema import statements, table_names
 from tests.cli.conftest import Tallymq
 from tests.support.servers import MariaDb, Postgres
@@ -131,9 +135,54 @@ def test_invalid_revision_arguments_are_rejected(bare: Tallymq) -> None:
         ("--alembic", "--after", "8f3ac1", "--rev-id", "x'); import os"),
         ("--alembic", "--rev-id", "tallymq_0002"),
         ("--after", "8f3ac1"),
+        ("--alembic", "--after", "heads"),
+        ("--alembic", "--after", "tallymq_0001"),
+        ("--apply", "sqlite:///bank.db"),
         ("--rev-id", "tallymq_0002"),
     ):
         assert bare("migrate", "sqlite", *arguments).code == Exit.USAGE
     (item,) = bare("migrate", "sqlite", "--alembic", "-o", "json").data
     assert item["dialect"] == "sqlite"
     compile(item["alembic"], "tallymq_0001.py", "exec")
+
+
+def test_apply_creates_tables_that_autogenerate_leaves_alone(bare, tmp_path, monkeypatch):
+    url = f"sqlite:///{tmp_path / 'new.db'}"
+    assert {each["name"] for each in bare("migrate", "--apply", url, "-o", "json").data} >= set(table_names())
+    monkeypatch.setenv("TALLYMQ_DATABASE_URL", url)
+    assert bare("migrate", "--apply", "-o", "json").data == []
+    models = sqlalchemy.MetaData()
+    for name in ("account", "tallymq_messages"):
+        sqlalchemy.Table(name, models, sqlalchemy.Column("id", sqlalchemy.Integer))
+    with sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool).begin() as connection:
+        for name in ("obsolete", "tallymq_of_a_later_version"):
+            connection.exec_driver_sql(f"CREATE TABLE {name} (id INTEGER)")
+        found = compare_metadata(
+            MigrationContext.configure(connection, opts={"include_object": include_object}), models
+        )
+    assert [(change, table.name) for change, table in found] == [("add_table", "account"), ("remove_table", "obsolete")]
+
+
+def test_a_url_without_apply_is_rejected_without_its_password(bare):
+    failed = bare("migrate", "postgresql://bank:hunter2@127.0.0.1/bank")
+    assert (failed.code, "--apply" in failed.err, "hunter2" in failed.err) == (Exit.USAGE, True, False)
+
+
+def test_after_head_follows_the_only_head_of_the_project(bare, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    arguments = ("migrate", "sqlite", "--alembic", "--after", "head")
+    assert "alembic heads" in bare(*arguments).err
+    command.init(Config("alembic.ini"), "migrations")
+    for name in ("first", "second"):
+        command.revision(Config("alembic.ini"), rev_id=name)
+    # A shell creates the file before it runs the command.
+    (file := tmp_path / "migrations" / "versions" / "tallymq_0001.py").touch()
+    file.write_text(bare(*arguments).out, encoding="utf-8")
+    assert [each.revision for each in ScriptDirectory("migrations").walk_revisions()] == [
+        "tallymq_0001",
+        "second",
+        "first",
+    ]
+    assert "another --rev-id" in bare(*arguments).err
+    command.revision(Config("alembic.ini"), rev_id="side", head="first", splice=True)
+    assert "several heads: side, tallymq_0001" in bare(*arguments, "--rev-id", "tallymq_0002").err

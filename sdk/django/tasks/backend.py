@@ -46,7 +46,9 @@ class TallyBackend(BaseTaskBackend):
         """The workers' consumer group. It derives from the producer group, whose members share the table of tasks."""
         producers = tally().settings.group
         if not producers:
-            raise ConfigurationError('Tasks need settings.TALLYMQ["GROUP"].', hint="Use the name of the project.")
+            raise ConfigurationError(
+                'Tasks need settings.TALLYMQ["SERVICE"] or ["GROUP"].', hint="Use the name of the project."
+            )
         return f"{producers}.tasks" if self.alias == "default" else f"{producers}.tasks-{self.alias}"
 
     def topic(self, queue_name: str) -> str:

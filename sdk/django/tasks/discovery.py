@@ -7,6 +7,7 @@ import threading
 
 from django.db import Error, connections
 
+from tallymq._base import tracing
 from tallymq._consume.handlers import describe_error
 from tallymq.django.client import tally
 from tallymq.django.tasks.backend import TallyBackend
@@ -55,7 +56,8 @@ def serve_new_queues(backend: TallyBackend) -> None:
     # A redrive may bring a failed task back.
     statuses = [TaskResultStatus.READY, TaskResultStatus.RUNNING, TaskResultStatus.FAILED]
     unfinished = records().filter(backend=backend.alias, status__in=statuses)
-    names = unfinished.values_list("queue_name", flat=True).distinct()[: QUEUES_MAX + 1]
+    with tracing.suppressed():
+        names = list(unfinished.values_list("queue_name", flat=True).distinct()[: QUEUES_MAX + 1])
     new, room = sorted(name for name in names if backend.topic(name) not in served), max(0, QUEUES_MAX - len(served))
     for name in new[:room]:
         create_topic(client, backend.topic(name))

@@ -74,6 +74,7 @@ def register_queue(backend: TallyBackend, name: str) -> str:
     consumer(
         topic,
         group=backend.group,
+        inbox=False,
         concurrency=options.concurrency,
         # A task that waits in this worker could be neither overtaken nor run by an idle one.
         prefetch=options.concurrency,

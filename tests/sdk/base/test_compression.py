@@ -104,9 +104,9 @@ def test_only_what_gets_smaller_is_compressed(name: str) -> None:
 def test_without_the_library_the_extra_is_named(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     record = compressed(name, COMPRESS[name][0](PLAIN), len(PLAIN))
     monkeypatch.setitem(sys.modules, {"zstd": "zstandard", "lz4": "lz4.frame"}[name], None)
-    with pytest.raises(ConfigurationError, match=rf"pip install 'tallymq\[{name}\]'"):
+    with pytest.raises(ConfigurationError, match=f"pip install '{name.replace('zstd', 'zstandard')}'"):
         Tally("memory://", compression=name)
-    with pytest.raises(DecodeError, match=rf"pip install 'tallymq\[{name}\]'"):
+    with pytest.raises(DecodeError, match=f"pip install '{name.replace('zstd', 'zstandard')}'"):
         plain_body(record)
 
 

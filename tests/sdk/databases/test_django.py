@@ -573,3 +573,23 @@ def test_a_handler_that_runs_again_publishes_under_the_same_outbox_id(world: Wor
     assert world.bodies() == ["payout"] * 2
     first, second = world.tally.receive("transfers", group="next", limit=2)
     assert first.outbox_id == second.outbox_id != ""
+
+
+def test_service_and_topics_in_the_settings(place: Broker) -> None:
+    from tallymq.django import atomic, consumer, publish, tally
+
+    world = World("default", place)
+    with override_settings(TALLYMQ={"URL": place.url, "SERVICE": "bank", "TOPICS": {"debits": {"order": "key"}}}):
+        try:
+            world.prepare()
+            assert tally().migrate() == []
+            consumer("debits")(lambda _message, _db: world.take())
+            tally().start()
+            with atomic():
+                publish("debits", 100, key="it")
+            assert (world.settled(), world.balance()) == ([("committed", "call")], 900)
+            assert tally().admin.describe_topic("debits").topic.order == "key"
+            assert tally().admin.list_groups() == ["bank"]
+        finally:
+            tally().consumers.clear()
+            tally()._topics.clear()

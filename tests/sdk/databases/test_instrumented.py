@@ -4,6 +4,7 @@ import contextlib
 import pkgutil
 
 import pytest
+from opentelemetry import trace
 
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, done, entered
@@ -14,6 +15,7 @@ from tests.support.traces import recorded
 pytestmark = pytest.mark.long
 
 LIBRARIES = ("SQLite3", "Psycopg", "Psycopg2", "AsyncPG", "PyMySQL", "SQLAlchemy")
+POLLED = ("psycopg", "psycopg-async-pool", "asyncpg", "sqlalchemy-session-psycopg", "sqlalchemy-asyncsession-asyncpg")
 OPTIONS = {"enable_commenter": True, "enable_attribute_commenter": True, "capture_parameters": True}
 
 
@@ -57,3 +59,35 @@ async def test_blocks_and_handlers_work_and_stay_traced(name, options, request, 
                     await done(kit.run(db, "ROLLBACK TO SAVEPOINT mine"))
                 await books(kit, place)
         assert await books(kit, place) == (21, 21)
+
+
+@pytest.mark.parametrize(
+    "name", ["sqlite3", *(pytest.param(each, marks=pytest.mark.needs_postgres) for each in POLLED)]
+)
+async def test_a_service_migrates_and_polls_without_starting_traces(name, request, tmp_path, place):
+    bank = bank_of(request, tmp_path, MORE.get(name, name))
+    with contextlib.closing(bank.connect()) as connection:
+        connection.cursor().execute("DROP TABLE tallymq_outbox")
+        connection.commit()
+    async with contextlib.AsyncExitStack() as stack:
+        traces = stack.enter_context(recorded())
+        for library in LIBRARIES:
+            stack.enter_context(instrumented(library, {}))
+        kit = await adapters.make(name, bank)
+        stack.push_async_callback(kit.close)
+        before = len(traces.finished())
+        tally = kit.client(
+            place.url, service="bank", database=kit.sessions or kit.where, mode="outbox", inbox_keep="1d"
+        )
+        assert "tallymq_outbox" in await done(tally.migrate())
+
+        async def credit(_message, db):
+            await kit.run(db, ADD + "1")
+
+        tally.consumer("transfers")(credit if kit.is_async else lambda _message, db: kit.run(db, ADD + "1"))
+        async with Running(tally, kit):
+            with trace.get_tracer("bank").start_as_current_span("request"):
+                await kit.transfer(tally)
+            await place.until_idle()
+        assert [span.name for span in traces.finished()[before:] if span.parent is None] == ["request"]
+    assert bank.balance() == 901

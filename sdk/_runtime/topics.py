@@ -1,0 +1,138 @@
+"""Creates the topics that a program has declared, before their first use."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+
+from tallymq._base.tasks import stop_tasks
+from tallymq._produce.engine import Engine
+from tallymq._transport.channel import ADMIN
+from tallymq.exceptions import (
+    ConfigurationError,
+    OutcomeUnknown,
+    Refused,
+    TallyError,
+    Unavailable,
+    UnknownTopic,
+    refusal_error,
+)
+from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.refusals import Error
+from tallymq.types import jitter
+
+log = logging.getLogger("tallymq")
+
+RETRY_S = 30.0
+
+
+class DeclaredTopics:
+    """Runs on the engine's loop. Each topic is looked for until it is found, so one that is deleted later stays so.
+
+    Any thread may add to `declared`. `on_found` is awaited once for each topic.
+    """
+
+    def __init__(
+        self, engine: Engine, declared: Mapping[str, pb.CreateTopicRequest], on_found: Callable[[str], Awaitable[None]]
+    ) -> None:
+        self._engine = engine
+        self._declared = declared
+        self._on_found = on_found
+        self._found: dict[str, pb.TopicSettings] = {}
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._task: asyncio.Task[None] | None = None
+        self._closed = False
+
+    async def ensure(self, topic: str, deadline: float) -> None:
+        """Create a topic by `deadline` (loop time), if it is declared and missing. Raises a definite TallyError."""
+        if topic not in self._declared or topic in self._found:
+            return
+        await self._look_for(topic, deadline)
+        # A relay's rows have committed already, and an error would hold up those of other topics too.
+        self._check(topic, raises=not self._engine.settings.has_relay)
+
+    async def ensure_all(self, deadline: float) -> None:
+        """Like `ensure`, for every declared topic."""
+        for topic in list(self._declared):
+            await self._look_for(topic, deadline)
+            self._check(topic, raises=True)
+
+    def ensure_soon(self) -> None:
+        """Create them in the background. This client's outbox rows may be shipped by one that declares nothing."""
+        if len(self._found) < len(self._declared) and not self._closed and (self._task is None or self._task.done()):
+            self._task = asyncio.create_task(self._keep_trying())
+
+    async def close(self) -> None:
+        """Stop the background work."""
+        self._closed = True
+        await stop_tasks([self._task] if self._task else [])
+
+    async def _keep_trying(self) -> None:
+        while True:
+            for topic in list(self._declared):
+                try:
+                    await self.ensure(topic, self._engine.loop.time() + RETRY_S)
+                except TallyError as error:
+                    log.log(logging.INFO if error.retryable else logging.WARNING, "%s", error)
+            if len(self._found) == len(self._declared):
+                return
+            await asyncio.sleep(jitter(RETRY_S))
+
+    async def _look_for(self, topic: str, deadline: float) -> None:
+        try:
+            async with asyncio.timeout_at(deadline), self._locks[topic]:
+                if topic not in self._found:
+                    self._found[topic] = await self._find_or_create(self._declared[topic], deadline)
+                    await self._on_found(topic)
+        except (TimeoutError, OutcomeUnknown) as error:
+            # Whatever became of the topic, the caller's message was not sent.
+            problem = f"The declared topic {topic!r} was neither found nor created in time."
+            raise Unavailable(problem + self._engine.routes.connect_error) from error
+
+    async def _find_or_create(self, request: pb.CreateTopicRequest, deadline: float) -> pb.TopicSettings:
+        routes = self._engine.routes
+        # Any node gives a route, also while the metadata has no leader. But a route does not show priorities, and a
+        # broker in memory would create the topic without its options.
+        if self._engine.settings.broker is None and not request.settings.priority:
+            with suppress(UnknownTopic):
+                await routes.look_up(request.name, deadline, lookups_max=1)
+                is_ordered = request.name in routes.ordered_by_key
+                return pb.TopicSettings(order=pb.TOPIC_ORDER_KEY if is_ordered else pb.TOPIC_ORDER_NONE)
+        with suppress(UnknownTopic):
+            return await self._describe(request, deadline)
+        try:
+            timeout_s = deadline - self._engine.loop.time()
+            reply = await self._engine.call_any(ADMIN + "CreateTopic", request, pb.CreateTopicReply, timeout_s)
+        except Refused as error:
+            if error.retryable:
+                raise Unavailable(f"The topic {request.name!r} cannot be created now: {error.message}") from error
+            # Another client may have been faster, with other settings.
+            with suppress(UnknownTopic):
+                return await self._describe(request, deadline)
+            problem = f"There is no topic {request.name!r}, and this client cannot create it: {error.message}"
+            raise refusal_error(Error.UNKNOWN_TOPIC, problem) from error
+        return reply.topic.settings
+
+    async def _describe(self, declared: pb.CreateTopicRequest, deadline: float) -> pb.TopicSettings:
+        request, timeout_s = pb.GetTopicRequest(name=declared.name), deadline - self._engine.loop.time()
+        reply = await self._engine.call_any(ADMIN + "GetTopic", request, pb.GetTopicReply, timeout_s)
+        return reply.topic.settings
+
+    def _check(self, topic: str, *, raises: bool) -> None:
+        """Compare the settings that programs rely on and that cannot be changed. The others are the operator's."""
+        declared, found = self._declared[topic].settings, self._found[topic]
+        lacks_order = declared.order == pb.TOPIC_ORDER_KEY and found.order != pb.TOPIC_ORDER_KEY
+        if lacks_order or (declared.priority and not found.priority):
+            option = 'order="key"' if lacks_order else "priority=True"
+            error = ConfigurationError(
+                f"Topic {topic!r} is declared with {option}, but exists without it.",
+                hint="That cannot be changed. Use a new topic, and declare it alike in every program.",
+            )
+            if raises:
+                del self._found[topic]
+                self._engine.routes.forget_topic(topic)
+                raise error
+            log.error("%s", error)
