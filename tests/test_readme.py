@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.sdk.conftest import balance
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -26,7 +27,6 @@ class Terminal:
         self.text = (ROOT / page).read_text(encoding="utf-8")
         environment = {name: value for name, value in os.environ.items() if not name.startswith("TALLYMQ_")}
         self._options = {"cwd": folder, "env": environment | {"TALLYMQ_SERVER": cluster.addresses}, "text": True}
-        self._folder = folder
         for code in self.blocks("python"):
             name = code.partition("\n")[0].removeprefix("# ")
             (folder / name).write_text(code.replace("tally://localhost:7070", cluster.url), encoding="utf-8")
@@ -36,19 +36,16 @@ class Terminal:
 
     def run(self, block):
         """Run each line, and return the output of the last."""
-        for line in block.splitlines():
-            command, _, target = line.partition(" > ")
+        for command in block.splitlines():
             ran = subprocess.run(words(command), capture_output=True, timeout=120, check=False, **self._options)
             assert ran.returncode == 0, ran.stderr
             assert not (command.startswith("python") and ran.stderr), ran.stderr
-            if target:
-                (self._folder / target.split()[0]).write_text(ran.stdout, encoding="utf-8")
         return ran.stdout
 
     @contextmanager
-    def running(self, command):
+    def running(self, command, **options):
         assert f"`{command}`" in self.text
-        with subprocess.Popen(words(command), stdout=subprocess.PIPE, **self._options) as process:
+        with subprocess.Popen(words(command), stdout=subprocess.PIPE, **options, **self._options) as process:
             try:
                 yield process
             finally:
@@ -70,8 +67,12 @@ def cluster(tmp_path_factory):
 @pytest.mark.long
 def test_the_transfer_runs_as_pasted(cluster, tmp_path):
     terminal = Terminal("README.md", cluster, tmp_path)
-    _make, commands = terminal.blocks("sh")
-    assert terminal.run(commands) == "900 1100\n"
+    for expected in (1100, 1200):
+        with terminal.running("python transfer.py", stderr=subprocess.STDOUT) as program:
+            assert program.stdout.readline() == f"bank-b has {expected}\n"
+            program.terminate()
+            assert (program.communicate(timeout=120)[0], program.returncode) == ("", 0)
+    assert (balance(tmp_path / "a.db"), balance(tmp_path / "b.db")) == (800, 1200)
 
 
 @pytest.mark.needs_curl
@@ -89,8 +90,8 @@ def test_the_curl_lines_create_a_topic_and_publish(cluster, tmp_path):
 @pytest.mark.long
 def test_the_tutorial_runs_as_pasted(cluster, tmp_path):
     terminal = Terminal("docs/tutorial.md", cluster, tmp_path)
-    create, send, dead_letters, crash = terminal.blocks("sh")
-    terminal.run(create + send)
+    send, dead_letters, crash = terminal.blocks("sh")
+    terminal.run(send)
     with terminal.running("python warehouse.py") as warehouse:
         assert warehouse.stdout.readline() == "packed lamp\n"
         wait_for("the dead letter", lambda: "not in stock" in terminal.run(dead_letters))

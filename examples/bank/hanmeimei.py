@@ -18,9 +18,9 @@ def main() -> None:
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     mortal.choose_death(death)
     connect = partial(mortal.connect, database)
-    with Tally(url, group="bank-b", checker=connect, inbox=connect) as tally:
+    with Tally(url, service="bank-b", database=connect) as tally:
 
-        @tally.consumer("transfers", group="bank-b", lease_s=3)
+        @tally.consumer("transfers", lease_s=3)
         def credit(message: Message, bank: mortal.MortalConnection) -> None:
             transfer = message.json()
             bank.transfer = transfer["number"]

@@ -32,7 +32,7 @@ def main() -> None:
     url, database, transfers, death = sys.argv[1:]
     mortal.choose_death(death)
     bank = mortal.connect(database)
-    with Tally(url, group="bank-a", checker=lambda: sqlite3.connect(database), timeout_s=5.0) as tally:
+    with Tally(url, service="bank-a", database=lambda: sqlite3.connect(database), timeout_s=5.0) as tally:
         while (number := next_number(bank)) <= int(transfers):
             try:
                 transfer(tally, bank, number)

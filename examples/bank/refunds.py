@@ -15,7 +15,7 @@ def main() -> None:
     url, database, last, death = sys.argv[1:]
     mortal.choose_death(death)
     connect = partial(mortal.connect, database)
-    with Tally(url, group="bank-a", checker=connect) as tally, closing(connect()) as bank:
+    with Tally(url, service="bank-a", database=connect) as tally, closing(connect()) as bank:
         transfer = tally.saga("transfer", [Step("transfers", group="bank-b")], lease_s=3)
 
         @transfer.on_failed

@@ -9,13 +9,12 @@ from sqlalchemy.orm import sessionmaker
 from tallymq import Tally
 from tallymq.celery import InboxTask
 from tallymq.celery.sqlalchemy import Sessions
-from tallymq.databases.schema import statements
 
 URL = os.environ.get("TALLY", "tally://localhost:7070")
 engine = create_engine(os.environ.get("LEDGER_DATABASE", "sqlite:///ledger.db"))
 sessions = sessionmaker(engine)
 
-tally = Tally(URL, group="ledger", checker=engine)
+tally = Tally(URL, service="ledger", database=engine)
 app = Celery("ledger", broker=URL)
 app.conf.broker_transport_options = {"transactional": Sessions(tally, sessions)}
 
@@ -32,7 +31,7 @@ def transfer(amount: int) -> None:
 
 
 if __name__ == "__main__":
+    tally.migrate()
     with engine.begin() as connection:
-        for sql in [*statements(engine.dialect.name), "CREATE TABLE IF NOT EXISTS entries (amount INTEGER)"]:
-            connection.execute(text(sql))
+        connection.execute(text("CREATE TABLE IF NOT EXISTS entries (amount INTEGER)"))
     transfer(100)

@@ -11,12 +11,10 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
 from pydantic import BaseModel, PositiveInt
-from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from tallymq import AsyncTally, OutcomeUnknown, Unavailable
-from tallymq.databases.schema import statements
 
 URL = os.environ.get("TALLY", "tally://localhost:7070")
 DATABASE = os.environ.get("DATABASE", "sqlite+aiosqlite:///shop.db")
@@ -88,8 +86,6 @@ async def create_tables(engine: AsyncEngine) -> None:
     """A real application does this in its migrations."""
     async with engine.begin() as connection:
         await connection.run_sync(Base.metadata.create_all)
-        for sql in statements(engine.dialect.name):
-            await connection.execute(text(sql))
 
 
 def create_app(url: str = URL, database: str = DATABASE, timeout_s: float = 10) -> FastAPI:
@@ -99,10 +95,11 @@ def create_app(url: str = URL, database: str = DATABASE, timeout_s: float = 10) 
         sessions = async_sessionmaker(engine)
         try:
             await create_tables(engine)
-            async with AsyncTally(url, group="shop", checker=engine, inbox=sessions, timeout_s=timeout_s) as tally:
+            async with AsyncTally(url, service="shop", database=sessions, timeout_s=timeout_s) as tally:
                 tally.bind(sessions)
-                await tally.admin.create_topic("orders")
-                tally.consumer("orders", group="shipping")(ship)
+                await tally.migrate()
+                tally.declare_topic("orders")
+                tally.consumer("orders")(ship)
                 await tally.start(timeout_s=30)
                 yield {"tally": tally, "sessions": sessions}
         finally:

@@ -28,9 +28,11 @@ async def main(url: str, database: str) -> None:
     parts = urlsplit(database)
     place = {"host": parts.hostname, "port": parts.port or 3306, "user": parts.username}
     async with aiomysql.create_pool(db=parts.path.removeprefix("/"), **place) as pool:
-        async with AsyncTally(url, group="bank-a", checker=pool, inbox=pool) as tally:
+        async with AsyncTally(url, service="bank", database=pool) as tally:
+            await tally.migrate()
+            tally.declare_topic("transfers", order="key")
 
-            @tally.consumer("transfers", group="bank-b", ordered="key", retry=Retry(16, "1s..5m"))
+            @tally.consumer("transfers", ordered="key", retry=Retry(16, "1s..5m"))
             async def handle(message: Message, db: Any) -> None:
                 await credit(message, db)
                 done.set()

@@ -15,9 +15,11 @@ def credit_all(messages: list[Message], db: sqlite3.Connection) -> None:
 def main(url: str, database: str) -> None:
     done = threading.Event()
     seen: set[str] = set()
-    with Tally(url, inbox=database) as tally:
+    with Tally(url, service="bank", database=database) as tally:
+        tally.migrate()
+        tally.declare_topic("transfers", order="key")
 
-        @tally.consumer("transfers", group="bank-b", retry=Retry(16, "1s..5m"), concurrency=1, batch=100)
+        @tally.consumer("transfers", retry=Retry(16, "1s..5m"), concurrency=1, batch=100)
         def handle(messages: list[Message], db: sqlite3.Connection) -> None:
             credit_all(messages, db)
             seen.update(message.id for message in messages)

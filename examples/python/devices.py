@@ -36,8 +36,9 @@ def main(url: str, host: str, port: str, path: str) -> None:
     database, events = f"sqlite:///{path}", queue.Queue[str]()
     with (
         closing(sqlite3.connect(path, timeout=30)) as connection,
-        Tally(url, group="home", checker=database, inbox=database) as tally,
+        Tally(url, service="home", database=database) as tally,
     ):
+        tally.migrate()
         for table in ("reading", "target"):
             connection.execute(f"CREATE TABLE IF NOT EXISTS {table} (device TEXT, degrees REAL)")
 

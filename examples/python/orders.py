@@ -5,7 +5,6 @@ import sqlite3
 import sys
 
 from tallymq import Message, Tally
-from tallymq.databases.schema import statements
 
 TABLES = ("CREATE TABLE orders (amount INTEGER CHECK (amount > 0))", "CREATE TABLE charges (amount INTEGER)")
 
@@ -20,20 +19,21 @@ def import_orders(tally: Tally, connection: sqlite3.Connection, amounts: list[in
 
 def main(url: str, database: str) -> None:
     connection = sqlite3.connect(database.removeprefix("sqlite:///"), timeout=30)
-    for sql in (*statements("sqlite"), *TABLES):
+    for sql in TABLES:
         connection.execute(sql)
-    with contextlib.closing(connection), Tally(url, group="shop", checker=database, inbox=database) as tally:
+    with contextlib.closing(connection), Tally(url, service="shop", database=database) as tally:
+        tally.migrate()
         for topic in ("orders", "answers"):
-            tally.admin.create_topic(topic)
+            tally.declare_topic(topic)
 
-        @tally.consumer("orders", group="payments")
+        @tally.consumer("orders")
         def charge(message: Message, db: sqlite3.Connection) -> None:
             db.execute("INSERT INTO charges VALUES (?)", [message.json()["amount"]])
             tally.publish(db, "answers", {"charged": message.json()["amount"]})
 
         tally.start()
         import_orders(tally, connection, [10, -1, 30])
-        for answer in tally.receive("answers", group="shipping", limit=2):
+        for answer in tally.receive("answers", limit=2):
             print("charged", answer.json()["charged"])
             answer.ack()
 

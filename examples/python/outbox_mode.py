@@ -11,9 +11,11 @@ from tallymq import Message, Tally
 def main(url: str, database: str) -> None:
     done = threading.Event()
     seen: set[str] = set()
-    with Tally(url, group="bank-a", checker=database, inbox=database, mode="outbox") as tally:
+    with Tally(url, service="bank", database=database, mode="outbox") as tally:
+        tally.migrate()
+        tally.declare_topic("transfers", order="key")
 
-        @tally.consumer("transfers", group="bank-b", ordered="key", group_commit=100)
+        @tally.consumer("transfers", ordered="key", group_commit=100)
         def credit(message: Message, db: sqlite3.Connection) -> None:
             db.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (message.json(), message.key))
             seen.add(message.id)

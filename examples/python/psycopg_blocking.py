@@ -24,9 +24,11 @@ def credit(message: Message, db: Connection) -> None:
 
 def main(url: str, database: str) -> None:
     done = threading.Event()
-    with Tally(url, group="bank-a", checker=database, inbox=database) as tally:
+    with Tally(url, service="bank", database=database) as tally:
+        tally.migrate()
+        tally.declare_topic("transfers", order="key")
 
-        @tally.consumer("transfers", group="bank-b", ordered="key", retry=Retry(16, "1s..5m"))
+        @tally.consumer("transfers", ordered="key", retry=Retry(16, "1s..5m"))
         def handle(message: Message, db: Connection) -> None:
             credit(message, db)
             done.set()

@@ -8,7 +8,6 @@ import sqlite3
 import sys
 
 from tallymq import Decline, Message, Saga, SagaResult, Step, Tally
-from tallymq.databases.schema import statements
 
 TABLES = """
 CREATE TABLE account (id TEXT PRIMARY KEY, balance INTEGER, is_open INTEGER);
@@ -73,13 +72,14 @@ def serve_stock(tally: Tally) -> None:
 
 def main(url: str, database: str) -> None:
     connection = sqlite3.connect(database.removeprefix("sqlite:///"), timeout=30)
-    connection.executescript(TABLES + ";".join(statements("sqlite")))
-    with contextlib.closing(connection), Tally(url, group="bank-a", checker=database, inbox=database) as tally:
+    connection.executescript(TABLES)
+    with contextlib.closing(connection), Tally(url, service="bank-a", database=database) as tally:
+        tally.migrate()
         transfer, order = declare_transfer(tally), declare_order(tally)
         serve_credits(tally)
         serve_stock(tally)
-        for topic in (*TOPICS, transfer.reply_topic, order.reply_topic):
-            tally.admin.create_topic(topic)
+        for topic in TOPICS:
+            tally.declare_topic(topic)
         tally.start()
         for payee in ("hanmeimei", "lintao"):
             send(tally, transfer, connection, payee)

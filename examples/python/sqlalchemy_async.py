@@ -34,10 +34,12 @@ async def main(url: str, database: str) -> None:
     done = asyncio.Event()
     engine = create_async_engine(database)
     sessions = async_sessionmaker(engine)
-    async with AsyncTally(url, group="bank-a", checker=engine, inbox=sessions) as tally:
+    async with AsyncTally(url, service="bank", database=sessions) as tally:
+        await tally.migrate()
+        tally.declare_topic("transfers", order="key")
         tally.bind(sessions)
 
-        @tally.consumer("transfers", group="bank-b", ordered="key", retry=Retry(16, "1s..5m"))
+        @tally.consumer("transfers", ordered="key", retry=Retry(16, "1s..5m"))
         async def handle(message: Message, db: AsyncSession) -> None:
             await credit(message, db)
             done.set()

@@ -34,10 +34,12 @@ def main(url: str, database: str) -> None:
     done = threading.Event()
     engine = create_engine(database)
     sessions = sessionmaker(engine)
-    with Tally(url, group="bank-a", checker=engine, inbox=sessions) as tally:
+    with Tally(url, service="bank", database=sessions) as tally:
+        tally.migrate()
+        tally.declare_topic("transfers", order="key")
         tally.bind(sessions)
 
-        @tally.consumer("transfers", group="bank-b", ordered="key", retry=Retry(16, "1s..5m"))
+        @tally.consumer("transfers", ordered="key", retry=Retry(16, "1s..5m"))
         def handle(message: Message, db: Session) -> None:
             credit(message, db)
             done.set()

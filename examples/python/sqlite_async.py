@@ -21,9 +21,11 @@ async def credit(message: Message, db: aiosqlite.Connection) -> None:
 
 async def main(url: str, database: str) -> None:
     done = asyncio.Event()
-    async with AsyncTally(url, group="bank-a", checker=database, inbox=database) as tally:
+    async with AsyncTally(url, service="bank", database=database) as tally:
+        await tally.migrate()
+        tally.declare_topic("transfers", order="key")
 
-        @tally.consumer("transfers", group="bank-b", ordered="key", retry=Retry(16, "1s..5m"))
+        @tally.consumer("transfers", ordered="key", retry=Retry(16, "1s..5m"))
         async def handle(message: Message, db: aiosqlite.Connection) -> None:
             await credit(message, db)
             done.set()

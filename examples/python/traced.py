@@ -9,7 +9,6 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProcessor
 
 from tallymq import Message, Tally
-from tallymq.databases.schema import statements
 from tallymq.tracing import process_span
 
 
@@ -34,11 +33,11 @@ def main(url: str) -> None:
     set_up_tracing()
     tracer, credited = trace.get_tracer("bank"), threading.Event()
     connection = sqlite3.connect("bank.db")
-    connection.executescript(";".join(statements("sqlite")))
-    with Tally(url, group="bank-a", checker="sqlite:///bank.db") as tally:
-        tally.admin.create_topic("transfers")
+    with Tally(url, service="bank", database="sqlite:///bank.db") as tally:
+        tally.migrate()
+        tally.declare_topic("transfers")
 
-        @tally.consumer("transfers", group="bank-b")
+        @tally.consumer("transfers", inbox=False)
         def credit(_message: Message) -> None:
             with tracer.start_as_current_span("credit the account"):
                 credited.set()

@@ -24,7 +24,9 @@ class SendingBank:
             """A separate session class, so that this bank's client receives no events from other sessions."""
 
         self.sessions = sessionmaker(engine, class_=SendingSession)
-        self.tally = Tally(url, group="bank-a", checker=engine)
+        self.tally = Tally(url, service="bank-a", database=engine)
+        self.tally.migrate()
+        self.tally.declare_topic("transfers", order="key")
         self.tally.bind(self.sessions)
 
     def transfer(self, sender: str, receiver: str, amount: int) -> None:
@@ -37,8 +39,10 @@ class ReceivingBank:
     """Credits an account once per transfer, however often the message is delivered."""
 
     def __init__(self, url: str, engine: Engine) -> None:
-        self.tally = Tally(url, inbox=sessionmaker(engine))
-        self.tally.consumer("transfers", group="bank-b", ordered="key", retry=Retry(5, "1s..1m"))(self.credit)
+        self.tally = Tally(url, service="bank-b", database=sessionmaker(engine))
+        self.tally.migrate()
+        self.tally.declare_topic("transfers", order="key")
+        self.tally.consumer("transfers", ordered="key", retry=Retry(5, "1s..1m"))(self.credit)
 
     @staticmethod
     def credit(message: Message, db: Session) -> None:

@@ -8,20 +8,17 @@ from pathlib import Path
 
 import pytest
 from bank import Account, Base, ReceivingBank, SendingBank
-from sqlalchemy import Engine, create_engine, text
+from sqlalchemy import Engine, create_engine
 from sqlalchemy.orm import Session
 
-from tallymq.databases.schema import statements
 from tallymq.memory import Broker, SimulatedCrash
 
 
 def make_bank(path: Path, account: str) -> Engine:
-    """A database with one account of 1,000 and the tables that `tallymq migrate sqlite` prints."""
+    """A database with one account of 1,000."""
     engine = create_engine(f"sqlite:///{path}")
     Base.metadata.create_all(engine)
     with Session(engine) as session, session.begin():
-        for sql in statements("sqlite"):
-            session.execute(text(sql))
         session.add(Account(id=account, balance=1_000))
     return engine
 

@@ -41,7 +41,6 @@ MARKS = {"postgresql": pytest.mark.needs_postgres, "mysql": pytest.mark.needs_ma
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1) as made:
         made.start()
-        made.create_topic("transfers")
         yield made
 
 

@@ -6,7 +6,7 @@ from tallymq import Message, Retry
 from tallymq.django import consumer
 
 
-@consumer("transfers", group="bank-b", ordered="key", retry=Retry(16, "1s..5m"))
+@consumer("transfers", ordered="key", retry=Retry(16, "1s..5m"))
 def credit(message: Message, db: BaseDatabaseWrapper) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
     Account.objects.filter(pk=to).update(balance=F("balance") + amount)

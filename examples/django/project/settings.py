@@ -14,5 +14,6 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 USE_TZ = True
 TALLYMQ = {
     "URL": os.environ.get("TALLY", "tally://localhost:7070"),
-    "GROUP": "bank-a",
+    "SERVICE": "bank",
+    "TOPICS": {"transfers": {"order": "key"}},
 }
