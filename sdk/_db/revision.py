@@ -102,7 +102,7 @@ def _revision_files() -> list[Path]:
     scripts = ScriptDirectory.from_config(
         config(ini, toml_file=toml) if hasattr(config, "toml_file_name") else config(ini)
     )
-    folders = [*map(Path, scripts.version_locations or [Path(scripts.dir, "versions")])]
+    folders = [Path(each) for each in scripts.version_locations or ()] or [Path(scripts.dir, "versions")]
     if not any(each.is_dir() for each in folders):
         raise FileNotFoundError(f"there is no folder {folders[0]}")
     pattern = "**/[!.]*.py" if scripts.recursive_version_locations else "[!.]*.py"

@@ -97,6 +97,6 @@ def failure_of_call(error: TallyError, *, writes: bool) -> Failure:
         hint = error.hint if ACTS_AGAIN in error.hint else _HINTS.get(status.name, "See the log of the node.")
         return replace(failure, exit=exit_of_status(status.name), code="", name=status.name, hint=hint)
     if isinstance(error, Unavailable):
-        hint = "Is a node running there? Compare --server and the TLS options (--tls-ca)."
+        hint = "Is a node running there? `tallymqd` starts one. Compare --server and the TLS options (--tls-ca)."
         return replace(failure, exit=Exit.UNAVAILABLE, code="", hint=hint)
     return failure if status is None or error.name in BY_NAME else replace(failure, exit=exit_of_status(status.name))

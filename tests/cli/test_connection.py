@@ -90,7 +90,7 @@ def test_no_reachable_server_is_a_definite_unavailable_error(bare: Tallymq, dead
     assert failed.err == (
         f"error: No server can be reached: {dead} (connection refused).\n"
         "  code: UNAVAILABLE\n"
-        "  hint: Is a node running there? Compare --server and the TLS options (--tls-ca).\n"
+        "  hint: Is a node running there? `tallymqd` starts one. Compare --server and the TLS options (--tls-ca).\n"
         "  It certainly did not happen.\n"
     )
 
