@@ -22,7 +22,7 @@ def test_every_administrative_call_is_made_by_a_method():
     calls = admin_pb2.DESCRIPTOR.services_by_name["Admin"].methods
     # A call's path is derived from the name of its request.
     assert [call.name for call in calls if call.input_type.name != f"{call.name}Request"] == []
-    assert [call.name for call in calls if not re.search(rf"\bpb\.{call.name}Request[(,)]", source)] == []
+    assert [call.name for call in calls if not re.search(rf"\bpb\.{call.name}(Request|Reply)[(,)]", source)] == []
 
 
 def test_every_method_is_documented_for_both_clients():

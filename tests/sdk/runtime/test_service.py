@@ -183,3 +183,12 @@ def test_declaring_an_existing_topic_needs_no_further_grant(tmp_path):
             tally.declare_topic("orders-eu")
             with pytest.raises(UnknownTopic, match="cannot create it"):
                 tally.start()
+
+
+def test_a_broker_that_makes_topics_gives_a_relays_topic_its_declared_options(path):
+    with service("memory://", path, mode="outbox") as tally:
+        tally.start()
+        tally.declare_topic("late", order="key")
+        send(tally, path, "late")
+        wait_for("an empty outbox", lambda: not ask(path, "SELECT 1 FROM tallymq_outbox"))
+        assert tally.admin.describe_topic("late").topic.order == "key"
