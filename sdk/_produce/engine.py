@@ -37,7 +37,7 @@ from tallymq._produce.sequences import Shuffle
 from tallymq._transport.attempts import STORES_AGAIN, Attempts, copy_of, forbid_repeat
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.routes import BeforeLookup, Routes
-from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
+from tallymq.exceptions import ClosedError, Refused, TallyError, Unavailable, refusal_error
 from tallymq.proto import frames_pb2
 from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import queue_of_request
@@ -443,7 +443,11 @@ class Engine:
                     name = path.rpartition("/")[2]
                     unsupported = refusal_error(Error.UPGRADE_UNFINISHED, f"{address} does not support {name}.")
                     raise attempts.final(unsupported) from error
-                if not error.retryable or left_s <= 0 or (not waits and getattr(error, "retry_after_s", 0)):
+                if (
+                    not error.retryable
+                    or left_s <= 0
+                    or (not waits and isinstance(error, Refused) and error.retry_after_s)
+                ):
                     if error.name == Error.NOT_LEADER:
                         message = f"No leader was found in time. {error.message}{self.routes.connect_error}"
                         raise attempts.final(Unavailable(message)) from error

@@ -11,8 +11,7 @@ import pytest
 
 from tallymq import Message, Tally
 from tallymq._base.records import outgoing, queue_of_key
-from tallymq._produce.batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, Item
-from tallymq._transactions.cross_shard import _frames
+from tallymq._produce.batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, Item, cut_frames
 from tallymq._transport.routes import Routes
 from tallymq.memory import Broker
 from tests.sdk.brokers import Memory, Order, Place, RealNode
@@ -150,7 +149,7 @@ async def test_the_items_of_a_shard_are_divided_into_frames_that_a_node_takes(
     items = [Item(asyncio.get_running_loop().create_future(), 1.0) for _ in range(count)]
     for number, item in enumerate(items):
         item.outgoing = outgoing(f"t-{number % topic_count}", bytes(size))
-    frames = _frames(items)
+    frames = cut_frames(items)
     assert [len(frame) for frame in frames] == lengths
     assert [item for frame in frames for item in frame] == items
 

@@ -233,7 +233,7 @@ def test_what_was_stored_and_went_by_the_outbox_too_is_visible_once(
         broker.wait_until_idle(WAIT_S)
     assert [message.json()["n"] for message in broker.messages("a")] == list(range(9))
     states = [each.state for each in broker.transactions()]
-    assert (states.count("rolled back"), set(states), balance(lilei)) == (3, {"rolled back", "committed"}, 900)
+    assert (states.count("rolled back"), set(states), balance(lilei)) == (3, {"rolled back"}, 900)
 
 
 def test_more_half_batches_than_one_transaction_may_have_are_refused_before_any_is_sent(
