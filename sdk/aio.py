@@ -236,7 +236,8 @@ class AsyncTally(Registry):
         self._require_group("prepare()")
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         claim = Claim()
-        return AsyncHalf(self, await self._drive(flows.prepare(sent, self._timeout(timeout_s), claim)), claim)
+        handle = await self._drive(flows.prepare(self._for_prepare(sent), self._timeout(timeout_s), claim))
+        return AsyncHalf(self, handle, claim)
 
     def transaction(self, connection: object, *, timeout_s: float | None = None) -> AsyncTransaction:
         """Open a database transaction whose messages become visible if and only if it commits.

@@ -43,7 +43,7 @@ class Tally(Registry):
     Args:
         url: One or more nodes, as `tally://host:port,host2:port`, or `memory://` for an in-process broker.
         service: The name of this service, the same in all of its processes. It is the default for `group` and for the
-            groups of consumers. Under a new name, they read their topics again from the start.
+            groups of consumers. If you rename it, give them their old `group`.
         database: The service's database: a URL, an SQLAlchemy engine or session maker, a pool, or a function that
             connects. It is the default for `inbox` and, given a `service` or `group`, for `checker`.
         group: The producer group, needed for transactions. Its members answer checks for one another, so they must
@@ -249,9 +249,9 @@ class Tally(Registry):
         """Store a half message, which stays invisible until you commit it.
 
         No check decides it while this process holds the undecided `Half`, however long that takes. Once the process
-        ends or drops the `Half`, the topic's `@check` decides. Without one, a client of the group that has a `checker`
-        rolls it back. A client with neither leaves the check to the other clients after it has ended. A `Half` in
-        a reference cycle of your own counts as held until Python collects that.
+        ends or drops the `Half`, the topic's `@check` decides. If this client has none, a client of the group that has
+        a `checker` may roll it back. A client with neither leaves the check to the others after it has ended. A `Half`
+        in a reference cycle of your own counts as held until Python collects that.
 
         Args:
             topic: The topic.
@@ -276,7 +276,7 @@ class Tally(Registry):
         self._require_group("prepare()")
         sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
         claim = Claim()
-        return Half(self, self._drive(flows.prepare(sent, self._timeout(timeout_s), claim)), claim)
+        return Half(self, self._drive(flows.prepare(self._for_prepare(sent), self._timeout(timeout_s), claim)), claim)
 
     def transaction(self, connection: object, *, timeout_s: float | None = None) -> Transaction:
         """Open a database transaction whose messages become visible if and only if it commits.

@@ -41,6 +41,17 @@ class Stamp(NamedTuple):
     database: int
     server: int
 
+    def put_on(self, message: Outgoing) -> Outgoing:
+        """Return the message with the stamp. A message with no space for it is unchanged."""
+        database, server = self
+        # Concatenated protobuf messages merge, so the record need not be parsed.
+        record = message.record + messaging_pb2.Record(database=database, database_server=server).SerializeToString()
+        return message if len(record) > RECORD_BYTES_MAX else replace(message, record=record)
+
+
+NO_DATABASE = Stamp(1, 0)
+"""The stamp of a half message that only an `@check` function can decide."""
+
 
 @dataclass(frozen=True, slots=True)
 class Identity:
@@ -63,11 +74,8 @@ class Identity:
         return Stamp(*(xxhash.xxh64_intdigest(each.encode()) or 1 for each in (self.name, self.server)))
 
     def stamped(self, message: Outgoing) -> Outgoing:
-        """Return the message with the stamp. A message with no space for it is unchanged."""
-        database, server = self.stamp
-        # Concatenated protobuf messages merge, so the record need not be parsed.
-        record = message.record + messaging_pb2.Record(database=database, database_server=server).SerializeToString()
-        return message if len(record) > RECORD_BYTES_MAX else replace(message, record=record)
+        """Return the message with this database's stamp."""
+        return self.stamp.put_on(message)
 
 
 class Moved(Exception):
@@ -79,7 +87,7 @@ class Moved(Exception):
 
 
 def stamp_of(record: messaging_pb2.Record) -> Stamp | None:
-    """Return a half message's stamp. Those of `prepare()` and of older clients have none."""
+    """Return a half message's stamp. Those of `prepare()` without an `@check` and of older clients have none."""
     return Stamp(record.database, record.database_server) if record.database else None
 
 

@@ -18,6 +18,7 @@ from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import Signature, signature_of, warn_if_not_decoded
 from tallymq._db.adapter import adapter_of, packages_of
+from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq._optional import load
@@ -57,17 +58,21 @@ class Registry(ABC):
     def __init__(
         self, settings: Settings, checker: object, inbox: object, check_by: str = "marker", database: object = None
     ) -> None:
+        self._saga_inbox: Source | None = None
+        """`database=` if the checker comes from it, so that callbacks get the same kind of `db` as handlers."""
         if database is not None:
             source = source_of(database)
             inbox = source if inbox is None else inbox
             if checker is None and settings.group:
-                checker = without_sessions(source)
+                checker, self._saga_inbox = without_sessions(source), source
         settings = _with_broker(settings)
         self.by_status = _by_status(check_by, checker)
         self.settings = replace(settings, group=settings.group + GROUP_ENDING) if self.by_status else settings
         self.checker: Source | None = None if checker is None else source_of(checker)
         self.functions: dict[str, CheckFunction] = {}
         self.consumers: list[ConsumerSpec] = []
+        self._groups: dict[str, set[str]] = {}
+        """The consumers' groups by topic, also of those that a worker has taken out of `consumers`."""
         self._topics: dict[str, CreateTopicRequest] = {}
         self._asked_to_start = 0
         """The length of `consumers` at the last start()."""
@@ -141,6 +146,10 @@ class Registry(ABC):
                     "consumer, each would get only some of the messages.",
                     hint=f'Give the new one a group of its own, such as group="{spec.group}-audit".',
                 )
+
+    def _for_prepare(self, message: Outgoing) -> Outgoing:
+        """Keep clients that lack the topic's `@check` from rolling the message back because it has no marker."""
+        return NO_DATABASE.put_on(message) if message.topic in self.functions else message
 
     def _sender(self, runtime: Runtime, inbox: Source | None) -> HandlerSender:
         return HandlerSender(self._transactions, runtime, inbox_is_checker=inbox is self.checker)
@@ -227,7 +236,7 @@ class Registry(ABC):
         saga = kind(coordinator)
         if self.settings.service:
             self.declare_topic(coordinator.reply_topic)
-        arguments: dict[str, Any] = {"inbox": self.checker, **options}
+        arguments: dict[str, Any] = {"inbox": self._saga_inbox or self.checker, **options}
         self.consumer(coordinator.reply_topic, group=coordinator.group, **arguments)(saga._handle_reply)
         self.consumers[-1] = replace(self.consumers[-1], interceptor=coordinator)
         return saga
@@ -419,6 +428,7 @@ class Registry(ABC):
             is_shared = not spec.broadcast and (other.group, other.topic) == (spec.group, spec.topic)
             if is_shared and (conflicts := _conflicts(other, spec)):
                 log.warning("Group %s has two consumers of %s: %s", spec.group, spec.topic, "; ".join(conflicts))
+        self._groups.setdefault(spec.topic, set()).add(spec.group)
         self.consumers.append(replace(spec, async_client=self._takes_async))
 
     @staticmethod

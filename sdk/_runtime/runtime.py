@@ -32,6 +32,7 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
 from tallymq._pruning.upkeep import Upkeep
+from tallymq._runtime.renaming import refuse_renamed
 from tallymq._runtime.topics import DeclaredTopics
 from tallymq._transactions.checks import CheckFunction, Checks
 from tallymq._transactions.cross_shard import CrossShardPreparer
@@ -55,6 +56,7 @@ class Registrations(Protocol):
     functions: dict[str, CheckFunction]
     consumers: list[ConsumerSpec]
     _expected: Expected
+    _groups: dict[str, set[str]]
     _topics: dict[str, CreateTopicRequest]
 
     def _sender(self, runtime: Runtime, inbox: Source | None) -> Sender: ...
@@ -180,6 +182,8 @@ class Runtime:
                 spec = await _with_inbox_kind(registered, probe_s())
                 await self._probe_inbox(spec, probe_s())
                 await probe(self._upkeep.probe(spec.source), "tallymq_pruned", probe_s())
+                own = {spec.group, *self._registry._groups.get(spec.topic, ())}
+                await refuse_renamed(self.engine, spec, own, self._executor, probe_s())
                 sender = self._registry._sender(self, spec.source)
                 interceptor = self._registry._interceptor(spec)
                 spec = replace(spec, sender=sender, interceptor=interceptor)

@@ -24,7 +24,7 @@ from tallymq._base.compression import plain_body
 from tallymq._base.records import bit_positions, bits_of, message_id, readable
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._db.checker import Checker
-from tallymq._db.identity import Stamp, stamp_of
+from tallymq._db.identity import NO_DATABASE, Stamp, stamp_of
 from tallymq._db.status import StatusChecker
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
@@ -129,6 +129,8 @@ class Checks:
         by_stamp: dict[Stamp | None, list[str]] = {}
         for bit, each in closed.items():
             by_stamp.setdefault(stamp_of(records[bit]), []).append(each)
+        if by_stamp.pop(NO_DATABASE, None):
+            log.info("A half message of %s waits for a client that has the topic's @check", check.topic)
         ids: list[str] = []
         for stamp, named in by_stamp.items():
             ids += named if stamp is None else await self._ownership.decidable(stamp, check.prepared_time_ms, named)

@@ -138,6 +138,7 @@ def _changed(*, setting: str, **_others: object) -> None:
         before.close()
         after = tally()
         after.consumers.extend(before.consumers)
+        after._groups.update(before._groups)
         after.functions.update(before.functions)
         after._topics.update(before._topics | after._topics)
 

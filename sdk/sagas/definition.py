@@ -20,8 +20,8 @@ class SagaOptions(TypedDict, total=False):
     """The keyword arguments of saga() for the consumer of its replies, which runs the callbacks.
 
     Attributes:
-        inbox: Where the callbacks' `db` comes from, such as a session maker. It must be the database of `checker=`,
-            which is the default.
+        inbox: Where the callbacks' `db` comes from, such as a session maker. It must be the database of the checks.
+            The default is the client's `checker=`, or else its `database=`.
         retry: How often a callback that raises is tried before the saga is stuck.
         concurrency: As in `Tally.consumer`.
         group_commit: As in `Tally.consumer`.

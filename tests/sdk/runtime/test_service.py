@@ -6,8 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
+from sqlalchemy import NullPool, create_engine
+from sqlalchemy.orm import Session, sessionmaker
 
-from tallymq import AsyncTally, ConfigurationError, Step, Tally, Unavailable, UnknownTopic
+from tallymq import AsyncTally, ConfigurationError, Decision, Step, Tally, Unavailable, UnknownTopic
 from tallymq.admin import AccessKey, Grant
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.conftest import ask, balance
@@ -60,6 +62,63 @@ def test_the_specific_arguments_override_the_defaults(place, bank):
         send(tally, a)
         place.wait_until_idle()
     assert (tally.settings.group, ask(b, "SELECT consumer_group FROM tallymq_inbox")) == ("old", [("older",)])
+
+
+def test_a_renamed_service_does_not_apply_its_topic_again(place, path):
+    def consume(name, group=""):
+        with service(place.url, path, name) as tally:
+            tally.consumer("transfers", group=group)(credit)
+            tally.start()
+            tally.publish("transfers", 100, key="it")
+            place.wait_until_idle()
+        return balance(path)
+
+    assert consume("old") == 1100
+    with pytest.raises(ConfigurationError, match='group="old" to continue'):
+        consume("new")
+    assert consume("new", group="old") == 1200
+    assert consume("new", group="new") == 1500
+    assert consume("new") == 1600
+
+
+def test_workers_of_one_program_may_start_its_groups_in_any_order(place, path):
+    for group in ("audit", "bank"):
+        with service(place.url, path) as tally:
+            tally.consumer("transfers")(credit)
+            tally.consumer("transfers", group="audit")(lambda _message, _db: None)
+            tally.consumers[:] = [each for each in tally.consumers if each.group == group]
+            tally.start()
+            tally.publish("transfers", 100, key="it")
+            place.wait_until_idle()
+    assert balance(path) == 1200
+
+
+def test_a_worker_without_the_check_function_does_not_roll_back(place, path):
+    with service(place.url, path) as worker:
+        worker.start()
+        with service(place.url, path) as web:
+            web.check("transfers")(lambda _half: Decision.COMMIT)
+            web.prepare("transfers", 100, key="it")
+        place.advance(60)
+        place.wait_until_idle()
+        worker.check("transfers")(lambda _half: Decision.COMMIT)
+        place.advance(60)
+        place.wait_until_idle()
+    assert len(place.messages("transfers")) == 1
+
+
+def test_a_sagas_callback_gets_a_session_as_handlers_do(place, path):
+    sessions, got = sessionmaker(create_engine(f"sqlite:///{path}", poolclass=NullPool)), []
+    with Tally(place.url, service="bank", database=sessions) as tally:
+        tally.declare_topic("transfers")
+        tally.consumer("transfers")(lambda _message, db: got.append(db))
+        saga = tally.saga("pay", [Step("transfers", group="bank")])
+        saga.on_done(lambda _saga, db: got.append(db))
+        tally.start()
+        with sessions() as session, tally.transaction(session) as tx:
+            saga.start(tx, 100)
+        place.wait_until_idle()
+    assert [isinstance(each, Session) for each in got] == [True, True]
 
 
 def test_a_service_without_a_database_receives(caplog):
