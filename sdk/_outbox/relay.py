@@ -327,9 +327,12 @@ class Relay:
         return not (tenure is None and await self._support.ask(STORE_S / 3)) and not missing
 
     async def _learn(self, topic: str) -> None:
-        """Find a topic's route. A fence comes first, since only that is certain whether the topic exists."""
+        """Find a topic's route, and fence it if need be."""
         try:
             if self._tenure is not None and self._tenure.needs_fence(topic):
+                # The lookup creates a declared topic. Only the fence is certain that a topic does not exist.
+                with contextlib.suppress(UnknownTopic):
+                    await self._engine.routes.queue_shards(topic, self._engine.loop.time() + STORE_S)
                 await self._tenure.fence(topic, STORE_S)
             await self._engine.routes.queue_shards(topic, self._engine.loop.time() + STORE_S)
         except TallyError as error:
