@@ -187,7 +187,7 @@ build/mysql/bin/mysqld:
 	@micromamba create -y -q -p '$(CURDIR)/build/mysql' -c conda-forge mysql-server=8.4
 
 .PHONY: soak-mysql
-soak-mysql: .venv/installed build/mysql/bin/mysqld
+soak-mysql: mysqlclient build/mysql/bin/mysqld
 	@$(PYTEST) -m needs_mysql tests/sdk/databases tests/workloads
 	@TEST_ON_MYSQL=1 $(PYTEST) -m needs_mariadb tests/sdk/databases/test_slips.py tests/sdk/inbox/test_hidden_rows.py
 
