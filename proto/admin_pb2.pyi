@@ -703,7 +703,7 @@ class ScanGroupReply(_message.Message):
     def __init__(self, topic_id: _Optional[int] = ..., first_offset: _Optional[int] = ..., start_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., stop_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., floor_time_ms: _Optional[int] = ..., time_ms: _Optional[int] = ..., redriven_until_offset: _Optional[int] = ..., messages: _Optional[_Iterable[_Union[ScannedMessage, _Mapping]]] = ...) -> None: ...
 
 class ScannedMessage(_message.Message):
-    __slots__ = ("offset", "message_id", "fate", "visible_time_ms", "replay_epoch", "redriven", "outbox_id", "keys")
+    __slots__ = ("offset", "message_id", "fate", "visible_time_ms", "replay_epoch", "redriven", "outbox_id", "keys", "repaired")
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     FATE_FIELD_NUMBER: _ClassVar[int]
@@ -712,6 +712,7 @@ class ScannedMessage(_message.Message):
     REDRIVEN_FIELD_NUMBER: _ClassVar[int]
     OUTBOX_ID_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    REPAIRED_FIELD_NUMBER: _ClassVar[int]
     offset: int
     message_id: bytes
     fate: MessageFate
@@ -720,21 +721,24 @@ class ScannedMessage(_message.Message):
     redriven: bool
     outbox_id: bytes
     keys: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, offset: _Optional[int] = ..., message_id: _Optional[bytes] = ..., fate: _Optional[_Union[MessageFate, str]] = ..., visible_time_ms: _Optional[int] = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., outbox_id: _Optional[bytes] = ..., keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    repaired: bool
+    def __init__(self, offset: _Optional[int] = ..., message_id: _Optional[bytes] = ..., fate: _Optional[_Union[MessageFate, str]] = ..., visible_time_ms: _Optional[int] = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., outbox_id: _Optional[bytes] = ..., keys: _Optional[_Iterable[bytes]] = ..., repaired: bool = ...) -> None: ...
 
 class RedeliverMessagesRequest(_message.Message):
-    __slots__ = ("group", "topic", "topic_id", "queue", "offsets")
+    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "skip_held")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    SKIP_HELD_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     topic_id: int
     queue: int
     offsets: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
+    skip_held: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., skip_held: bool = ...) -> None: ...
 
 class RedeliverMessagesReply(_message.Message):
     __slots__ = ("count",)

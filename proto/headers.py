@@ -21,11 +21,15 @@ DERIVED_HEADER = "tallymq-derived"
 """The header of a message that a handler has published: 32 digits that stay the same if the handler runs again, and 16
 that bind them to this record, so that a copied header does not count.
 """
-RESERVED_HEADERS = frozenset((PG_XACT_HEADER, RELAYED_HEADER, DERIVED_HEADER))
+REPAIR_HEADER = "tallymq-repair"
+"""Beside DERIVED_HEADER, if the handler ran for a repair: the earliest time of a first copy, in Unix milliseconds."""
+RESERVED_HEADERS = frozenset((PG_XACT_HEADER, RELAYED_HEADER, DERIVED_HEADER, REPAIR_HEADER))
 INBOX_TASK_HEADER = "tallymq_inbox"
 """Among Celery's own headers, which are in the body: the name of a task that was sent as an `InboxTask`."""
 INBOX_PRUNED = "inbox pruned"
 """Begins the reason of a dead letter that may have been applied already. A redrive takes it only if asked by name."""
+REPAIR_HELD = "repair held"
+"""The same for a message whose handler would send something twice. The state machine knows this text too."""
 _NUMBER = re.compile(r"[0-9a-f]{32}")
 
 

@@ -1410,20 +1410,24 @@ class RedriveDeadLetters(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., key_hashes: _Optional[_Iterable[int]] = ..., run: _Optional[int] = ...) -> None: ...
 
 class Redeliver(_message.Message):
-    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "run")
+    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "run", "marks_repair", "skip_held")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
+    MARKS_REPAIR_FIELD_NUMBER: _ClassVar[int]
+    SKIP_HELD_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     topic_id: int
     queue: int
     offsets: _containers.RepeatedScalarFieldContainer[int]
     run: int
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., run: _Optional[int] = ...) -> None: ...
+    marks_repair: bool
+    skip_held: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., run: _Optional[int] = ..., marks_repair: bool = ..., skip_held: bool = ...) -> None: ...
 
 class DropDeadLetters(_message.Message):
     __slots__ = ("group", "topic", "topic_id", "queue", "until_ms", "limit")

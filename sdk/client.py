@@ -219,7 +219,8 @@ class Tally(Registry):
             if not immediate:
                 warn_in_transaction(topic)
             return self._drive(flows.publish(sent, self._timeout(timeout_s)))
-        self._publish_with(session, identified(session, sent), timeout_s)
+        if (named := identified(session, sent)) is not None:
+            self._publish_with(session, named, timeout_s)
         return None
 
     def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:

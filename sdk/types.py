@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 from pathlib import Path
-from typing import Any, Literal, TypedDict, TypeVar, overload
+from typing import Any, Literal, NamedTuple, TypedDict, TypeVar, overload
 
 from tallymq.exceptions import ConfigurationError, DecodeError
 from tallymq.proto import parsing
@@ -349,6 +349,23 @@ class _Readable:
             raise DecodeError(f"The body of message {self.id} is not a valid {name}: {mismatch}.") from None
 
 
+class Repeat(NamedTuple):
+    """Why a message may have been handled before.
+
+    Attributes:
+        is_redriven: Whether a redrive or a repair has appended it again.
+        repair_ms: Not 0 if a repair delivers it, or its sender ran for one: the earliest Unix time of the first run.
+        skip_held: Whether that repair leaves out what would take effect twice, instead of holding the message.
+    """
+
+    is_redriven: bool = False
+    repair_ms: int = 0
+    skip_held: bool = False
+
+
+NO_REPEAT = Repeat()
+
+
 @dataclass(frozen=True, slots=True)
 class Message(_Readable):
     """A message delivered to a consumer. Read its body with `json()`, `text()` or `as_()`.
@@ -372,6 +389,7 @@ class Message(_Readable):
         replay_epoch: Not 0 if an operator has reset the group to apply this message again. `inbox_id` and `outbox_id`
             change with it.
         origin: The cluster that a mirror copied it from, with the same `id`; empty if it was published here.
+        repeat: Whether it comes from a redrive or a repair.
     """
 
     offset: int
@@ -382,6 +400,7 @@ class Message(_Readable):
     replay_epoch: int = 0
     origin: str = ""
     is_derived: bool = False
+    repeat: Repeat = NO_REPEAT
 
     @property
     def inbox_id(self) -> str:

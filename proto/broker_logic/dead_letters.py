@@ -27,7 +27,7 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.proto.headers import INBOX_PRUNED
+from tallymq.proto.headers import INBOX_PRUNED, REPAIR_HELD
 from tallymq.proto.messaging_pb2 import RecordBatch
 from tallymq.proto.slices import Sliced
 from tallymq.txn.model.answers import DeadLetterInfo, QueueInfo, TopicInfo
@@ -118,8 +118,8 @@ class Page:
         self._queue: QueueInfo = queue
         self._group, self._queue_count = selection.group, len(topic.queue_shards)
         self._place = place._replace(end=place.end or queue.next_offset)
-        is_named = selection.message_id or INBOX_PRUNED in selection.reason
-        excluded = INBOX_PRUNED if for_redrive and not is_named else ""
+        guarded = (INBOX_PRUNED, REPAIR_HELD) if for_redrive and not selection.message_id else ()
+        excluded = tuple(each for each in guarded if each not in selection.reason)
         criteria = Criteria(selection.message_id, selection.reason, selection.until_time_ms, place.run, excluded)
         end, limit = place.stop or self._place.end, selection.limit or LIMIT_DEFAULT
         self.letters, self._stop = select(view, selection.group, queue, criteria, place.offset, end, limit)

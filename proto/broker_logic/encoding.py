@@ -85,7 +85,7 @@ def decide_reply(outcomes: Sequence[DecisionOutcome]) -> messaging_pb2.DecideRep
 
 def delivery_message(delivered: Delivered) -> frames_pb2.Delivery:
     """Return a delivery. Its records stay encoded."""
-    return frames_pb2.Delivery(
+    message = frames_pb2.Delivery(
         topic=delivered.topic,
         queue=delivered.queue,
         first_offset=delivered.first_offset,
@@ -106,6 +106,9 @@ def delivery_message(delivered: Delivered) -> frames_pb2.Delivery:
         replay_epoch=delivered.replay_epoch,
         origin=delivered.origin,
     )
+    if (mark := delivered.redrive) is not None:
+        message.redriven, message.repair_time_ms, message.skip_held = True, mark.repair_ms, mark.skip_held
+    return message
 
 
 def lease_reply(held: Sequence[bool]) -> messaging_pb2.LeaseReply:

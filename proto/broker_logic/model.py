@@ -11,6 +11,7 @@ from msgspec import Struct
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.txn.model.answers import DecisionInfo, HalfInfo, TopicInfo
 from tallymq.txn.model.commands import LeasedRange
+from tallymq.txn.model.state import Redrive
 from tallymq.txn.model.types import Coordinator, Identity, Participant, Request, Shipment, TransactionState
 
 _Batch = TypeVar("_Batch")
@@ -146,6 +147,7 @@ class Delivered(Struct, frozen=True):
     replay_epoch: int = 0
     origin: str = ""
     """The cluster that a mirror copied the messages from; empty if they were published here."""
+    redrive: Redrive | None = None
 
 
 class SessionOptions(Struct, frozen=True):

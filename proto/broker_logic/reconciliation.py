@@ -53,6 +53,7 @@ class Redelivery(Struct, frozen=True):
     topic_id: int
     queue: int
     offsets: tuple[int, ...]
+    skip_held: bool = False
 
 
 class ScannedMessage(Struct, array_like=True, gc=False):
@@ -66,6 +67,7 @@ class ScannedMessage(Struct, array_like=True, gc=False):
     redriven: bool
     outbox_id: bytes
     keys: list[bytes]
+    repaired: bool = False
 
 
 @dataclass
@@ -92,7 +94,9 @@ def scan_of(request: pb.ScanGroupRequest) -> Scan:
 
 def redelivery_of(request: pb.RedeliverMessagesRequest) -> Redelivery:
     """Decode a request."""
-    return Redelivery(request.group, request.topic, request.topic_id, request.queue, tuple(request.offsets))
+    return Redelivery(
+        request.group, request.topic, request.topic_id, request.queue, tuple(request.offsets), request.skip_held
+    )
 
 
 def check_scan(request: Scan) -> None:
@@ -108,7 +112,7 @@ def redeliver_command(request: Redelivery) -> Redeliver:
     check_name(request.topic, "topic")
     check_range(len(request.offsets), 1, LIMIT_MAX, "the number of offsets")
     check_range(max(request.offsets), 0, OFFSET_MAX, "offsets")
-    return Redeliver(**structs.asdict(request), run=secrets.randbits(63) + 1)
+    return Redeliver(**structs.asdict(request), run=secrets.randbits(63) + 1, marks_repair=True)
 
 
 def scanned_reply(scanned: Scanned) -> pb.ScanGroupReply:
@@ -185,6 +189,7 @@ class Scanner:
                         is_redriven,
                         bytes.fromhex(outbox_id(topic, record)) if record is not None and with_outbox_ids else b"",
                         self._keys(record) if record is not None and with_keys else [],
+                        entry.redrive is not None and entry.redrive.repair_ms > 0,
                     )
                 )
         return end

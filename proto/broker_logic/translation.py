@@ -65,6 +65,7 @@ def delivery_of(run: LeasedRun, batch: Sliced, ordered_by_key: bool = False) -> 
         refundable=run.refundable,
         replay_epoch=run.replay_epoch,
         origin=run.origin,
+        redrive=run.redrive,
     )
 
 

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from tallymq._consume.handlers import ConsumerSpec, describe_error
 from tallymq._consume.inbox_outage import HandlingCancelled, RunAlone
 from tallymq._consume.interceptor import Failed, Interceptor
+from tallymq._inbox.causes import Held
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import StaleAttempt, TallyError
@@ -22,7 +23,7 @@ POLICY_KEPT_S = 5.0
 
 Call = Callable[[Failed | None], Awaitable[bool]]
 """Handles the message, or else the given one in its place."""
-_NO_VERDICT = (HandlingCancelled, RunAlone, StaleAttempt)
+_NO_VERDICT = (HandlingCancelled, RunAlone, StaleAttempt, Held)
 
 
 class FinalFailures:

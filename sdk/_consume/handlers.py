@@ -143,7 +143,9 @@ class Worker:
         thread = None if spec.is_async else DaemonThreads(1, self._name)
         if spec.source is None:
             return thread, None
-        return thread, Inbox(spec.source, spec.group, spec.topic, spec.sender, is_async=spec.is_async)
+        return thread, Inbox(
+            spec.source, spec.group, spec.topic, spec.sender, is_async=spec.is_async, takes_lists=spec.takes_lists
+        )
 
     @property
     def reached_handler(self) -> bool:

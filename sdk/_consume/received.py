@@ -12,8 +12,8 @@ import xxhash
 from tallymq._base.compression import plain_body
 from tallymq._base.records import message_id, readable
 from tallymq.proto import messaging_pb2
-from tallymq.proto.headers import derived_id, inbox_id, outbox_id
-from tallymq.types import Message, utc_time
+from tallymq.proto.headers import REPAIR_HEADER, derived_id, header_of, inbox_id, outbox_id
+from tallymq.types import NO_REPEAT, Message, Repeat, utc_time
 
 if TYPE_CHECKING:
     from tallymq._consume.credit import Credit
@@ -40,8 +40,17 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         is_derived=bool(derived),
         replay_epoch=delivery.replay_epoch,
         origin=delivery.origin,
+        repeat=_repeat_of(delivery, record) if derived or delivery.redriven else NO_REPEAT,
         **facts,
     )
+
+
+def _repeat_of(delivery: messaging_pb2.Delivery, record: messaging_pb2.Record) -> Repeat:
+    """A redrive overrides the header: that is how an operator releases a message."""
+    if delivery.redriven:
+        return Repeat(True, delivery.repair_time_ms, delivery.skip_held)
+    found = header_of(record, REPAIR_HEADER)[:18]
+    return Repeat(repair_ms=int(found)) if found.isdecimal() else NO_REPEAT
 
 
 @dataclass(slots=True, eq=False)

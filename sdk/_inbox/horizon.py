@@ -11,7 +11,7 @@ from tallymq._db.steps import Plain, now_ms
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql import pruning
 from tallymq.proto.headers import INBOX_PRUNED
-from tallymq.types import Reject
+from tallymq.types import Reject, Repeat
 
 log = logging.getLogger("tallymq")
 
@@ -36,6 +36,8 @@ class Delivered(Protocol):
     def visible_time(self) -> datetime: ...
     @property
     def replay_epoch(self) -> int: ...
+    @property
+    def repeat(self) -> Repeat: ...
 
 
 def time_of(message: Delivered) -> int:
@@ -56,6 +58,9 @@ class Horizon:
         """Run after a claim that began at `claimed_ms` and found no rows. Raises Pruned, or SplitBatch for a batch."""
         for message in messages:
             time_ms = time_of(message)
+            if message.repeat.repair_ms and not message.repeat.is_redriven:
+                # Its sender ran again, so the row that matters is that of the first copy.
+                time_ms = min(time_ms, max(message.repeat.repair_ms, message.replay_epoch))
             if time_ms > claimed_ms - YOUNG_MS:
                 continue
             if not 0 <= now_ms() - self._read_ms < pruning.HORIZON_CACHED_MS and self._read_ms != claimed_ms:

@@ -25,14 +25,14 @@ from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
 from tallymq._db.undone import Undone, forbid_commit
-from tallymq._inbox.causes import Cause
+from tallymq._inbox.causes import Cause, Held
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.copies import rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
 from tallymq._inbox.sql import pruning
 from tallymq.exceptions import TallyError
-from tallymq.types import Message, Reject, RetryLater
+from tallymq.types import Message, Reject, Repeat, RetryLater
 
 log = logging.getLogger("tallymq")
 
@@ -92,10 +92,18 @@ class Inbox:
     """Used by one worker: on its thread or, with `is_async`, on the event loop, where its methods return awaitables."""
 
     def __init__(
-        self, source: Source, group: str, topic: str, sender: Sender | None = None, *, is_async: bool = False
+        self,
+        source: Source,
+        group: str,
+        topic: str,
+        sender: Sender | None = None,
+        *,
+        is_async: bool = False,
+        takes_lists: bool = False,
     ) -> None:
         self._source = source
         self._is_async = is_async
+        self._takes_lists = takes_lists
         self._sender = sender
         self._group = group
         self._kept: tuple[Adapter, Any] | None = None
@@ -167,6 +175,8 @@ class Inbox:
         except Exception as error:
             if len(calls) > 1 and (yield from self._take_back_committed_claims(messages)):
                 raise EndedByHandler from error
+            if isinstance(error, Held) and len(messages) > 1:
+                raise SplitBatch from error
             raise
         if not is_new and self._older_rows:
             yield from self._renew_rows(time_of(messages[0]))
@@ -187,10 +197,9 @@ class Inbox:
                     if number:
                         yield adapter.flush(connection, expire=True)
                     self._progress = (self._claim, number + 1)
-                    if len(calls) == len(messages):
-                        # A batch is no cause: its messages may be grouped differently the next time.
-                        self._cause.set(self._group, messages[number].outbox_id or messages[number].inbox_id)
+                    self._set_cause(messages, number)
                     yield from guard.call(partial(call, db))
+                    self._cause.end_call()
                     if guard.is_rolled_back or guard.is_broken or guard.has_given_up:
                         break
         except Exception as error:
@@ -205,6 +214,17 @@ class Inbox:
         self._adapt_to(guard)
         self._published = published
         return guard
+
+    def _set_cause(self, messages: Sequence[Message], number: int) -> None:
+        message = messages[number]
+        if not self._takes_lists:
+            self._cause.set(self._group, message.outbox_id or message.inbox_id, repeat=message.repeat)
+        elif len(messages) == 1:
+            # A batch is no cause: its messages may be grouped differently in another run.
+            self._cause.set(repeat=message.repeat)
+        else:
+            # Never skipped, since the batch may have new messages too.
+            self._cause.set(repeat=Repeat(repair_ms=max(each.repeat.repair_ms for each in messages)))
 
     def _adapt_to(self, guard: Guard) -> None:
         if guard.has_refused_procedure:

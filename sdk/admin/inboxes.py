@@ -135,6 +135,7 @@ class InboxOperations(Caller):
         *,
         inbox: object,
         repair: bool = False,
+        skip_held: bool = False,
         since: Time | None = None,
         sent_query: str | None = None,
         sent_from: object = None,
@@ -152,6 +153,8 @@ class InboxOperations(Caller):
             topic: The topic.
             inbox: The group's database, in any form that a client's `inbox` takes.
             repair: Deliver the lost messages again, to this group only. It is safe to repeat.
+            skip_held: With `repair`, leave out what handlers would send twice: the messages of batch handlers, sagas
+                and plain Celery tasks. Otherwise such a handler's message becomes a dead letter.
             since: Leave out the messages that became visible earlier.
             sent_query: A SELECT of the keys that were sent, to compare with the messages' `key` and `keys`. A second
                 column may hold the time; a key from before the messages that were read is then not reported.
@@ -180,9 +183,11 @@ class InboxOperations(Caller):
         check_count("limit", limit, 0, DIFFERENCES_MAX)
         if bool(sent_query) != (sent_from is not None) or not isinstance(sent_query, str | None):
             raise ConfigurationError("sent_query, which is SQL, and sent_from go together.")
+        if skip_held and not repair:
+            raise ConfigurationError("skip_held needs repair=True.")
         names = check_name(group, "Consumer group"), check_name(topic, "Topic")
         sent = (own_source(sent_from), sent_query) if sent_query else None
-        request = Request(*names, 0 if since is None else times.time_ms("since", since), sent, progress)
+        request = Request(*names, 0 if since is None else times.time_ms("since", since), sent, progress, skip_held)
         with contextlib.closing(Ledger()) as found:
             async with opened(inbox) as database:
                 comparison = Comparison(self._calling(timeout_s), database, found, request)

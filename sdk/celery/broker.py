@@ -11,6 +11,7 @@ from celery import signals
 from kombu.exceptions import OperationalError
 
 from tallymq._base.settings import TIMEOUT_S_MAX
+from tallymq._inbox.causes import receiver
 from tallymq._runtime import flows
 from tallymq.celery import origin, payloads
 from tallymq.celery.background import Background
@@ -23,6 +24,7 @@ from tallymq.celery.routing import Route, Routing
 from tallymq.celery.topics import Topics
 from tallymq.client import Tally
 from tallymq.exceptions import OutcomeUnknown, Refused, Unavailable, UnknownTopic
+from tallymq.proto.headers import INBOX_TASK_HEADER
 from tallymq.receiving import Receiver
 from tallymq.types import MessageOptions
 
@@ -152,6 +154,9 @@ class Broker:
             if route.stored_in:
                 properties[STORED_IN] = route.stored_in
         body = payloads.encode(payload)
+        marked = payload["headers"].get(INBOX_TASK_HEADER)
+        # A task may pass its headers on to another.
+        is_inbox_task = marked is not None and payload["headers"].get("task", marked) == marked
         for sent, (topic, is_broadcast) in enumerate(topics):
             try:
                 if database is None:
@@ -161,7 +166,8 @@ class Broker:
                     self.topics.ensure_for_outbox(topic, is_broadcast=is_broadcast)
                 else:
                     self.topics.ensure(topic, is_broadcast=is_broadcast, timeout_s=timeout_s)
-                database.publish(topic, body, timeout_s=timeout_s, **options)
+                with receiver(has_inbox=is_inbox_task and not is_broadcast):
+                    database.publish(topic, body, timeout_s=timeout_s, **options)
             except Unavailable as error:
                 if not sent:
                     raise

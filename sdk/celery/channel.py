@@ -317,9 +317,9 @@ class Channel(StdChannel):  # type: ignore[misc]
         """Fail a message's attempt, or without `requeue` make it a dead letter."""
         self._settle(delivery_tag, "requeue" if requeue else "reject")
 
-    def reject_as_pruned(self, delivery_tag: int) -> None:
+    def reject_as(self, delivery_tag: int, outcome: Outcome) -> None:
         """Make a message a dead letter that a redrive takes only by name, since it may have been applied."""
-        self._settle(delivery_tag, "pruned")
+        self._settle(delivery_tag, outcome)
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Give back all unacknowledged messages, without using their attempts."""

@@ -18,7 +18,7 @@ from tallymq._base import flows
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import Guard, guard_of
 from tallymq._db.visibility import Unreadable
-from tallymq._inbox.causes import Cause
+from tallymq._inbox.causes import Cause, Held
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.horizon import Horizon, Pruned, time_of
 from tallymq._inbox.sql import pruning
@@ -26,6 +26,7 @@ from tallymq.celery.options import Database, Start, options_of
 from tallymq.celery.payloads import PLACE, Place
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.headers import INBOX_TASK_HEADER
+from tallymq.types import Repeat
 
 log = logging.getLogger("tallymq")
 
@@ -33,6 +34,8 @@ SAVED = "SAVED"
 """The state of a saved result. Backends never overwrite SUCCESS, but the attempt that commits must replace it."""
 _ORIGIN = "tallymq_origin"
 """The header in which a task passes its derived id on to its retry."""
+_REPAIR = "tallymq_repair"
+"""The same for its `Repeat`."""
 
 _db: ContextVar[Any] = ContextVar("tallymq inbox", default=None)
 
@@ -84,6 +87,8 @@ class InboxTask(Task):  # type: ignore[misc]
             except _NeedsSavepoint:
                 self._rolls_back = True
                 result = self._in_transaction(database, claim, call)
+        except Held as error:
+            raise Reject(str(error), requeue=False) from None
         except Retry:
             if claim is not None:
                 claim.note_retry(database)
@@ -106,7 +111,7 @@ class InboxTask(Task):  # type: ignore[misc]
             try:
                 guarded = partial(self._guarded, db, call)
                 if claim is not None:
-                    until_committed.enter_context(claim.cause().on(db))
+                    until_committed.enter_context(claim.cause.on(db))
                     return claim.run_once(db, guarded)
                 outcome, guard = guarded()
                 if guard is not None:
@@ -163,15 +168,31 @@ class _Claim:
         self._origin = self._key_of(origin) if task_id == request.id else ""
         self._rows = InboxClaim(group)
         self.has_called = False
+        repeat, self._repaired_id = self._repeat()
+        self.cause = Cause(group, self._origin or self._key, repeat=repeat)
 
     def _key_of(self, name: str) -> str:
         task, place = self._task, self._place
         identity = f"{task.name} {name} {task.request.get('replaced_task_nesting', 0)} {place.replay_epoch}"
         return hashlib.sha256(identity.encode()).hexdigest()[:32]
 
-    def cause(self) -> Cause:
-        """Return what identifies the messages of one run."""
-        return Cause(self._group, self._origin or self._key)
+    def _repeat(self) -> tuple[Repeat, str]:
+        """Return the `Repeat` and the inbox id of this delivery, or of the repair which it retries."""
+        request, own = self._task.request, self._place.repeat
+        if any(own):
+            request.headers = {**(request.headers or {}), _REPAIR: [request.id, self._place.inbox_id, *own[1:]]}
+        match (request.headers or {}).get(_REPAIR):
+            case [request.id, str(inbox_id), int(repair_ms), bool(skip_held)]:
+                return Repeat(own.is_redriven, repair_ms, skip_held), inbox_id
+        return own, self._place.inbox_id
+
+    def _begin_repair(self, db: object) -> None:
+        """Withhold the rest of a canvas, which Celery would send again outside the transaction."""
+        request = self._task.request
+        self._insert(db, self._repaired_id)
+        if request.chain or request.callbacks or request.chord:
+            self.cause.withhold()
+            request.chain = request.callbacks = request.chord = None
 
     def run_once(self, db: object, call: Callable[[], tuple[object, Guard | None]]) -> object:
         """Return the outcome of the call, or of the earlier one that has committed."""
@@ -183,6 +204,8 @@ class _Claim:
             older = drive(adapter, db, pruning.older_than(self._group, [self._place.inbox_id], time_ms))
             drive(adapter, db, pruning.renew(self._group, older, time_ms))
             drive(adapter, db, self._rows.replicate_reads(adapter.dialect, self._place))
+        if self.cause.repeat.repair_ms:
+            self._begin_repair(db)
         if not is_new_task:
             log.info("Task %s[%s] has been applied before, and does not run again", task.name, task.request.id)
             return self._earlier_outcome()
@@ -203,6 +226,7 @@ class _Claim:
             raise Reject(str(error), requeue=False) from None
         self.has_called = True
         outcome, guard = call()
+        self.cause.end_call()
         flows.run(self._rows.confirm(adapter, db, self._key, guard))
         # A result backend in the same SQLite file would wait for this transaction's lock.
         if not (adapter.dialect == "sqlite" and str(getattr(task.backend, "url", "")).startswith("sqlite")):
@@ -211,6 +235,9 @@ class _Claim:
 
     def note_retry(self, database: Database) -> None:
         """Record that the message is finished, although its transaction was rolled back: the retry replaces it."""
+        if self._place.repeat.repair_ms:
+            # The retry may be held, so this message stays lost until the retry commits its row.
+            return
         try:
             with database.transaction() as db:
                 self._insert(db, self._place.inbox_id)

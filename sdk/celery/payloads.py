@@ -12,12 +12,12 @@ from celery.utils.time import maybe_iso8601, maybe_make_aware
 from kombu.utils import json
 
 from tallymq.exceptions import DecodeError
-from tallymq.types import Message, MessageOptions
+from tallymq.types import NO_REPEAT, Message, MessageOptions, Repeat
 
 Payload = dict[str, Any]
 """`body`, `content-type`, `content-encoding`, `headers` and `properties`."""
 
-Outcome = Literal["ack", "requeue", "reject", "pruned", "release"]
+Outcome = Literal["ack", "requeue", "reject", "pruned", "held", "release"]
 
 PLACE = "tallymq"
 """The property of a received message that holds its `Place`, as a list."""
@@ -55,13 +55,20 @@ class Place(NamedTuple):
     replay_epoch: int
     visible_s: float
     derived_id: str = ""
+    repeat_fields: tuple[bool, int, bool] = NO_REPEAT
 
     @classmethod
     def of(cls, message: Message) -> Place:
         """Return a message's place."""
         position = (message.topic, message.queue, message.offset)
         times = (message.replay_epoch, message.visible_time.timestamp())
-        return cls(message.id, message.inbox_id, *position, *times, message.outbox_id if message.is_derived else "")
+        derived_id = message.outbox_id if message.is_derived else ""
+        return cls(message.id, message.inbox_id, *position, *times, derived_id, message.repeat[:])
+
+    @property
+    def repeat(self) -> Repeat:
+        """See `Message`."""
+        return Repeat(*self.repeat_fields)
 
     @property
     def visible_time(self) -> datetime:

@@ -8,6 +8,7 @@ from celery import signals
 from celery.exceptions import Reject
 from celery.worker.request import Request
 
+from tallymq._inbox.causes import HELD_REASON
 from tallymq._inbox.horizon import REASON
 from tallymq.celery.revoked import note_revoked
 
@@ -15,12 +16,12 @@ signals.task_revoked.connect(note_revoked)
 
 
 class InboxRequest(Request):  # type: ignore[misc]
-    """Gives a task from before the pruned point its own reason, which kombu's `reject` cannot carry."""
+    """Gives a held task, or one from before the pruned point, its own reason, which kombu's `reject` cannot carry."""
 
     def on_failure(self, exc_info: Any, *arguments: object, **named: object) -> object:  # noqa: ANN401 - billiard's
         """Handle the exception of a task."""
         # billiard may wrap the exception.
         error = getattr(exc_info.exception, "exc", exc_info.exception)
-        if isinstance(error, Reject) and error.reason == REASON:
-            self.message.channel.reject_as_pruned(self.message.delivery_tag)
+        if isinstance(error, Reject) and error.reason in (REASON, HELD_REASON):
+            self.message.channel.reject_as(self.message.delivery_tag, "pruned" if error.reason == REASON else "held")
         return super().on_failure(exc_info, *arguments, **named)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+from tallymq._inbox.causes import HELD_REASON
 from tallymq._inbox.horizon import REASON
 from tallymq.celery import payloads
 from tallymq.celery.payloads import PLACE, Delivery, Outcome, Payload, Place
@@ -146,5 +147,7 @@ def _report(message: ReceivedMessage, outcome: Outcome) -> None:
                 message.reject("rejected by Celery: it is unknown or invalid, failed, or raised Reject")
             case "pruned":
                 message.reject(REASON)
+            case "held":
+                message.reject(HELD_REASON)
             case "release":
                 message.release()

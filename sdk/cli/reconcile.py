@@ -60,12 +60,21 @@ _UNCHECKED = (
     help="The database that has the group's inbox.",
 )
 @click.option("--repair", is_flag=True, help="Deliver the lost messages again, to this group only.")
+@click.option("--skip-held", is_flag=True, help="Repair without the messages, tasks and sagas that would be doubled.")
 @click.option("--since", type=moment, metavar="TIME", help="Leave out older messages.  [default: all that are kept]")
 @click.option("--sent-query", metavar="SQL", help="A SELECT of the keys that were sent and, optionally, their times.")
 @click.option("--from", "sender", metavar="DATABASE_URL", help=f"The database of that query; or set {FROM_VARIABLE}.")
 @pass_run
 def reconcile(
-    run: Run, group: str, topic: str, inbox: str, repair: bool, since: int | None, sent_query: str, sender: str
+    run: Run,
+    group: str,
+    topic: str,
+    inbox: str,
+    repair: bool,
+    skip_held: bool,
+    since: int | None,
+    sent_query: str,
+    sender: str,
 ) -> None:
     """List the messages that GROUP has acknowledged on TOPIC and whose effect its database has lost.
 
@@ -75,6 +84,8 @@ def reconcile(
     sender = sender or (os.environ.get(FROM_VARIABLE, "") if sent_query else "")
     if bool(sent_query) != bool(sender):
         raise click.UsageError("--sent-query and --from go together.")
+    if skip_held and not repair:
+        raise click.UsageError("--skip-held needs --repair.")
     with ExitStack() as stack:
         report = stack.enter_context(closing(_Report(run.printer)))
         found = (run.writer if repair else run.reader).reconcile(
@@ -82,6 +93,7 @@ def reconcile(
             topic,
             inbox=stack.enter_context(database(inbox)),
             repair=repair,
+            skip_held=skip_held,
             since=None if since is None else utc_time(since),
             sent_query=sent_query,
             sent_from=stack.enter_context(database(sender)) if sender else None,
@@ -137,6 +149,7 @@ class _Report:
         printer.say(f"Checked {found.checked:,} finished messages: {found.lost:,} lost.")
         if found.repaired:
             printer.say(f"Delivered {found.repaired:,} again.")
+            printer.say("Any that would send something twice become dead letters with the reason 'repair held'.")
         elif found.lost:
             printer.say("To deliver them again, add --repair.")
         if found.redelivering:

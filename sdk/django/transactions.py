@@ -301,7 +301,8 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         client.publish(topic, body, timeout_s=timeout_s, **options)
         return
     sent = outgoing(topic, body, compression=client.settings.compression, encoder=client.settings.encoder, **options)
-    send_with(connection, identified(connection, sent), timeout_s)
+    if (named := identified(connection, sent)) is not None:
+        send_with(connection, named, timeout_s)
 
 
 def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float | None = None) -> None:

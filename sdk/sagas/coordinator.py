@@ -23,6 +23,7 @@ from tallymq._db import steps as sql
 from tallymq._db.checker import Checker
 from tallymq._db.guard import call_for_effect, guard_of
 from tallymq._db.status import GROUP_ENDING
+from tallymq._inbox.causes import cause_of
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import ConfigurationError, SagaExists, TallyError
 from tallymq.proto import messaging_pb2
@@ -151,6 +152,11 @@ class Coordinator:
 
     def start(self, connection: object, saga: StoredSaga, send: Send) -> Flow[str]:
         """Insert the saga, and queue its first command. Raises SagaExists."""
+        cause, read = cause_of(connection), partial(store.read, key=saga.progress.key, locking=False)
+        if cause is not None and cause.repeat.repair_ms and not (yield from run_sql(connection, read)):
+            # Its steps would get new ids, which pass the barriers of the first run.
+            cause.withhold()
+            return saga.id
         now_ms = self._now_ms()
         timer, command = self._messages(saga, now_ms)
         guard = guard_of(connection)

@@ -127,6 +127,7 @@ def leased_run(
         refundable=in_flight.refund_expired,
         replay_epoch=0 if entry.redrive is None else entry.redrive.replay_epoch,
         origin="" if source.origin is None else source.origin.site,
+        redrive=entry.redrive,
     )
 
 

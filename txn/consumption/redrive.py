@@ -29,8 +29,11 @@ from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import DeadLettersRemoved, Redelivered, Rejection
 from tallymq.txn.model.state import CursorState, DeadState, QueueEntry, QueueState, Redrive
 
-_Removed = Callable[[int, CursorState, QueueEntry, list[int]], None]
-"""Called with the group's number and cursor, and with each queue entry and the offsets of its removed dead letters."""
+REPAIR_HELD = "repair held"
+"""Begins the reason of a repaired message that would send something twice. Its redrive is no repair, and sends it."""
+
+_Removed = Callable[[int, CursorState, DeadState, list[int]], None]
+"""Called with the group's number and cursor, and with each run of dead letters and its removed offsets."""
 
 
 def discard(draft: Draft, command: DiscardDeadLetters) -> DeadLettersRemoved | Rejection:
@@ -46,8 +49,11 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
         return Rejection.TOPIC_ORDER_CHANGED
     hashes = dict(zip(command.offsets, command.key_hashes, strict=False))
 
-    def requeue(group_number: int, cursor: CursorState, entry: QueueEntry, removed: list[int]) -> None:
-        _append_again(draft, command, group_number, cursor, entry, removed, hashes if is_ordered else None)
+    def requeue(group_number: int, cursor: CursorState, dead: DeadState, removed: list[int]) -> None:
+        mark, earlier = Redrive(group_number, command.run), dead.entry.redrive
+        if earlier is not None and not dead.reason.startswith(REPAIR_HELD):
+            mark = replace(mark, repair_ms=earlier.repair_ms, skip_held=earlier.skip_held)
+        _append_again(draft, command, mark, cursor, dead.entry, removed, hashes if is_ordered else None)
 
     # Messages that were committed earlier in this entry come first.
     append_visible(draft)
@@ -65,17 +71,30 @@ def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
         return Redelivered(0)
     offsets = sorted({each for each in command.offsets if queue.first_offset <= each < cursor.next_offset})
     count = done = 0
+    revived: list[int] = []
     while done < len(offsets):
         start, entry = offsets[done], next(entries_at(draft, cursor_id[:12], offsets[done]))
         named = offsets[done : (done := bisect_left(offsets, entry.first_offset + entry.count))]
         if entry.redrive is not None and entry.redrive.group_number != group.number:
             continue
         end = named[-1] + 1
-        open_ = unfinished_bits(draft, cursor_id, cursor, start, end) | dead_bits(draft, cursor_id, cursor, start, end)
+        open_, dead = (
+            unfinished_bits(draft, cursor_id, cursor, start, end),
+            dead_bits(draft, cursor_id, cursor, start, end),
+        )
+        repair_ms = 0 if entry.redrive is None else entry.redrive.repair_ms
+        if repair_ms:
+            revived += [each for each in named if dead >> each - start & 1]
+        else:
+            open_ |= dead
+        mark = Redrive(group.number, command.run)
+        if command.marks_repair:
+            mark = replace(mark, repair_ms=repair_ms or entry.visible_ms, skip_held=command.skip_held)
         finished = [each for each in named if not open_ >> each - start & 1]
         hashes = {each: _hash_at(entry, each) for each in finished} if queue.ordered_by_key else None
-        _append_again(draft, command, group.number, cursor, entry, finished, hashes)
+        _append_again(draft, command, mark, cursor, entry, finished, hashes)
         count += len(finished)
+    _remove(draft, replace(command, offsets=tuple(revived)), lambda *_: None)
     return Redelivered(count)
 
 
@@ -89,7 +108,7 @@ def dead_bits(draft: Draft, cursor_id: bytes, cursor: CursorState, start: int, e
 def _append_again(
     draft: Draft,
     command: Redeliver | RedriveDeadLetters,
-    group_number: int,
+    mark: Redrive,
     cursor: CursorState,
     entry: QueueEntry,
     named: list[int],
@@ -101,8 +120,7 @@ def _append_again(
         offsets = list(members)
         records = bits.of([record_at(entry, offset) for offset in offsets])
         packed = b"" if hashes is None else hold_queue.pack([hashes[offset] for offset in offsets])
-        mark = Redrive(group_number, command.run, epoch)
-        append(draft, command.topic, command.queue, entry.source, records, packed, mark)
+        append(draft, command.topic, command.queue, entry.source, records, packed, replace(mark, replay_epoch=epoch))
 
 
 def _hash_at(entry: QueueEntry, offset: int) -> int:
@@ -111,7 +129,7 @@ def _hash_at(entry: QueueEntry, offset: int) -> int:
 
 
 def _remove(
-    draft: Draft, command: DiscardDeadLetters | RedriveDeadLetters, removed: _Removed
+    draft: Draft, command: DiscardDeadLetters | RedriveDeadLetters | Redeliver, removed: _Removed
 ) -> DeadLettersRemoved | Rejection:
     found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
     if isinstance(found, Rejection):
@@ -129,7 +147,7 @@ def _remove(
             letters, done = bits.unpack(dead.outstanding), bisect_right(offsets, last_offset)
             named = offsets[bisect_left(offsets, offset) : done]
             if taken := [each for each in named if letters >> (each - dead.first_offset) & 1]:
-                removed(group.number, cursor, dead.entry, taken)
+                removed(group.number, cursor, dead, taken)
                 kept = letters ^ bits.of(each - dead.first_offset for each in taken)
                 reduce(draft, keys.dead_key(cursor_id, last_offset), dead, kept)
                 count += len(taken)

@@ -855,6 +855,9 @@ class Redeliver(BaseCommand, frozen=True, tag=66):
     queue: int
     offsets: tuple[int, ...]
     run: int
+    marks_repair: bool = False
+    """Tell consumers that it is a repair (see `state.Redrive`), and take the dead letters of earlier repairs too."""
+    skip_held: bool = False
 
 
 # Topics and queues
@@ -1397,7 +1400,7 @@ def _version(command: Command) -> int:
         return MACHINE_VERSION_11
     if (type(command) is Lease and command.key_records_max) or (isinstance(command, PutGroup) and command.deletion):
         return 7
-    since = _SINCE.get(type(command), 1)
+    since = MACHINE_VERSION_13 if type(command) is Redeliver and command.marks_repair else _SINCE.get(type(command), 1)
     if since == MACHINE_VERSION_11 and (
         ((type(command) is CreateUser or type(command) is AddKey) and command.key.expires_ms)
         or (type(command) is PutMirror and command.mirror.owner)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from enum import Enum
 
+from tallymq.txn.model.state import Redrive
 from tallymq.txn.model.types import Identity, Reference, Struct, TransactionState
 
 
@@ -190,6 +191,7 @@ class LeasedRun(Struct, frozen=True):
     refundable: bool = False
     replay_epoch: int = 0
     origin: str = ""
+    redrive: Redrive | None = None
 
 
 class Leased(Struct, frozen=True):

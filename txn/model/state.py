@@ -213,6 +213,9 @@ class Redrive(Struct, frozen=True):
     They keep the `replay_epoch` in which they died, or an inbox that applied them before the replay would skip them.
     With `attempts`, it is the retry of a message that was sent back so many times; see `consumption.offsets`.
     `visible_ms` is then the visible time of the entry in which it first failed.
+
+    With `repair_ms`, the group had finished them, and they first became visible then. It and `skip_held` are only
+    passed on to consumers.
     """
 
     group_number: int
@@ -220,6 +223,8 @@ class Redrive(Struct, frozen=True):
     replay_epoch: int = 0
     attempts: int = 0
     visible_ms: int = 0
+    repair_ms: int = 0
+    skip_held: bool = False
 
 
 class QueueEntry(Struct, frozen=True):

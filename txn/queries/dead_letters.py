@@ -25,14 +25,14 @@ class Criteria(Struct, frozen=True):
     """Which dead letters match; a default matches all. `reason` is any part of theirs.
 
     Those that died again after the redrive `run` requeued them never match, nor do those whose reason begins with
-    `excluded_reason`.
+    one of `excluded_reasons`.
     """
 
     message_id: bytes = b""
     reason: str = ""
     until_ms: int = 0
     run: int = 0
-    excluded_reason: str = ""
+    excluded_reasons: tuple[str, ...] = ()
 
 
 def select(
@@ -89,7 +89,7 @@ def _matching(queue: QueueInfo, dead: DeadState, criteria: Criteria, start: int)
     entry, source = dead.entry, dead.entry.source
     if criteria.reason not in dead.reason or 0 < criteria.until_ms < dead.time_ms:
         return
-    if criteria.excluded_reason and dead.reason.startswith(criteria.excluded_reason):
+    if dead.reason.startswith(criteria.excluded_reasons):
         return
     # The retry of a message that was sent back belongs to no run.
     if entry.redrive is not None and 0 != entry.redrive.run == criteria.run:

@@ -41,6 +41,7 @@ class Request:
     since_ms: int
     sent: tuple[Source, str] | None
     progress: Callable[[int, int], object] | None
+    skip_held: bool = False
 
 
 class Comparison:
@@ -95,6 +96,7 @@ class Comparison:
             for queue, lost in groupby(rows, lambda row: row[1]):
                 offsets = [row[2] for row in lost]
                 request = pb.RedeliverMessagesRequest(**place, topic_id=self._topic.id, queue=queue, offsets=offsets)
+                request.skip_held = self._request.skip_held
                 count += (await self._call(request, pb.RedeliverMessagesReply)).count
         return count
 
@@ -167,7 +169,7 @@ class Comparison:
     async def _compare(self, queue: int, messages: Sequence[pb.ScannedMessage]) -> None:
         # A redriven message's last offset counts.
         latest = {each.message_id: each for each in messages}.values()
-        missing = [each for each in latest if each.fate in _FINISHED]
+        missing = [each for each in latest if _needs_row(each)]
         self.checked += sum(each.fate in _FINISHED and not each.redriven for each in messages)
         self.redelivering += sum(each.redriven and each.fate == pb.MESSAGE_FATE_UNFINISHED for each in latest)
         missing = await self._without_row(missing, "message_id")
@@ -176,7 +178,7 @@ class Comparison:
         missing = await self._without_row(missing, "outbox_id")
         await self._found.note(queue, [each.message_id for each in latest if each.redriven], missing)
         if self._has_tasks and messages:
-            with_row = {each.message_id: each.visible_time_ms for each in latest if each.fate in _FINISHED}
+            with_row = {each.message_id: each.visible_time_ms for each in latest if _needs_row(each)}
             for each in missing:
                 del with_row[each.message_id]
             tasks = await read_tasks(self._call, self._topic.name, queue, messages[0].offset, messages[-1].offset + 1)
@@ -201,6 +203,11 @@ class Comparison:
             return messages
         present = await self._inbox.run(lambda dialect: _present(dialect, self._request.group, wanted))
         return [each for each, name in zip(messages, names, strict=True) if name not in present]
+
+
+def _needs_row(message: pb.ScannedMessage) -> bool:
+    """A message whose repair became a dead letter is still lost."""
+    return message.fate in _FINISHED or (message.repaired and message.fate == pb.MESSAGE_FATE_DEAD_LETTER)
 
 
 def _present(dialect: str, group: str, names: Sequence[str]) -> Generator[Statement, Rows, set[str]]:

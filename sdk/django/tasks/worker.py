@@ -19,7 +19,7 @@ from django.utils import timezone
 from tallymq._consume.handlers import describe_error
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.steps import replicate_by_fence
-from tallymq._inbox.causes import Cause
+from tallymq._inbox.causes import Cause, Held
 from tallymq.django.client import alias, consumer
 from tallymq.django.tasks.attempts import Attempt, running
 from tallymq.django.tasks.backend import TallyBackend
@@ -102,11 +102,14 @@ class Runner:
         try:
             with running(record) as attempt:
                 # A handler that runs again enqueues the same task under a new id.
-                record = self._run(attempt, message.outbox_id if message.is_derived else record.id)
+                origin = message.outbox_id if message.is_derived else record.id
+                record = self._run(attempt, Cause(self._backend.group, origin, repeat=message.repeat))
         except BaseException as error:
             if attempt.is_interrupted:
                 raise
             record = self._record_failure(record.id, error)
+            if isinstance(error, Held):
+                raise
             if record.status == TaskResultStatus.READY:
                 raise
             if record.status == TaskResultStatus.FAILED:
@@ -134,17 +137,18 @@ class Runner:
                 record.add_worker(f"{socket.gethostname()[:48]}-{os.getpid()}")
         return record
 
-    def _run(self, attempt: Attempt, origin: str) -> TaskRecord:
+    def _run(self, attempt: Attempt, cause: Cause) -> TaskRecord:
         """Call the task and store its return value: with ATOMIC, in one transaction that holds the row's lock."""
         started = attempt.record
         result = started.result(started.task())
         signals.task_started.send_robust(type(self._backend), task_result=result)
         returned = None if self._options.atomic else _call(result)
-        with Cause(self._backend.group, origin).on(connections[alias()]), _locked(started.id) as record:
+        with cause.on(connections[alias()]), _locked(started.id) as record:
             if record.status != TaskResultStatus.SUCCESSFUL:
                 if returned is None:
                     with attempt.interruptible():
                         returned = _call(result)
+                cause.end_call()
                 record.return_value = returned
                 record.status, record.finished_at = TaskResultStatus.SUCCESSFUL, timezone.now()
         return record

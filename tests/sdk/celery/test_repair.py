@@ -6,7 +6,7 @@ from sqlalchemy import text
 
 from tallymq.celery import InboxTask
 from tallymq.celery.request import InboxRequest
-from tests.sdk.celery.test_sessions import shop, tally  # noqa: F401 - fixtures
+from tests.sdk.celery.test_sessions import DEBIT, shop, tally  # noqa: F401 - fixtures
 from tests.sdk.conftest import ask, balance
 from tests.support.waiting import wait_for
 
@@ -15,9 +15,9 @@ pytestmark = pytest.mark.sample(1, rest="long")
 
 @pytest.fixture
 def repair(tally, path):  # noqa: F811 - a fixture
-    def run():
+    def run(**options):
         wait_for("the acknowledgements", lambda: not tally.admin.describe_group("celery").lag)
-        return tally.admin.reconcile("celery", "celery.celery", inbox=f"sqlite:///{path}", repair=True)
+        return tally.admin.reconcile("celery", "celery.celery", inbox=f"sqlite:///{path}", repair=True, **options)
 
     return run
 
@@ -69,3 +69,36 @@ def test_the_task_that_a_repaired_task_sends_again_does_not_run_twice(shop, repa
     assert repair().repaired == 1
     shop.finish(3)
     assert (balance(path), repair().lost) == (998, 0)
+
+
+@pytest.mark.parametrize("how", ["delay", "chain", "link", "retry"])
+def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repair, place, path, how):  # noqa: F811 - a fixture
+    retries = []
+
+    @shop.app.task(name="mail", shared=False)
+    def mail():
+        pass
+
+    @shop.app.task(base=InboxTask, bind=True, name="order", shared=False)
+    def order(task):
+        task.db.execute(DEBIT)
+        if retries:
+            raise task.retry(countdown=retries.pop())
+        if how in {"delay", "retry"}:
+            mail.delay()
+
+    (order.si() | mail.si() if how == "chain" else order).apply_async(link=mail.si() if how == "link" else None)
+    shop.finish(2)
+    lose(shop.sessions, rows(path))
+    assert repair().repaired == 1
+    if how == "retry":
+        retries.append(0)
+        shop.finish(1)
+    failure = shop.run(message := shop.take()).retval
+    InboxRequest(message, app=shop.app, task=order).on_failure(failure)
+    (letter,) = wait_for("the dead letter", lambda: place.dead_letters("celery.celery", "celery"))
+    assert (letter.reason.partition(":")[0], balance(path)) == ("repair held", 999)
+    assert repair(skip_held=True).repaired == 1
+    retries.append(0)
+    shop.finish(2)
+    assert (balance(path), repair().lost, shop.sent()) == (998, 0, [])

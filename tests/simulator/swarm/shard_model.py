@@ -233,6 +233,12 @@ class ShardModel:
             raise Violation(f"redrive: {command} counts {count} of {due} dead letters, and appended {[*copies]}")
         if isinstance(command, c.RedriveDeadLetters):
             position.dead.difference_update(command.offsets)
+        else:
+            # It also takes the dead letters of earlier repairs, which are copies for this group.
+            repairs = {each for each in position.dead.intersection(command.offsets) if messages[each].only_for}
+            stored = pairs(self.view, keys.DEAD_LETTERS, DeadState) if repairs else ()
+            kept = [dead_offsets(dead) for key, dead in stored if self.place_of(key) == place]
+            position.dead -= repairs.difference(*kept)
         copies.subtract(named)
 
     # Names

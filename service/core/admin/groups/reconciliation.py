@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan, Scanned, Scanner, check_scan, redeliver_command
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.upgrade import require_version
+from tallymq.service.core.upgrade import is_supported, require_version
 from tallymq.txn.model.outcomes import Redelivered
-from tallymq.txn.model.types import MACHINE_VERSION_12
+from tallymq.txn.model.types import MACHINE_VERSION_12, MACHINE_VERSION_13
 
 SCANS_MAX = 2
 """Scans that a node runs at a time."""
@@ -36,7 +38,11 @@ class ReconciliationAdmin:
         """Deliver finished messages to one group again, and return how many."""
         command = redeliver_command(redelivery)
         shard = self._cluster.shard_of_queue(self._cluster.topic(command.topic), command.queue)
-        await require_version(self._cluster, shard, MACHINE_VERSION_12)
+        if command.skip_held or is_supported(self._cluster, shard, MACHINE_VERSION_13):
+            await require_version(self._cluster, shard, MACHINE_VERSION_13)
+        else:
+            await require_version(self._cluster, shard, MACHINE_VERSION_12)
+            command = replace(command, marks_repair=False)
         result = await self._cluster.require(shard, command)
         assert isinstance(result, Redelivered)
         return result.count
