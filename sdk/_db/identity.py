@@ -31,6 +31,7 @@ _MYSQL_VARIABLES = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('server_uuid', 'server_uid', 'wsrep_on', "
     "'group_replication_single_primary_mode', 'group_replication_group_name')"
 )
+_STAMP_BYTES = 18
 _MYSQL_OUT_OF_RANGE = 1690
 _INSERTS = ("INSERT INTO tallymq_txn ", "INSERT INTO tallymq_outbox ")
 
@@ -47,6 +48,11 @@ class Stamp(NamedTuple):
         # Concatenated protobuf messages merge, so the record need not be parsed.
         record = message.record + messaging_pb2.Record(database=database, database_server=server).SerializeToString()
         return message if len(record) > RECORD_BYTES_MAX else replace(message, record=record)
+
+    @property
+    def text(self) -> str:
+        """The 32 digits by which an operator names it."""
+        return f"{self.database:016x}{self.server:016x}"
 
 
 NO_DATABASE = Stamp(1, 0)
@@ -87,8 +93,12 @@ class Moved(Exception):
 
 
 def stamp_of(record: messaging_pb2.Record) -> Stamp | None:
-    """Return a half message's stamp. Those of `prepare()` without an `@check` and of older clients have none."""
-    return Stamp(record.database, record.database_server) if record.database else None
+    """Return a half message's stamp. Those of `prepare()` without an `@check` and of older clients have none.
+
+    One that may have had no space for its stamp gets one that matches no database.
+    """
+    is_full = record.ByteSize() + _STAMP_BYTES > RECORD_BYTES_MAX
+    return Stamp(record.database, record.database_server) if record.database or is_full else None
 
 
 def identify(dialect: str, by_status: bool = False) -> Generator[Statement, Rows, Identity]:

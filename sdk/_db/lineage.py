@@ -6,6 +6,8 @@ those heartbeats, or was in use already while the old server still ran the trans
 
 The rows are in `tallymq_relay`, which every release has created, under names that no producer group can have. `token`
 is the first time and `until_ms` the last. SQLite has no failover, and no such rows.
+
+Where that proves nothing, a check notes the stamp as *foreign*, and an operator may *adopt* it.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from collections.abc import Generator
 import xxhash
 
 from tallymq._db.identity import Identity, Stamp, identify
-from tallymq._db.steps import Plain, Rows, Statement, begin, number
+from tallymq._db.steps import Plain, Rows, Statement, begin, is_readable, number, text
 from tallymq.databases import schema
 
 HEARTBEAT_S = 60.0
@@ -25,6 +27,7 @@ GAP_MS_MAX = 300_000
 _CLOCK_MS = schema.CLOCK_MS | {"mysql": "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)"}
 _SERVER = "server"
 _FOREIGN = "foreign"
+_ADOPTED = "adopted"
 
 
 def identify_primary(dialect: str) -> Generator[Statement, Rows, Identity]:
@@ -51,41 +54,63 @@ def heartbeat(dialect: str) -> Generator[Statement, Rows, Identity]:
 def holds(dialect: str, stamp: Stamp, prepared_ms: int) -> Generator[Statement, Rows, bool]:
     """Return whether this database is the one that a half message names, or its successor."""
     own = (yield from identify_primary(dialect)).stamp
-    if own == stamp or own.database != stamp.database or dialect == "sqlite":
-        return own == stamp
+    adopted = "SELECT 1 FROM tallymq_relay WHERE producer_group = ? AND until_ms >= ?"
+    if own == stamp or (yield Statement(adopted, [f"{_ADOPTED} {stamp.text}", prepared_ms])).rows:
+        return True
+    if own.database != stamp.database or dialect == "sqlite":
+        return False
     found = yield Statement(
         "SELECT 1 FROM tallymq_relay AS named WHERE producer_group = ? AND until_ms >= ? AND NOT EXISTS (SELECT 1 "
         "FROM tallymq_relay AS later WHERE later.owner = ? AND later.token > named.until_ms AND later.token <= ?)",
         [_row_of(stamp), prepared_ms - GAP_MS_MAX, _SERVER, prepared_ms],
     )
-    return bool(found.rows) and not (yield from _ran_beside(dialect, own, stamp))
+    return bool(found.rows) and not (yield from _ran_beside(own, stamp))
 
 
-def _ran_beside(dialect: str, own: Stamp, named: Stamp) -> Generator[Statement, Rows, bool]:
-    """Return whether the named server's heartbeats went on after this one's began, as logical replication shows."""
+def _ran_beside(own: Stamp, named: Stamp) -> Generator[Statement, Rows, bool]:
+    """Return whether the named server's heartbeats went on after this one's began, as logical replication shows.
+
+    A MySQL server keeps its row, so a failback to it looks the same.
+    """
     sql = (
         "SELECT 1 FROM tallymq_relay AS own, tallymq_relay AS named WHERE own.producer_group = ? "
         "AND named.producer_group = ? AND own.token <= named.until_ms"
     )
-    if dialect == "mysql":
-        # A MySQL server keeps its row, so after a failback its times enclose those of its stand-in.
-        sql += " AND own.token > named.token"
     return bool((yield Statement(sql, [_row_of(own), _row_of(named)])).rows)
 
 
-def note_foreign(dialect: str, group: str) -> Plain:
+def note_foreign(dialect: str, group: str, stamp: Stamp) -> Plain:
     """Record, for `tallymq doctor`, that a check of this group was about another database."""
     yield from begin(dialect)
-    yield from _touch(dialect, _FOREIGN, _foreign_row_of(group))
+    yield from _touch(dialect, _FOREIGN, f"{_foreign_row_of(group)} {stamp.text}")
     yield Statement("COMMIT")
 
 
-def foreign_age_ms(dialect: str, group: str = "") -> Generator[Statement, Rows, int | None]:
-    """Return the time since the last `note_foreign` of a group, or of any group."""
-    column, value = ("producer_group", _foreign_row_of(group)) if group else ("owner", _FOREIGN)
-    sql = f"SELECT {_CLOCK_MS[dialect]} - MAX(until_ms) FROM tallymq_relay WHERE {column} = ?"  # noqa: S608 - constants
-    age_ms = (yield Statement(sql, [value])).rows[0][0]
-    return None if age_ms is None else number(age_ms)
+def foreign_ages_ms(dialect: str, group: str = "") -> Generator[Statement, Rows, dict[str, int]]:
+    """Return the time since the last `note_foreign` of a group, or of any, for the latest 100 stamps."""
+    found = yield Statement(
+        f"SELECT producer_group, {_CLOCK_MS[dialect]} - until_ms FROM tallymq_relay "  # noqa: S608 - constants
+        "WHERE producer_group LIKE ? ORDER BY until_ms DESC LIMIT 100",
+        [f"{_foreign_row_of(group) if group else _FOREIGN} %"],
+    )
+    return {text(name).rpartition(" ")[2]: number(age_ms) for name, age_ms in reversed(found.rows)}
+
+
+def adopt(dialect: str, stamp_text: str) -> Generator[Statement, Rows, bool]:
+    """Let checks here decide what another database has prepared until now. Return False if none was about it."""
+    yield from begin(dialect)
+    name = f"{_ADOPTED} {stamp_text}"
+    sql = "DELETE FROM tallymq_relay WHERE producer_group LIKE ? OR producer_group = ?"
+    if is_known := (yield Statement(sql, [f"{_FOREIGN} % {stamp_text}", name])).count > 0:
+        yield from _touch(dialect, _ADOPTED, name)
+    yield Statement("COMMIT")
+    return is_known
+
+
+def is_relayed(dialect: str, group: str) -> Generator[Statement, Rows, bool]:
+    """Return whether a relay of this group has ever taken its lease here."""
+    lease = Statement("SELECT 1 FROM tallymq_relay WHERE producer_group = ?", [group])
+    return (yield from is_readable(dialect, "tallymq_relay")) and bool((yield lease).rows)
 
 
 def _row_of(stamp: Stamp) -> str:

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 from tallymq._base import tracing
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, numbered, with_header
-from tallymq._db import status, steps, undone
+from tallymq._db import lineage, status, steps, undone
 from tallymq._db.adapter import Adapter, begin_block, execute
 from tallymq._db.guard import Guard, guard_of
 from tallymq._db.identity import Identity, Moved, identify, only_in
@@ -30,7 +30,7 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime.flows import OPEN, EngineCall, decide
 from tallymq._transactions.home import Expected
-from tallymq.exceptions import ConfigurationError, SimulatedCrash, TallyError
+from tallymq.exceptions import ConfigurationError, SimulatedCrash, TallyError, Unavailable
 from tallymq.proto.headers import PG_XACT_HEADER
 from tallymq.types import DeliveryPath
 
@@ -247,8 +247,23 @@ def _prepare(work: Work, database: Identity | None) -> Flow[None]:
 
 
 def _defer(work: Work, group: str, database: Identity | None) -> Flow[None]:
+    if work.expected is not None and work.expected.is_unreachable and database is not None:
+        yield from _require_relay(work, work.expected, group, database)
     yield from _insert(work, database, outbox.defer(group, [numbered(each) for each in work.outgoing]))
     work.delivery_path = DeliveryPath.OUTBOX
+
+
+def _require_relay(work: Work, expected: Expected, group: str, database: Identity) -> Flow[None]:
+    """Raise Unavailable if nothing shows that a relay reads this database's outbox."""
+    if (yield from work.execute(lineage.is_relayed(work.adapter.dialect, group))):
+        return
+    yield EngineCall(lambda runtime: runtime.admit(database, work.timeout_s))
+    if expected.is_unreachable:
+        raise Unavailable(
+            f"checker= cannot be reached, and no relay of group {group} has used this transaction's database. Its "
+            "messages might never be sent, so it cannot commit.",
+            hint="Check that checker= leads to this database, and try again.",
+        )
 
 
 def finish(work: Work) -> Flow[None]:

@@ -2,7 +2,8 @@
 
 A caller may hold the last connection of a pooler, so the probes run in the background and are awaited only briefly. A
 transaction that cannot be compared in time goes on: its half messages name the database that it really runs in. Outbox
-rows name none, so where tenants have outboxes too, the transaction is refused.
+rows name none, so where tenants have outboxes too, the transaction is refused. So it is if `checker=` has only
+ever failed, unless the group has been relayed from that database.
 """
 
 from __future__ import annotations
@@ -40,6 +41,8 @@ class Expected:
     """The database that the next transaction is taken to run in. Any thread reads it; `Home` writes it."""
 
     identity: Identity | None = None
+    is_unreachable: bool = False
+    """Whether `checker=` has failed, and has never answered."""
 
 
 class Home:
@@ -165,7 +168,9 @@ class Home:
             found = await self._identify()
         except Exception as error:  # noqa: BLE001 - any driver error is retried
             log.info("The database of checker= cannot be identified now: %s: %s", type(error).__name__, error)
+            self._expected.is_unreachable = self._identity is None
             return False
+        self._expected.is_unreachable = False
         before, self._identity = self._identity, found
         if before is not None and before.name == found.name and before.server != found.server:
             self.former.append(before.stamp)

@@ -42,25 +42,26 @@ class Ownership:
             try:
                 chosen.extend(await self._checker.run(lambda dialect: _decidable(dialect, stamp, prepared_ms, ids)))
                 if foreign := set(ids).difference(chosen):
-                    await self._report(min(foreign))
+                    await self._report(min(foreign), stamp)
             except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
                 log.warning("A check failed in the database and will be repeated: %s: %s", type(error).__name__, error)
 
         await self._checker.in_time(select())
         return chosen
 
-    async def _report(self, transaction_id: str) -> None:
+    async def _report(self, transaction_id: str, stamp: Stamp) -> None:
         if time.monotonic() < self._report_time:
             return
         self._report_time = time.monotonic() + REPORT_S
         log.error(
             "Transaction %s of group %s ran in another database than that of checker=, and waits for a client of that "
             "one. Give each database and each copy its own group. If this database has replaced that one, run "
-            "`tallymq transaction rollback`",
+            "`tallymq transaction adopt %s DATABASE_URL`",
             transaction_id,
             self._group,
+            stamp.text,
         )
-        await self._checker.run(partial(lineage.note_foreign, group=self._group))
+        await self._checker.run(partial(lineage.note_foreign, group=self._group, stamp=stamp))
 
 
 def _decidable(

@@ -62,7 +62,7 @@ def list_(run: Run, urls: Sequence[str], states: Sequence[str], name: str, group
     from tallymq.sagas import store
 
     wanted = [each for each in STATES if each in states or not states]
-    with _opened(urls) as database:
+    with opened(urls) as database:
         found = database.ask(lambda _dialect: store.in_states(wanted, limit + 1, group, name))
     run.printer.list([_item(each) for each in found[:limit]], _COLUMNS, "No sagas.")
     if len(found) > limit:
@@ -77,7 +77,7 @@ def list_(run: Run, urls: Sequence[str], states: Sequence[str], name: str, group
 @pass_run
 def show(run: Run, saga_id: str, urls: Sequence[str], name: str, group: str) -> None:
     """Show a saga and its timeline."""
-    with _opened(urls) as database:
+    with opened(urls) as database:
         found = _find(database, saga_id, group, name)
     events = [
         {"time": time_text(each.time_ms), "topic": each.topic, "event": each.event, "detail": each.detail}
@@ -111,7 +111,7 @@ def retry(run: Run, words: Sequence[str], stuck: bool, name: str, group: str) ->
     if not stuck and (not words or (len(words) == 1 and "://" in words[0])):
         raise click.UsageError("Give a saga's ID, or --stuck.")
     count = 0
-    with _opened(words if stuck else words[1:]) as database, run.client() as client:
+    with opened(words if stuck else words[1:]) as database, run.client() as client:
         for each in _stuck(database, group, name) if stuck else [_find(database, words[0], group, name)]:
             if each.progress.state not in UNFINISHED:
                 raise Failure(Exit.REFUSED, f"The saga has ended as {each.progress.state}.", definite=True)
@@ -139,7 +139,7 @@ def forget_callback(run: Run, callback: str, urls: Sequence[str], name: str, gro
     if callback not in {"on_done", "on_failed"}:
         raise click.UsageError("The first argument is on_done or on_failed.")
     rows, count = callback_rows(group, name, callback.removeprefix("on_")), 0
-    with _opened(urls) as database:
+    with opened(urls) as database:
         if callback == "on_failed":
             count = database.ask(CallbackRows(group, name).forget_noted)
         while deleted := database.ask(rows.delete_page):
@@ -161,7 +161,7 @@ def metrics(run: Run, urls: Sequence[str], listen_http: str) -> None:
     from tallymq.sagas import store
     from tallymq.sagas.metrics import page, serve
 
-    with _opened(urls) as database, listening(listen_http) as listener:
+    with opened(urls) as database, listening(listen_http) as listener:
         counts = database.ask(lambda _dialect: store.count_unfinished())
         if listener is not None:
             signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -175,7 +175,7 @@ def metrics(run: Run, urls: Sequence[str], listen_http: str) -> None:
 
 
 @contextlib.contextmanager
-def _opened(urls: Sequence[str]) -> Iterator[Database]:
+def opened(urls: Sequence[str]) -> Iterator[Database]:
     """Check the URL, and turn the block's errors into failures."""
     from tallymq._db.urls import is_url
     from tallymq.relay.database import Database

@@ -1,8 +1,10 @@
-"""`tallymq transaction`: list, show, check, commit, rollback."""
+"""`tallymq transaction`: list, show, check, commit, rollback, adopt."""
 
 from __future__ import annotations
 
 import getpass
+import re
+from collections.abc import Sequence
 from typing import Any
 
 import click
@@ -10,6 +12,8 @@ import click
 from tallymq.admin import Transaction, TransactionEvent
 from tallymq.cli.command import Group, Run, confirm, for_each, parameters, pass_run, yes_option
 from tallymq.cli.printer import Column, Item, item_of
+from tallymq.cli.relay import url_argument
+from tallymq.cli.saga import opened
 from tallymq.cli.values import duration, identity, length, valid_text
 
 REASON_BYTES_MAX = 255
@@ -215,3 +219,27 @@ def commit(run: Run, transaction_ids: tuple[bytes, ...], reason: str, operator: 
 def rollback(run: Run, transaction_ids: tuple[bytes, ...], reason: str, operator: str | None, yes: bool) -> None:
     """Roll transactions back by hand: their messages are never delivered. The first decision is final."""
     _decide(run, transaction_ids, commit=False, operator=operator, reason=reason, yes=yes)
+
+
+@transaction.command(examples=("tallymq transaction adopt 9c1f04be7a52d3e86b0d47f1c2a9e355 sqlite:///bank.db",))
+@click.argument("former", metavar="DATABASE_ID")
+@url_argument
+@yes_option
+@pass_run
+def adopt(run: Run, former: str, urls: Sequence[str], yes: bool) -> None:
+    """Let a database decide the transactions of one that it has replaced, as after a rename or a restore.
+
+    `tallymq doctor` and the clients' logs name the DATABASE_ID. The next checks roll back what that database has
+    prepared until now, unless this one has its marker. The URL may be in TALLYMQ_DATABASE_URL instead.
+    """
+    from tallymq._db import lineage
+
+    # The error must not quote it: it may be a misplaced URL with its password.
+    if not re.fullmatch("[0-9a-f]{32}", former):
+        raise click.UsageError("The first argument is the 32 digits that `tallymq doctor` prints.")
+    with opened(urls) as database:
+        confirm(f"Is database {former} gone for good? If not, its committed messages may be lost.", yes=yes)
+        if not database.ask(lambda dialect: lineage.adopt(dialect, former)):
+            raise click.UsageError(f"No client of this database was asked about {former}. See `tallymq doctor`.")
+    run.printer.one({"adopted": former}, (Column("Adopted", "adopted"),))
+    run.printer.say("The next checks decide its transactions. `tallymq transaction check ID` asks at once.")

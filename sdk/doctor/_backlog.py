@@ -34,12 +34,18 @@ def other_databases(dialect: str, group: str) -> Findings:
     """Find whether this database's clients were asked about transactions of another one."""
     if "tallymq_relay" not in (yield from existing(dialect)):
         return []
-    age_ms = yield from lineage.foreign_age_ms(dialect, group)
-    if age_ms is None or age_ms > FOREIGN_MS:
-        return []
-    problem = f"Another database shares a producer group with this one, last seen {age_ms // 60_000} minutes ago."
-    fix = "Give each database and each copy its own group=. See `tallymq transaction list --in-doubt`."
-    return [Finding("group", "warning", problem, fix)]
+    ages_ms = yield from lineage.foreign_ages_ms(dialect, group)
+    return [
+        Finding(
+            "group",
+            "warning",
+            f"Another database shares a producer group with this one, last seen {age_ms // 60_000} minutes ago.",
+            "Give each database and each copy its own group=. If this database has replaced that one, run "
+            f"`tallymq transaction adopt {stamp} DATABASE_URL`.",
+        )
+        for stamp, age_ms in ages_ms.items()
+        if age_ms <= FOREIGN_MS
+    ]
 
 
 def stranded(dialect: str, group: str) -> Findings:

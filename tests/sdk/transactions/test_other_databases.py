@@ -1,6 +1,7 @@
 """Only a transaction's own database, or its successor, rolls it back. A transaction elsewhere cannot commit."""
 
 import contextlib
+import re
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -11,15 +12,17 @@ import pytest
 import sqlalchemy.orm
 
 from tallymq import ConfigurationError, Tally, Unavailable
-from tallymq._base.records import outgoing
+from tallymq._base.records import RECORD_BYTES_MAX, outgoing
 from tallymq._db import lineage, steps, tables
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._db.identity import Moved, identify, only_in
+from tallymq._db.identity import Moved, identify, only_in, stamp_of
 from tallymq._outbox import rows as outbox
 from tallymq._runtime import sending
 from tallymq._transactions import home
+from tallymq.cli.exits import Exit
 from tallymq.doctor import examine
-from tallymq.proto import admin_pb2
+from tallymq.proto import admin_pb2, messaging_pb2
+from tests.cli.conftest import bare  # noqa: F401 - a fixture
 from tests.sdk import adapters
 from tests.sdk.adapters import SUBTRACT
 from tests.sdk.databases.test_adapters import Running, kit  # noqa: F401 - a fixture
@@ -82,7 +85,7 @@ def copy_stays_out(cluster, topic, original, copy):
     with Tally(cluster.url, group=topic, checker=copy.url()) as staging:
         staging.start()
         leave_in_doubt(cluster, topic, original, commits=True)
-        wait_for("a check of the copy", lambda: run(copy, lineage.foreign_age_ms(copy.dialect)) is not None)
+        wait_for("a check of the copy", lambda: run(copy, lineage.foreign_ages_ms(copy.dialect)))
         assert decision_by(cluster, topic, original) == COMMITTED
     assert copy.ask("SELECT * FROM tallymq_txn") == []
     assert "group" in {each.check for each in examine(copy.url(), group=topic)}
@@ -105,6 +108,52 @@ class Standby(Postgres):
 def test_a_copy_of_a_file_does_not_roll_back_the_originals_commit(cluster, topic, path, tmp_path):
     copy = shutil.copy(path, tmp_path / "copy.db")
     copy_stays_out(cluster, topic, adapters.sqlite_bank(path), adapters.sqlite_bank(copy))
+
+
+def test_a_renamed_file_decides_after_the_command_that_doctor_and_the_log_name(cluster, topic, path, bare, caplog):  # noqa: F811 - a fixture
+    leave_in_doubt(cluster, topic, adapters.sqlite_bank(path), commits=False)
+    url = adapters.sqlite_bank(shutil.move(path, f"{path}.renamed")).url()
+    with Tally(cluster.url, group=topic, checker=url) as tally:
+        tally.start()
+        (command,) = wait_for("the finding", lambda: re.findall(r"transaction adopt \w+", str(examine(url))))
+        assert command in caplog.text
+        assert bare("transaction", "adopt", "1" * 32, url, "--yes").code == Exit.USAGE
+        assert bare(*command.split(), url).code == Exit.USAGE
+        assert bare(*command.split(), url, "--yes").code == Exit.OK
+        assert wait_decided(cluster, topic).state == ROLLED_BACK
+    assert "group" not in {each.check for each in examine(url)}
+
+
+def test_an_adoption_covers_one_database_and_only_its_earlier_transactions(books):
+    dialect, now_ms = books.dialect, steps.now_ms()
+    gone, alive = (run(books, identify(dialect)).stamp._replace(database=each) for each in (1, 2))
+    for stamp in (gone, alive):
+        run(books, lineage.note_foreign(dialect, "g", stamp))
+    assert [run(books, lineage.adopt(dialect, gone.text)) for _ in range(2)] == [True, True]
+    assert list(run(books, lineage.foreign_ages_ms(dialect, "g"))) == [alive.text]
+    asked = [(gone, now_ms), (gone, now_ms + 3_600_000), (alive, now_ms)]
+    assert [run(books, lineage.holds(dialect, *each)) for each in asked] == [True, False, False]
+
+
+def test_a_message_without_space_for_its_stamp_belongs_to_no_database(path):
+    own = run(adapters.sqlite_bank(path), identify("sqlite"))
+    records = [messaging_pb2.Record(body=bytes(RECORD_BYTES_MAX - 5 - spare)).SerializeToString() for spare in (17, 18)]
+    halves = [own.stamped(replace(outgoing("t", b""), record=each)) for each in records]
+    assert [stamp_of(messaging_pb2.Record.FromString(each.record)) for each in halves] == [(0, 0), own.stamp]
+
+
+def test_while_the_checker_fails_rows_enter_only_an_outbox_that_a_relay_has_used(place, books):
+    def refuse():
+        raise ConnectionRefusedError
+
+    with Tally(place.url, group="g", checker=refuse, mode="outbox") as astray:
+        with pytest.raises(Unavailable, match="no relay of group g"):
+            transfer(astray, books, "t")
+        with Tally(place.url, group="g", checker=books.url(), mode="outbox") as relaying:
+            transfer(relaying, books, "t")
+            wait_for("the relay", lambda: place.messages("t"))
+        transfer(astray, books, "t")
+    assert books.balance() == 800
 
 
 @on_postgres
@@ -143,7 +192,7 @@ def test_a_copy_that_keeps_receiving_the_originals_heartbeats_is_no_successor(bo
         row = f"'{lineage._row_of(stamp)}', 'server', {since_ms}, {first_ms + 60_000}"
         run(books, sql(f"INSERT INTO tallymq_relay VALUES ({row})"))
     held = [each for each in (older, younger) if run(books, lineage.holds(books.dialect, each, first_ms + 61_000))]
-    assert held == ([younger] if books.dialect == "mysql" else []), "only MySQL can fail back to the same server"
+    assert held == []
 
 
 @on_postgres
