@@ -120,4 +120,4 @@ def probe_inbox(dialect: str) -> Plain:
         if dialect != "mysql":
             raise
         # MySQL refuses the query also if the table is empty or missing.
-        log.error("Retries and other messages that are not new will wait: %s", error)
+        log.warning("If this inbox is pruned, retries and other messages that are not new will wait: %s", error)

@@ -64,7 +64,7 @@ class Horizon:
             if time_ms > claimed_ms - YOUNG_MS:
                 continue
             if not 0 <= now_ms() - self._read_ms < pruning.HORIZON_CACHED_MS and self._read_ms != claimed_ms:
-                self._before_ms = yield from pruning.horizons(dialect, self._group, self._topic)
+                self._before_ms = yield from pruning.horizons_for_consumer(dialect, self._group, self._topic)
                 self._read_ms = claimed_ms
             if time_ms < self._before_ms.get(message.queue, 0):
                 if len(messages) > 1:

@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import NamedTuple
 
+import xxhash
+
 from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
 from tallymq._db.visibility import Unreadable, may_have_rows, require_unfiltered
 from tallymq.databases import schema
@@ -72,6 +74,20 @@ def horizons(dialect: str, group: str, topic: str) -> Generator[Statement, Rows,
     return {number(queue): number(before_ms) for queue, before_ms in found.rows}
 
 
+def horizons_for_consumer(dialect: str, group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
+    """Like `horizons`. MySQL refuses a missing table like a forbidden one, so a pruner leaves a row in the inbox."""
+    try:
+        return (yield from horizons(dialect, group, topic))
+    except Unreadable:
+        if dialect != "mysql" or (yield Statement(*schema.select_inbox("", [_notice_id(group, topic)]))).rows:
+            raise
+    return {}
+
+
+def _notice_id(group: str, topic: str) -> str:
+    return xxhash.xxh128_hexdigest(f"{group} {topic}".encode())
+
+
 def advance(dialect: str, group: str, topic: str, queue: int, before_ms: int, before_offset: int) -> Plain:
     """Move a queue's horizon, unless it is later already. The offset is only for people."""
     verb, ending = schema.INSERT_OR_IGNORE[dialect]
@@ -82,6 +98,8 @@ def advance(dialect: str, group: str, topic: str, queue: int, before_ms: int, be
         f"UPDATE tallymq_pruned SET before_ms = ?, before_offset = ? WHERE {_OF_TOPIC} AND queue = ? AND before_ms < ?",  # noqa: S608 - a constant
         [before_ms, before_offset, group, topic, queue, before_ms],
     )
+    if dialect == "mysql":
+        yield Statement(*schema.insert_inbox(dialect, [("", _notice_id(group, topic), "", 0, 0, before_ms)]))
     stored = yield from horizons(dialect, group, topic)
     yield Statement("COMMIT")
     if stored.get(queue, 0) < before_ms:

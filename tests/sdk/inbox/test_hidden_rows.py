@@ -68,7 +68,8 @@ def test_messages_wait_while_a_horizon_may_be_hidden(postgres, place, url, role,
 
 
 @pytest.mark.needs_mariadb
-def test_a_mysql_user_starts_without_the_grant_and_is_told_of_it(mariadb, place, role, caplog):
+@pytest.mark.usefixtures("no_waiting")
+def test_a_mysql_user_needs_the_grant_only_once_the_inbox_is_pruned(mariadb, place, role, caplog):
     (bank := mariadb_bank(mariadb)).prepare()
     ask(mariadb, f"CREATE USER {role}@localhost")
     ask(mariadb, f"GRANT ALL ON tallymq_inbox TO {role}@localhost")
@@ -78,6 +79,10 @@ def test_a_mysql_user_starts_without_the_grant_and_is_told_of_it(mariadb, place,
         tally.start()
         tally.publish("t", "new")
         wait_for("the credit", lambda: bank.balance() == 1_001)
+        tally.admin.prune_inbox(bank.url(), keep="1d")
+        tally.publish("t", "after the pruning")
+        wait_for("the warning", lambda: "may have been applied before, and wait" in caplog.text)
+        assert bank.balance() == 1_001
     assert "Grant SELECT on tallymq_pruned" in caplog.text
     ask(mariadb, "DROP TABLE tallymq_pruned")
     with receiver(place, bank.url()) as tally:
