@@ -138,10 +138,10 @@ def forget_callback(run: Run, callback: str, urls: Sequence[str], name: str, gro
     # Not click.Choice, whose error would quote a misplaced URL with its password.
     if callback not in {"on_done", "on_failed"}:
         raise click.UsageError("The first argument is on_done or on_failed.")
-    rows, count = callback_rows(group, name, callback.removeprefix("on_")), 0
+    state = callback.removeprefix("on_")
+    rows = callback_rows(group, name, state)
     with opened(urls) as database:
-        if callback == "on_failed":
-            count = database.ask(CallbackRows(group, name).forget_noted)
+        count = database.ask(lambda dialect: CallbackRows(group, name).forget_noted(dialect, state))
         while deleted := database.ask(rows.delete_page):
             count += deleted
     run.printer.one({"deleted": count}, (Column("Deleted", "deleted"),))

@@ -5,7 +5,8 @@ registration, a saga without callbacks looks like one whose worker has yet to st
 row, from which a later worker runs the callback.
 
 Both are rows of `tallymq_barrier`, which is created together with `tallymq_saga`, so they need no migration. Their keys
-sort after every step. A role without rights on that table notes a skipped `on_failed` in the saga's timeline instead.
+sort after every step. A role that lacks rights on that table, or from which a policy may hide rows, notes a skipped
+callback in the saga's timeline instead.
 """
 
 from __future__ import annotations
@@ -15,13 +16,15 @@ from collections.abc import Collection, Generator
 
 from tallymq._db.steps import Rows, Statement, begin, is_readable, text
 from tallymq._db.tables import is_forbidden
+from tallymq._db.visibility import Unreadable, require_unfiltered
 from tallymq.databases.schema import IDS_MAX, INSERT_OR_IGNORE
 from tallymq.sagas.progress import DONE, FAILED, SKIPPED, Progress
 from tallymq.sagas.protocol import Outcome, Phase, Reply, first_step_id, key_prefix, to_json
+from tallymq.sagas.store import NOTED_MS
 
 _SKIPPED_ENDING = re.compile(r"[0-9a-f]{12}-[0-9a-f]{46}")
 _NOTE = to_json({"event": SKIPPED})[1:-1]
-_HAS_NOTE = "state = ? AND producer_group = ? AND saga_name = ? AND progress LIKE ?"
+_HAS_NOTE = "state = ? AND producer_group = ? AND saga_name = ? AND changed_ms >= ?"
 
 
 class CallbackRows:
@@ -39,7 +42,10 @@ class CallbackRows:
             return None
         sql = "SELECT state FROM tallymq_barrier WHERE step_id IN (?, ?)"
         try:
+            yield from require_unfiltered(dialect, "tallymq_barrier")
             found = yield Statement(sql, [self.prefix + DONE, self.prefix + FAILED])
+        except Unreadable:
+            return None
         except Exception as error:
             # MySQL's catalog lists a table on which the user has any right.
             if dialect == "mysql" and is_forbidden(error):
@@ -78,19 +84,23 @@ class CallbackRows:
             keys += [text(row[0]) for row in found.rows]
         return [Reply(key.rpartition("-")[2], Phase.ACTION, Outcome.RETRY, key) for key in keys]
 
-    def noted(self, since_ms: int) -> Generator[Statement, Rows, list[Reply]]:
-        """Return the requests for the oldest sagas whose timelines note a skipped `on_failed`."""
-        sql = f"SELECT progress FROM tallymq_saga WHERE {_HAS_NOTE} AND changed_ms >= ? ORDER BY changed_ms LIMIT ?"  # noqa: S608 - a constant
-        found = yield Statement(sql, [FAILED, self._group, self._name, f"%{_NOTE}%", since_ms, IDS_MAX])
-        sagas = (Progress.loads(text(row[0])) for row in found.rows)
-        return [Reply(each.step_ids[0], Phase.ACTION, Outcome.RETRY, SKIPPED) for each in sagas if each.take_skipped()]
+    def noted(self, states: Collection[str]) -> Generator[Statement, Rows, list[Reply]]:
+        """Return the requests for the oldest sagas whose timelines note a skipped callback."""
+        sagas: list[Progress] = []
+        sql = f"SELECT progress FROM tallymq_saga WHERE {_HAS_NOTE} ORDER BY changed_ms LIMIT ?"  # noqa: S608 - a constant
+        for state in states:
+            found = yield Statement(sql, [state, self._group, self._name, NOTED_MS, IDS_MAX])
+            sagas += [Progress.loads(text(row[0])) for row in found.rows]
+        return [Reply(each.step_ids[0], Phase.ACTION, Outcome.RETRY, SKIPPED) for each in sagas]
 
-    def forget_noted(self, dialect: str) -> Generator[Statement, Rows, int]:
+    def forget_noted(self, dialect: str, state: str) -> Generator[Statement, Rows, int]:
         """Cancel those notes, outside a transaction. Return how many there were."""
-        sql = f"UPDATE tallymq_saga SET progress = REPLACE(progress, ?, ?) WHERE {_HAS_NOTE}"  # noqa: S608 - a constant
-        forgotten = _NOTE.replace(SKIPPED, "on_failed forgotten")
+        sql = (
+            f"UPDATE tallymq_saga SET progress = REPLACE(progress, ?, ?), changed_ms = changed_ms - ? WHERE {_HAS_NOTE}"  # noqa: S608 - a constant
+        )
+        forgotten = _NOTE.replace(SKIPPED, "callback forgotten")
         yield from begin(dialect)
-        changed = yield Statement(sql, [_NOTE, forgotten, FAILED, self._group, self._name, f"%{_NOTE}%"])
+        changed = yield Statement(sql, [_NOTE, forgotten, NOTED_MS, state, self._group, self._name, NOTED_MS])
         yield Statement("COMMIT")
         return changed.count
 

@@ -117,7 +117,6 @@ class Coordinator:
         self._stuck_after_ms = wait_ms("stuck_after", stuck_after)
         self._rows = CallbackRows(self.group, name)
         self._replies: Replies | None = None
-        self._has_warned = False
 
     def add_callback(self, state: str, callback: Callable[..., object]) -> None:
         """Set the callback of a final state, also after the client has started."""
@@ -216,7 +215,8 @@ class Coordinator:
         """Remove the record of a skipped callback, and return whether it is still due."""
         if request.detail == SKIPPED:
             is_due = saga is not None and saga.progress.take_skipped()
-            if FAILED not in self.callbacks:
+            is_refund = saga is not None and saga.progress.state == FAILED
+            if not self.callbacks or (is_refund and FAILED not in self.callbacks):
                 # Its sender has the callback, and repeats the request.
                 if self._replies is not None:
                     self._replies.make_way()
@@ -284,14 +284,8 @@ class Coordinator:
             # Many sagas have only a refund. An on_done that is added later must not run for their whole history.
             return
         skip = partial(self._rows.skip, state=state, step=progress.step_ids[0], now_ms=now_ms)
-        if registered is not None and (yield from run_sql(db, skip)):
-            return
-        if state == FAILED:
+        if registered is None or not (yield from run_sql(db, skip)):
             progress.note(now_ms, SKIPPED)
-        elif not self._has_warned:
-            self._has_warned = True
-            text = "Saga %s ends without on_%s. This process cannot write tallymq_barrier, so no other will run it"
-            log.warning(text, self.name, state)
 
     def _hand_over(self, progress: Progress, db: object, now_ms: int) -> None:
         """Keep the saga stuck, and retry it after a pause, when another process may get the message."""

@@ -19,8 +19,8 @@ STEPS_MAX = 16
 EVENTS_MAX = 200
 WAIT_MS_MAX = 365 * 86_400_000
 STUCK, DONE, FAILED = "stuck", "done", "failed"
-SKIPPED = "on_failed skipped"
-"""The event that asks a process with that callback to run it."""
+SKIPPED = "callback skipped"
+"""The event that asks a process with the callback to run it."""
 _RUNNING = {Phase.ACTION: "running", Phase.COMPENSATION: "compensating", Phase.CONFIRMATION: "confirming"}
 UNFINISHED = (*_RUNNING.values(), STUCK)
 _SUCCESSES = {
@@ -230,6 +230,11 @@ class Progress:
         self.events.append(Event(now_ms, self.topic, str(event), detail))
         if len(self.events) > EVENTS_MAX:
             del self.events[EVENTS_MAX // 2]
+
+    @property
+    def has_skipped(self) -> bool:
+        """Whether the timeline has the event SKIPPED."""
+        return any(each.event == SKIPPED for each in self.events)
 
     def take_skipped(self) -> bool:
         """Remove the event SKIPPED, and return whether it was there."""

@@ -17,6 +17,7 @@ from tallymq.sagas.barrier import watermark_id
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.progress import DONE, FAILED
 from tallymq.sagas.protocol import REPLIES_ENDING, first_step_id
+from tallymq.sagas.store import NOTED_MS
 
 log = logging.getLogger("tallymq")
 
@@ -75,10 +76,13 @@ def finished_sagas(group: str, topic: str, before_ms: int) -> OldRows | None:
     if not (topic.startswith(f"{group}.") and topic.endswith(REPLIES_ENDING)):
         return None
     name = topic.removeprefix(f"{group}.").removesuffix(REPLIES_ENDING)
-    condition = "state IN (?, ?) AND changed_ms < ? AND producer_group = ? AND saga_name = ?"
+    condition = (
+        "state IN (?, ?) AND (changed_ms < ? OR changed_ms BETWEEN ? AND ?) AND producer_group = ? AND saga_name = ?"
+    )
     rows = CallbackRows(group, name)
     skipped = [_between(rows.skipped_key(state, 0), rows.skipped_key(state, before_ms)) for state in (DONE, FAILED)]
-    return OldRows("tallymq_saga", "saga_key", condition, [DONE, FAILED, before_ms, group, name], skipped)
+    values = [DONE, FAILED, before_ms, NOTED_MS, NOTED_MS + before_ms, group, name]
+    return OldRows("tallymq_saga", "saga_key", condition, values, skipped)
 
 
 def callback_rows(group: str, name: str, state: str) -> OldRows:

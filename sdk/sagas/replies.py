@@ -10,10 +10,9 @@ from collections.abc import Callable, Collection
 from tallymq._base.tasks import stop_tasks
 from tallymq._consume.interceptor import Consuming
 from tallymq._db.checker import Checker
-from tallymq._db.steps import now_ms
 from tallymq._produce.engine import Engine
 from tallymq.sagas.callbacks import CallbackRows
-from tallymq.sagas.progress import DONE, FAILED
+from tallymq.sagas.progress import DONE
 from tallymq.sagas.protocol import Reply
 
 log = logging.getLogger("tallymq")
@@ -22,8 +21,6 @@ POLL_S_MIN, POLL_S_MAX = 0.5, 30.0
 """The interval between reads of the callbacks' rows doubles from the first to the second while nothing is to do."""
 REPEAT_S = 60.0
 """How long a request for a skipped callback may take before it is sent again."""
-OVERLAP_MS = 3_600_000
-"""How far a search of the timelines overlaps the last one. It allows for slow commits and for clocks that differ."""
 
 
 class Replies:
@@ -48,7 +45,6 @@ class Replies:
         self._consumer: Consuming | None = None
         self._leaving: asyncio.Task[None] | None = None
         self._repeat_times: dict[str, float] = {}
-        self._noted_since_ms = 0
         self._has_heard_worker = False
         self._wake = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -67,6 +63,12 @@ class Replies:
     async def start(self, deadline: float) -> None:
         """See `Consuming`."""
         await self._poll()
+        if not (self._registered or set()).issuperset(self._callbacks):
+            log.warning(
+                "The callbacks of %s are not registered in tallymq_barrier. If a process without them ends a saga, "
+                "they run late, or wait until this role can use that table. Run `tallymq doctor`",
+                self._topic,
+            )
         await self._join_or_leave(deadline)
         self._tasks.append(asyncio.create_task(self._run()))
 
@@ -112,13 +114,11 @@ class Replies:
             return False
 
     async def _skipped(self, own: set[str]) -> list[Reply]:
-        found: list[Reply] = []
-        if FAILED in own:
-            found = await self._database.run_in_time(lambda _dialect: self._rows.noted(self._noted_since_ms))
-            if not found:
-                self._noted_since_ms = now_ms() - OVERLAP_MS
-        if own and self._registered:
-            # Without an on_done anywhere, its requests only delete their rows.
+        if not own:
+            return []
+        # Without an on_done anywhere, its requests only delete their records.
+        found = await self._database.run_in_time(lambda _dialect: self._rows.noted(own | {DONE}))
+        if self._registered:
             found += await self._database.run_in_time(lambda _dialect: self._rows.skipped(own | {DONE}))
         return found
 

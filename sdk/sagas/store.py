@@ -13,6 +13,8 @@ from tallymq.sagas.progress import STUCK, UNFINISHED, Progress
 from tallymq.sagas.protocol import key_prefix
 
 PAGE = 500
+NOTED_MS = 100_000_000_000_000
+"""Added to `changed_ms` while the timeline notes a skipped callback, so that the index finds these few sagas."""
 _COLUMNS = "producer_group, saga_name, saga_id, progress"
 
 
@@ -61,7 +63,8 @@ def read(dialect: str, key: str, *, locking: bool) -> Generator[Statement, Rows,
 def update(progress: Progress, now_ms: int) -> Plain:
     """Store the progress of a locked saga."""
     sql = "UPDATE tallymq_saga SET progress = ?, state = ?, changed_ms = ? WHERE saga_key = ?"
-    yield Statement(sql, [progress.dumps(), progress.state, now_ms, progress.key])
+    changed_ms = now_ms + NOTED_MS if progress.has_skipped else now_ms
+    yield Statement(sql, [progress.dumps(), progress.state, changed_ms, progress.key])
 
 
 def in_states(states: Sequence[str], limit: int, group: str, name: str) -> Selection:

@@ -138,6 +138,17 @@ def test_a_starter_without_the_barrier_table_ends_its_sagas_and_a_worker_refunds
     assert "Saga order 3 ended in a process without on_failed, which runs late" in caplog.text
 
 
+@pytest.mark.parametrize(("first", "ends"), [("done", ["done"]), ("failed", [])])
+def test_without_the_barrier_table_on_done_runs_late_unless_it_was_added_later(world, first, ends):
+    ask(world.shop_path, "DROP TABLE tallymq_barrier")
+    world.serve("a")
+    with deploy(world):
+        world.start()
+    deploy(world, first).close()
+    deploy(world, "done", "failed")
+    assert (world.ends, world.progress.has_skipped) == (ends, False)
+
+
 def test_a_callback_that_only_the_timeline_notes_can_be_forgotten(declining, bare):  # noqa: F811 - a fixture
     ask(declining.shop_path, "ALTER TABLE tallymq_barrier RENAME TO hidden")
     with deploy(declining):
@@ -150,7 +161,7 @@ def test_a_callback_that_only_the_timeline_notes_can_be_forgotten(declining, bar
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("rights", ["UPDATE", "SELECT", "SELECT, INSERT"])
+@pytest.mark.parametrize("rights", ["UPDATE", "SELECT", "SELECT, INSERT", "ALL"])
 @pytest.mark.parametrize(
     "kind", [pytest.param(each, marks=getattr(pytest.mark, f"needs_{each}")) for each in ("postgres", "mariadb")]
 )
@@ -160,6 +171,8 @@ def test_a_starter_with_few_rights_on_the_barrier_table_refunds_once(request, de
     user = role if kind == "postgres" else f"{role}@localhost"
     replicas.ask(server, f"CREATE USER {user}")
     replicas.ask(server, f"GRANT {rights} ON tallymq_barrier TO {user}")
+    if (kind, rights) == ("postgres", "ALL"):
+        replicas.ask(server, "ALTER TABLE tallymq_barrier ENABLE ROW LEVEL SECURITY")
     for table in ("account", "tallymq_txn", "tallymq_inbox", "tallymq_pruned", "tallymq_saga"):
         replicas.ask(server, f"GRANT ALL ON {table} TO {user}")
     url = bank.url().replace("bank@", f"{role}@").replace("root@", f"{role}@")
