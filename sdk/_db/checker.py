@@ -7,7 +7,7 @@ import contextlib
 import inspect
 import logging
 from collections.abc import Callable, Coroutine, Generator, Sequence
-from concurrent.futures import Executor
+from concurrent.futures import Executor, Future
 from functools import partial
 from typing import Any, TypeVar
 
@@ -289,8 +289,12 @@ class Checker:
         )
 
     async def _run_fresh(self, make: Make[Result]) -> Result:
-        loop = asyncio.get_running_loop()
-        done, value = await loop.run_in_executor(self._kept.executor, self._run_blocking, self._kept, make)
+        running = self._kept.executor.submit(self._run_blocking, self._kept, make)
+        try:
+            done, value = await asyncio.wrap_future(running)
+        except asyncio.CancelledError:
+            running.add_done_callback(_close_unawaited)
+            raise
         if done:
             result: Result = value
             return result
@@ -337,3 +341,9 @@ class Checker:
         else:
             await self._give_back(connection)
         return result
+
+
+def _close_unawaited(running: Future[tuple[bool, Any]]) -> None:
+    """Close the coroutine that would have opened an async connection for a cancelled call."""
+    if not running.cancelled() and running.exception() is None and isinstance(value := running.result()[1], Coroutine):
+        value.close()

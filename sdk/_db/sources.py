@@ -374,7 +374,7 @@ def _missing(message: str, requirement: str) -> ConfigurationError:
 def _sqlalchemy_url(given: urls.DatabaseUrl) -> Source:
     if not _installed("sqlalchemy"):
         raise _missing("SQLAlchemy is not installed.", "sqlalchemy")
-    from sqlalchemy import create_engine, make_url
+    from sqlalchemy import create_engine, event, make_url
 
     url, arguments = _for_sqlalchemy(given)
     if make_url(url).get_dialect().is_async:
@@ -383,7 +383,10 @@ def _sqlalchemy_url(given: urls.DatabaseUrl) -> Source:
         from sqlalchemy.ext.asyncio import create_async_engine
 
         return _from_engine(create_async_engine(url, connect_args=arguments))
-    return _from_engine(create_engine(url, connect_args=arguments))
+    engine = create_engine(url, connect_args=arguments)
+    if "ssl_mode" in arguments:
+        event.listen(engine, "do_connect", lambda _dialect, _record, _positional, named: _mysqlclient(**named))
+    return _from_engine(engine)
 
 
 def _for_sqlalchemy(url: urls.DatabaseUrl) -> tuple[str, dict[str, Any]]:
@@ -517,10 +520,8 @@ def _mysql_url(url: urls.DatabaseUrl) -> Source:
 
         connect = partial(pymysql.connect, database=database or None, **settings, **options)
     elif _installed("MySQLdb"):
-        import MySQLdb
-
         translated = {"charset": "utf8mb4"} | url_options.for_mysqlclient(options)
-        connect = partial(MySQLdb.connect, database=database, **settings, **translated)
+        connect = partial(_mysqlclient, database=database, **settings, **translated)
     else:
         raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql[rsa]")
     source = Source(connect)
@@ -533,3 +534,18 @@ def _mysql_url(url: urls.DatabaseUrl) -> Source:
 
         source.open_for_async = lambda: aiomysql.connect(db=database or None, **settings, **options)
     return source
+
+
+def _mysqlclient(**arguments: Any) -> Any:  # noqa: ANN401 - a driver's connection
+    """Connect. With MariaDB's library, the driver falls back to plain text even if `ssl_mode` requires TLS."""
+    import MySQLdb
+
+    connection = MySQLdb.connect(**arguments)
+    if arguments.get("ssl_mode", "DISABLED") != "DISABLED":
+        with connection.cursor() as cursor:
+            cursor.execute("SHOW SESSION STATUS LIKE 'Ssl_cipher'")
+            is_encrypted = any(cipher for _name, cipher in cursor.fetchall())
+        if not is_encrypted:
+            connection.close()
+            raise ConfigurationError("The MySQL URL requires SSL, but the server does not offer it.")
+    return connection

@@ -1,12 +1,15 @@
 """Behaviour of single drivers and deployments that the matrix does not show."""
 
+import asyncio
 import contextlib
 import json
 import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -26,6 +29,7 @@ from tests.conftest import PYTHON314
 from tests.sdk import adapters
 from tests.sdk.adapters import SUBTRACT, on_cursor
 from tests.support.servers import MariaDb, PgBouncer
+from tests.support.waiting import until
 
 ID = "a" * 32
 
@@ -103,6 +107,47 @@ def test_ssl_ca_in_a_mysql_url_verifies_the_server(mysql, certificates):
     assert cipher(f"ssl_ca={certificates}/other/ca.pem&ssl_verify_cert=False")
 
 
+WITHOUT_TLS = """
+import json, sys
+sys.modules["pymysql"] = sys.modules["aiomysql"] = None
+from tallymq._db.sources import source_of
+
+def outcome(url):
+    try:
+        source_of(url).open().close()
+    except Exception as error:
+        return "refused" if "SSL" in str(error) else repr(error)
+    return "connected"
+
+print(json.dumps([outcome(each) for each in sys.argv[1:]]))
+"""
+
+
+@pytest.mark.needs_mariadb
+@pytest.mark.needs_mysqlclient
+def test_mysqlclient_does_not_fall_back_to_plain_text_if_tls_is_required(mariadb):
+    place = f"root@127.0.0.1:{mariadb.port}/bank?ssl-mode="
+    urls = [f"{scheme}://{place}{mode}" for scheme in ("mysql", "mysql+mysqldb") for mode in ("REQUIRED", "PREFERRED")]
+    assert run_program(sys.executable, WITHOUT_TLS, *urls) == ["refused", "connected"] * 2
+
+
+async def test_a_cancelled_check_closes_the_coroutine_that_would_have_connected():
+    entered, released, connecting = threading.Event(), threading.Event(), asyncio.sleep(0)
+
+    def connect():
+        entered.set()
+        released.wait(30)
+        return connecting
+
+    with ThreadPoolExecutor(1) as thread:
+        probing = asyncio.create_task(Checker(source_of(connect), thread).probe())
+        await until(entered.is_set)
+        probing.cancel()
+        await asyncio.wait([probing])
+        released.set()
+    await until(lambda: connecting.cr_frame is None)
+
+
 MYSQLCLIENT = """
 import json, sys
 sys.modules["pymysql"] = sys.modules["aiomysql"] = None
@@ -129,6 +174,10 @@ with Broker() as broker, Tally(broker.url, group="a", checker=url) as tally, sou
     seen["open"] = raises(ConfigurationError, block)
 for name in ("ours", "other"):
     seen[name] = raises(MySQLdb.OperationalError, source_of(f"{url}?ssl_ca={folder}/{name}/ca.pem").open)
+for mode in ("REQUIRED", "DISABLED", f"VERIFY_CA&ssl_ca={folder}/ours/ca.pem"):
+    with source_of(f"{url}?ssl-mode={mode}").open() as connection, connection.cursor() as cursor:
+        cursor.execute("SHOW STATUS LIKE 'Ssl_cipher'")
+        assert bool(cursor.fetchone()[1]) == (mode != "DISABLED"), mode
 print(json.dumps(seen))
 """
 

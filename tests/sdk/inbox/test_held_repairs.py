@@ -141,4 +141,4 @@ def test_the_commands_hold_and_skip_on_a_server(cluster, topic, path, bare):  # 
         wait_for("the dead letter", lambda: "repair held" in str(run("dead-letter", "list")))
         assert run("reconcile", "--inbox", url, "--repair", "--skip-held")["repaired"] == 1
         wait_for("the credit", lambda: balance(path) == 1_001)
-        assert (run("dead-letter", "list"), len(transactions(cluster, topic))) == ([], 1)
+        assert (run("dead-letter", "list"), len(transactions(cluster, payouts))) == ([], 1)

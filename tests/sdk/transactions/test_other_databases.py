@@ -142,17 +142,17 @@ def test_a_message_without_space_for_its_stamp_belongs_to_no_database(path):
     assert [stamp_of(messaging_pb2.Record.FromString(each.record)) for each in halves] == [(0, 0), own.stamp]
 
 
-def test_while_the_checker_fails_rows_enter_only_an_outbox_that_a_relay_has_used(place, books):
+def test_while_the_checker_fails_rows_enter_only_an_outbox_that_a_relay_has_used(cluster, topic, books):
     def refuse():
         raise ConnectionRefusedError
 
-    with Tally(place.url, group="g", checker=refuse, mode="outbox") as astray:
-        with pytest.raises(Unavailable, match="no relay of group g"):
-            transfer(astray, books, "t")
-        with Tally(place.url, group="g", checker=books.url(), mode="outbox") as relaying:
-            transfer(relaying, books, "t")
-            wait_for("the relay", lambda: place.messages("t"))
-        transfer(astray, books, "t")
+    with Tally(cluster.url, group=topic, checker=refuse, mode="outbox") as astray:
+        with pytest.raises(Unavailable, match="no relay of group"):
+            transfer(astray, books, topic)
+        with Tally(cluster.url, group=topic, checker=books.url(), mode="outbox") as relaying:
+            transfer(relaying, books, topic)
+            received(cluster, topic, 1)
+        transfer(astray, books, topic)
     assert books.balance() == 800
 
 
