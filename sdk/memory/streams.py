@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+from collections import deque
 from typing import Protocol
 
 from google.protobuf.message import Message as Protobuf
@@ -30,7 +31,9 @@ class ReplyQueue:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._thread = threading.get_ident()
-        self._waiting: asyncio.Queue[bytes | BaseException | None] = asyncio.Queue()
+        self._waiting: deque[bytes | BaseException | None] = deque()
+        """Every thread appends at once, or the end of a stream could overtake another thread's delivery."""
+        self._arrived = asyncio.Event()
 
     def send(self, message: Protobuf) -> None:
         """Send a message, from any thread."""
@@ -46,15 +49,19 @@ class ReplyQueue:
 
     async def next(self) -> bytes | None:
         """Return the next message, or None at the end. Raises the error that broke the stream."""
-        found = await self._waiting.get()
+        while not self._waiting:
+            self._arrived.clear()
+            await self._arrived.wait()
+        found = self._waiting.popleft()
         if isinstance(found, BaseException):
             raise found
         return found
 
     def _put(self, what: bytes | BaseException | None) -> None:
+        self._waiting.append(what)
         if threading.get_ident() == self._thread:
-            self._waiting.put_nowait(what)
+            self._arrived.set()
             return
         # A closed loop has no reader left.
         with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._waiting.put_nowait, what)
+            self._loop.call_soon_threadsafe(self._arrived.set)

@@ -1,5 +1,6 @@
 """The in-memory broker answers the delivery calls as a node does."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 
 import pytest
@@ -8,7 +9,9 @@ from tallymq import AsyncTally
 from tallymq._transport.channel import ADMIN, MESSAGING
 from tallymq.exceptions import UnknownTopic
 from tallymq.memory import Broker
+from tallymq.memory.streams import ReplyQueue
 from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto.messaging_pb2 import SubscribeReply
 
 M = messaging_pb2
 NAMES = {"consumer_group": "bank", "topic": "pay"}
@@ -78,3 +81,11 @@ async def test_deleting_a_topic_ends_its_subscriptions_and_its_leases(wire):
         new = (await stream.read()).delivery
         assert await say(channel, "Acknowledge", old) == M.LEASE_RESULT_LOST
         assert await say(channel, "Acknowledge", new) == M.LEASE_RESULT_OK
+
+
+async def test_the_end_of_a_stream_does_not_overtake_a_reply_from_another_thread():
+    replies = ReplyQueue()
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(replies.send, SubscribeReply())
+    replies.end()
+    assert [await replies.next(), await replies.next()] == [b"", None]
