@@ -540,7 +540,7 @@ def _mysqlclient(**arguments: Any) -> Any:  # noqa: ANN401 - a driver's connecti
     """Connect. With MariaDB's library, the driver falls back to plain text even if `ssl_mode` requires TLS."""
     import MySQLdb
 
-    connection = MySQLdb.connect(**arguments)
+    connection: Any = MySQLdb.connect(**arguments)
     if arguments.get("ssl_mode", "DISABLED") != "DISABLED":
         with connection.cursor() as cursor:
             cursor.execute("SHOW SESSION STATUS LIKE 'Ssl_cipher'")

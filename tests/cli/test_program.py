@@ -42,7 +42,7 @@ COMMANDS = {
     "topic": {"create", "update", "list", "show", "delete"},
     "message": {"find", "publish", "get", "tail", "consume", "list", "cancel"},
     "context": {"add", "use", "list", "remove"},
-    "transaction": {"list", "show", "check", "commit", "rollback"},
+    "transaction": {"adopt", "list", "show", "check", "commit", "rollback"},
     "group": {"reset", "create", "update", "pause", "resume", "list", "show", "delete", "dead-letters"},
     "cluster": {"init", "status", "health"},
     "node": {"drain", "undrain", "list", "show", "add", "remove", "replace"},

@@ -91,12 +91,18 @@ class Comparison:
 
     async def repair(self) -> int:
         """Deliver the lost messages again, in the order of each queue, and return how many."""
-        count, place = 0, {"group": self._request.group, "topic": self._request.topic}
+        count, asked = 0, self._request
         async for rows in self._found.pages(ledger.LOST):
             for queue, lost in groupby(rows, lambda row: row[1]):
                 offsets = [row[2] for row in lost]
-                request = pb.RedeliverMessagesRequest(**place, topic_id=self._topic.id, queue=queue, offsets=offsets)
-                request.skip_held = self._request.skip_held
+                request = pb.RedeliverMessagesRequest(
+                    group=asked.group,
+                    topic=asked.topic,
+                    topic_id=self._topic.id,
+                    queue=queue,
+                    offsets=offsets,
+                    skip_held=asked.skip_held,
+                )
                 count += (await self._call(request, pb.RedeliverMessagesReply)).count
         return count
 

@@ -107,30 +107,6 @@ def test_ssl_ca_in_a_mysql_url_verifies_the_server(mysql, certificates):
     assert cipher(f"ssl_ca={certificates}/other/ca.pem&ssl_verify_cert=False")
 
 
-WITHOUT_TLS = """
-import json, sys
-sys.modules["pymysql"] = sys.modules["aiomysql"] = None
-from tallymq._db.sources import source_of
-
-def outcome(url):
-    try:
-        source_of(url).open().close()
-    except Exception as error:
-        return "refused" if "SSL" in str(error) else repr(error)
-    return "connected"
-
-print(json.dumps([outcome(each) for each in sys.argv[1:]]))
-"""
-
-
-@pytest.mark.needs_mariadb
-@pytest.mark.needs_mysqlclient
-def test_mysqlclient_does_not_fall_back_to_plain_text_if_tls_is_required(mariadb):
-    place = f"root@127.0.0.1:{mariadb.port}/bank?ssl-mode="
-    urls = [f"{scheme}://{place}{mode}" for scheme in ("mysql", "mysql+mysqldb") for mode in ("REQUIRED", "PREFERRED")]
-    assert run_program(sys.executable, WITHOUT_TLS, *urls) == ["refused", "connected"] * 2
-
-
 async def test_a_cancelled_check_closes_the_coroutine_that_would_have_connected():
     entered, released, connecting = threading.Event(), threading.Event(), asyncio.sleep(0)
 

@@ -1,5 +1,6 @@
 """Database URLs work as other tools write them. One that cannot be parsed is refused, without its password."""
 
+import sys
 import traceback
 
 import pytest
@@ -8,6 +9,7 @@ from tallymq import ConfigurationError
 from tallymq._db import sources, urls
 from tallymq._db.steps import Statement
 from tallymq.relay.database import Database
+from tests.sdk.databases.test_drivers import run_program
 
 
 def answer(url, sql):
@@ -95,3 +97,27 @@ def test_a_url_that_cannot_work_is_refused_without_its_password(url):
     with pytest.raises(ConfigurationError) as raised:
         sources.source_of(url)
     assert "hunter2" not in "".join(traceback.format_exception(raised.value))
+
+
+WITHOUT_TLS = """
+import json, sys
+sys.modules["pymysql"] = sys.modules["aiomysql"] = None
+from tallymq._db.sources import source_of
+
+def outcome(url):
+    try:
+        source_of(url).open().close()
+    except Exception as error:
+        return "refused" if "SSL" in str(error) else repr(error)
+    return "connected"
+
+print(json.dumps([outcome(each) for each in sys.argv[1:]]))
+"""
+
+
+@pytest.mark.needs_mariadb
+@pytest.mark.needs_mysqlclient
+def test_mysqlclient_does_not_fall_back_to_plain_text_if_tls_is_required(mariadb):
+    place = f"root@127.0.0.1:{mariadb.port}/bank?ssl-mode="
+    urls = [f"{scheme}://{place}{mode}" for scheme in ("mysql", "mysql+mysqldb") for mode in ("REQUIRED", "PREFERRED")]
+    assert run_program(sys.executable, WITHOUT_TLS, *urls) == ["refused", "connected"] * 2
