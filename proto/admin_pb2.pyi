@@ -40,6 +40,30 @@ class MessageFate(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     MESSAGE_FATE_DEAD_LETTER: _ClassVar[MessageFate]
     MESSAGE_FATE_FILTERED: _ClassVar[MessageFate]
 
+class MessageState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    MESSAGE_STATE_UNSPECIFIED: _ClassVar[MessageState]
+    MESSAGE_STATE_IN_DOUBT: _ClassVar[MessageState]
+    MESSAGE_STATE_ROLLED_BACK: _ClassVar[MessageState]
+    MESSAGE_STATE_ACCEPTED: _ClassVar[MessageState]
+    MESSAGE_STATE_DELAYED: _ClassVar[MessageState]
+    MESSAGE_STATE_CANCELLED: _ClassVar[MessageState]
+    MESSAGE_STATE_HELD: _ClassVar[MessageState]
+    MESSAGE_STATE_VISIBLE: _ClassVar[MessageState]
+    MESSAGE_STATE_EXPIRED: _ClassVar[MessageState]
+
+class DeliveryState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    DELIVERY_STATE_UNSPECIFIED: _ClassVar[DeliveryState]
+    DELIVERY_STATE_WAITING: _ClassVar[DeliveryState]
+    DELIVERY_STATE_IN_FLIGHT: _ClassVar[DeliveryState]
+    DELIVERY_STATE_RETRYING: _ClassVar[DeliveryState]
+    DELIVERY_STATE_DEAD: _ClassVar[DeliveryState]
+    DELIVERY_STATE_ACKNOWLEDGED: _ClassVar[DeliveryState]
+    DELIVERY_STATE_FILTERED: _ClassVar[DeliveryState]
+    DELIVERY_STATE_SKIPPED: _ClassVar[DeliveryState]
+    DELIVERY_STATE_PASSED: _ClassVar[DeliveryState]
+
 class TransactionState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     TRANSACTION_STATE_UNSPECIFIED: _ClassVar[TransactionState]
@@ -60,6 +84,9 @@ class TransactionEventKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     TRANSACTION_EVENT_KIND_DEAD_LETTER: _ClassVar[TransactionEventKind]
     TRANSACTION_EVENT_KIND_WAITING: _ClassVar[TransactionEventKind]
     TRANSACTION_EVENT_KIND_EARLIER_EPOCH: _ClassVar[TransactionEventKind]
+    TRANSACTION_EVENT_KIND_FILTERED: _ClassVar[TransactionEventKind]
+    TRANSACTION_EVENT_KIND_SKIPPED: _ClassVar[TransactionEventKind]
+    TRANSACTION_EVENT_KIND_PASSED: _ClassVar[TransactionEventKind]
 
 class NodeStage(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -125,6 +152,24 @@ MESSAGE_FATE_ACKNOWLEDGED: MessageFate
 MESSAGE_FATE_UNFINISHED: MessageFate
 MESSAGE_FATE_DEAD_LETTER: MessageFate
 MESSAGE_FATE_FILTERED: MessageFate
+MESSAGE_STATE_UNSPECIFIED: MessageState
+MESSAGE_STATE_IN_DOUBT: MessageState
+MESSAGE_STATE_ROLLED_BACK: MessageState
+MESSAGE_STATE_ACCEPTED: MessageState
+MESSAGE_STATE_DELAYED: MessageState
+MESSAGE_STATE_CANCELLED: MessageState
+MESSAGE_STATE_HELD: MessageState
+MESSAGE_STATE_VISIBLE: MessageState
+MESSAGE_STATE_EXPIRED: MessageState
+DELIVERY_STATE_UNSPECIFIED: DeliveryState
+DELIVERY_STATE_WAITING: DeliveryState
+DELIVERY_STATE_IN_FLIGHT: DeliveryState
+DELIVERY_STATE_RETRYING: DeliveryState
+DELIVERY_STATE_DEAD: DeliveryState
+DELIVERY_STATE_ACKNOWLEDGED: DeliveryState
+DELIVERY_STATE_FILTERED: DeliveryState
+DELIVERY_STATE_SKIPPED: DeliveryState
+DELIVERY_STATE_PASSED: DeliveryState
 TRANSACTION_STATE_UNSPECIFIED: TransactionState
 TRANSACTION_STATE_IN_DOUBT: TransactionState
 TRANSACTION_STATE_COMMITTED: TransactionState
@@ -140,6 +185,9 @@ TRANSACTION_EVENT_KIND_ACKNOWLEDGED: TransactionEventKind
 TRANSACTION_EVENT_KIND_DEAD_LETTER: TransactionEventKind
 TRANSACTION_EVENT_KIND_WAITING: TransactionEventKind
 TRANSACTION_EVENT_KIND_EARLIER_EPOCH: TransactionEventKind
+TRANSACTION_EVENT_KIND_FILTERED: TransactionEventKind
+TRANSACTION_EVENT_KIND_SKIPPED: TransactionEventKind
+TRANSACTION_EVENT_KIND_PASSED: TransactionEventKind
 NODE_STAGE_UNSPECIFIED: NodeStage
 NODE_STAGE_WAITING: NodeStage
 NODE_STAGE_JOINED: NodeStage
@@ -701,6 +749,116 @@ class ScanGroupReply(_message.Message):
     redriven_until_offset: int
     messages: _containers.RepeatedCompositeFieldContainer[ScannedMessage]
     def __init__(self, topic_id: _Optional[int] = ..., first_offset: _Optional[int] = ..., start_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., stop_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., floor_time_ms: _Optional[int] = ..., time_ms: _Optional[int] = ..., redriven_until_offset: _Optional[int] = ..., messages: _Optional[_Iterable[_Union[ScannedMessage, _Mapping]]] = ...) -> None: ...
+
+class TraceTransactionsRequest(_message.Message):
+    __slots__ = ("topic", "shard", "key", "since_time_ms", "until_time_ms", "pending_only", "id_only", "after")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SINCE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    PENDING_ONLY_FIELD_NUMBER: _ClassVar[int]
+    ID_ONLY_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    shard: int
+    key: str
+    since_time_ms: int
+    until_time_ms: int
+    pending_only: bool
+    id_only: bool
+    after: bytes
+    def __init__(self, topic: _Optional[str] = ..., shard: _Optional[int] = ..., key: _Optional[str] = ..., since_time_ms: _Optional[int] = ..., until_time_ms: _Optional[int] = ..., pending_only: bool = ..., id_only: bool = ..., after: _Optional[bytes] = ...) -> None: ...
+
+class TraceQueueRequest(_message.Message):
+    __slots__ = ("topic", "queue", "key", "since_time_ms", "until_time_ms", "pending_only", "id_only", "after", "group")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SINCE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    PENDING_ONLY_FIELD_NUMBER: _ClassVar[int]
+    ID_ONLY_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    queue: int
+    key: str
+    since_time_ms: int
+    until_time_ms: int
+    pending_only: bool
+    id_only: bool
+    after: bytes
+    group: str
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., key: _Optional[str] = ..., since_time_ms: _Optional[int] = ..., until_time_ms: _Optional[int] = ..., pending_only: bool = ..., id_only: bool = ..., after: _Optional[bytes] = ..., group: _Optional[str] = ...) -> None: ...
+
+class TraceReply(_message.Message):
+    __slots__ = ("messages", "next", "scanned_count", "has_hidden", "is_trimmed")
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    SCANNED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    HAS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    IS_TRIMMED_FIELD_NUMBER: _ClassVar[int]
+    messages: _containers.RepeatedCompositeFieldContainer[TracedMessage]
+    next: bytes
+    scanned_count: int
+    has_hidden: bool
+    is_trimmed: bool
+    def __init__(self, messages: _Optional[_Iterable[_Union[TracedMessage, _Mapping]]] = ..., next: _Optional[bytes] = ..., scanned_count: _Optional[int] = ..., has_hidden: bool = ..., is_trimmed: bool = ...) -> None: ...
+
+class TracedMessage(_message.Message):
+    __slots__ = ("message_id", "state", "topic", "queue", "offset", "time_ms", "key", "outbox_id", "producer_group", "transaction_id", "redriven", "may_be_redriven", "groups")
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    OUTBOX_ID_FIELD_NUMBER: _ClassVar[int]
+    PRODUCER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_ID_FIELD_NUMBER: _ClassVar[int]
+    REDRIVEN_FIELD_NUMBER: _ClassVar[int]
+    MAY_BE_REDRIVEN_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    message_id: bytes
+    state: MessageState
+    topic: str
+    queue: int
+    offset: int
+    time_ms: int
+    key: bytes
+    outbox_id: bytes
+    producer_group: str
+    transaction_id: bytes
+    redriven: bool
+    may_be_redriven: bool
+    groups: _containers.RepeatedCompositeFieldContainer[TracedDelivery]
+    def __init__(self, message_id: _Optional[bytes] = ..., state: _Optional[_Union[MessageState, str]] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., time_ms: _Optional[int] = ..., key: _Optional[bytes] = ..., outbox_id: _Optional[bytes] = ..., producer_group: _Optional[str] = ..., transaction_id: _Optional[bytes] = ..., redriven: bool = ..., may_be_redriven: bool = ..., groups: _Optional[_Iterable[_Union[TracedDelivery, _Mapping]]] = ...) -> None: ...
+
+class TracedDelivery(_message.Message):
+    __slots__ = ("group", "state", "attempts", "time_ms", "error", "detail", "paused", "redriven", "replay_epoch", "behind_key")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    DETAIL_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    REDRIVEN_FIELD_NUMBER: _ClassVar[int]
+    REPLAY_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    BEHIND_KEY_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    state: DeliveryState
+    attempts: int
+    time_ms: int
+    error: str
+    detail: str
+    paused: bool
+    redriven: bool
+    replay_epoch: int
+    behind_key: bool
+    def __init__(self, group: _Optional[str] = ..., state: _Optional[_Union[DeliveryState, str]] = ..., attempts: _Optional[int] = ..., time_ms: _Optional[int] = ..., error: _Optional[str] = ..., detail: _Optional[str] = ..., paused: bool = ..., redriven: bool = ..., replay_epoch: _Optional[int] = ..., behind_key: bool = ...) -> None: ...
 
 class ScannedMessage(_message.Message):
     __slots__ = ("offset", "message_id", "fate", "visible_time_ms", "replay_epoch", "redriven", "outbox_id", "keys", "repaired")

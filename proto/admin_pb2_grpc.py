@@ -109,6 +109,16 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.DiscardDeadLettersRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.FromString,
                 )
+        self.TraceTransactions = channel.unary_unary(
+                '/tallymq.v1.Admin/TraceTransactions',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.TraceTransactionsRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.TraceReply.FromString,
+                )
+        self.TraceQueue = channel.unary_unary(
+                '/tallymq.v1.Admin/TraceQueue',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.TraceQueueRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.TraceReply.FromString,
+                )
         self.ScanGroup = channel.unary_unary(
                 '/tallymq.v1.Admin/ScanGroup',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.ScanGroupRequest.SerializeToString,
@@ -606,6 +616,20 @@ class AdminServicer(object):
 
     def DiscardDeadLetters(self, request, context):
         """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TraceTransactions(self, request, context):
+        """Searches a shard's transactions for a key or an id. Nodes other than its leader return NOT_LEADER.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TraceQueue(self, request, context):
+        """Searches a queue for a key or an id. Nodes other than its leader return NOT_LEADER.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1211,6 +1235,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DiscardDeadLetters,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.DiscardDeadLettersRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.SerializeToString,
+            ),
+            'TraceTransactions': grpc.unary_unary_rpc_method_handler(
+                    servicer.TraceTransactions,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.TraceTransactionsRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.TraceReply.SerializeToString,
+            ),
+            'TraceQueue': grpc.unary_unary_rpc_method_handler(
+                    servicer.TraceQueue,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.TraceQueueRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.TraceReply.SerializeToString,
             ),
             'ScanGroup': grpc.unary_unary_rpc_method_handler(
                     servicer.ScanGroup,
@@ -1876,6 +1910,40 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/DiscardDeadLetters',
             tallymq_dot_proto_dot_admin__pb2.DiscardDeadLettersRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def TraceTransactions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/TraceTransactions',
+            tallymq_dot_proto_dot_admin__pb2.TraceTransactionsRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.TraceReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def TraceQueue(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/TraceQueue',
+            tallymq_dot_proto_dot_admin__pb2.TraceQueueRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.TraceReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -80,6 +80,10 @@ class AdminStub:
     """Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
     DiscardDeadLetters: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DiscardDeadLettersRequest, _admin_pb2.HandledDeadLetters]
     """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
+    TraceTransactions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TraceTransactionsRequest, _admin_pb2.TraceReply]
+    """Searches a shard's transactions for a key or an id. Nodes other than its leader return NOT_LEADER."""
+    TraceQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TraceQueueRequest, _admin_pb2.TraceReply]
+    """Searches a queue for a key or an id. Nodes other than its leader return NOT_LEADER."""
     ScanGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ScanGroupRequest, _admin_pb2.ScanGroupReply]
     """Lists messages with their fates for a group. Nodes other than the queue's leader return NOT_LEADER."""
     RedeliverMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RedeliverMessagesRequest, _admin_pb2.RedeliverMessagesReply]
@@ -281,6 +285,10 @@ class AdminAsyncStub(AdminStub):
     """Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
     DiscardDeadLetters: _aio.UnaryUnaryMultiCallable[_admin_pb2.DiscardDeadLettersRequest, _admin_pb2.HandledDeadLetters]  # type: ignore[assignment]
     """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
+    TraceTransactions: _aio.UnaryUnaryMultiCallable[_admin_pb2.TraceTransactionsRequest, _admin_pb2.TraceReply]  # type: ignore[assignment]
+    """Searches a shard's transactions for a key or an id. Nodes other than its leader return NOT_LEADER."""
+    TraceQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.TraceQueueRequest, _admin_pb2.TraceReply]  # type: ignore[assignment]
+    """Searches a queue for a key or an id. Nodes other than its leader return NOT_LEADER."""
     ScanGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.ScanGroupRequest, _admin_pb2.ScanGroupReply]  # type: ignore[assignment]
     """Lists messages with their fates for a group. Nodes other than the queue's leader return NOT_LEADER."""
     RedeliverMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.RedeliverMessagesRequest, _admin_pb2.RedeliverMessagesReply]  # type: ignore[assignment]
@@ -575,6 +583,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.HandledDeadLetters, _abc.Awaitable[_admin_pb2.HandledDeadLetters]]:
         """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
+
+    @_abc_1.abstractmethod
+    def TraceTransactions(
+        self,
+        request: _admin_pb2.TraceTransactionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TraceReply, _abc.Awaitable[_admin_pb2.TraceReply]]:
+        """Searches a shard's transactions for a key or an id. Nodes other than its leader return NOT_LEADER."""
+
+    @_abc_1.abstractmethod
+    def TraceQueue(
+        self,
+        request: _admin_pb2.TraceQueueRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TraceReply, _abc.Awaitable[_admin_pb2.TraceReply]]:
+        """Searches a queue for a key or an id. Nodes other than its leader return NOT_LEADER."""
 
     @_abc_1.abstractmethod
     def ScanGroup(

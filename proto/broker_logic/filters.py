@@ -54,6 +54,12 @@ def matcher_of(given: Filter | None) -> Matcher | None:
     return None if given is None else _compiled(given).matcher
 
 
+def passes(record: Record, tags: str, where: str) -> bool:
+    """Return whether a message matches a stored filter."""
+    matcher = matcher_of(Filter(tags, where))
+    return matcher is None or matcher(record)
+
+
 def long_matcher_of(given: Filter | None) -> Matcher | None:
     """Like `matcher_of`, for a filter that is not stored, and may have long lists of texts."""
     if given is None or len(given.where.encode(errors="replace")) <= WHERE_BYTES_MAX:

@@ -36,7 +36,8 @@ class Call(Protocol):
 class Database:
     """One connection of its own, for steps that may be repeated."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: Source, name: str = "The inbox's database") -> None:
+        self._name = name
         self._checker = Checker(source, DaemonThreads(1, "tallymq-inbox"), keeps_connection=True)
 
     async def run(self, make: Make[Result]) -> Result:
@@ -49,7 +50,7 @@ class Database:
         return await self._run(make)
 
     async def _run(self, make: Make[Result]) -> Result:
-        with explained("The inbox's database"):
+        with explained(self._name):
             return await self._checker.run_in_time(make)
 
     async def close(self) -> None:

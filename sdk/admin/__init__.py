@@ -56,6 +56,7 @@ from tallymq.admin.results import (
     TopicStatus,
 )
 from tallymq.admin.tenants import Account, QuotaChanges, Quotas, TenantStatus
+from tallymq.admin.traces import MessageTrace, TraceAdvice, TracedDelivery, TracedMessage, TracedRow
 from tallymq.admin.transactions import (
     Transaction,
     TransactionEvent,
@@ -133,6 +134,11 @@ __all__ = [
     "TenantStatus",
     "Topic",
     "TopicStatus",
+    "MessageTrace",
+    "TraceAdvice",
+    "TracedDelivery",
+    "TracedMessage",
+    "TracedRow",
     "Transaction",
     "TransactionEvent",
     "TransactionHandle",

@@ -33,6 +33,7 @@ from tallymq.admin.mirrors import MirrorOperations
 from tallymq.admin.mqtt import MqttOperations
 from tallymq.admin.results import Group, GroupReset, GroupStatus, Topic, TopicClass, TopicStatus
 from tallymq.admin.tenants import TenantOperations
+from tallymq.admin.traces import TraceOperations
 from tallymq.admin.transactions import TransactionOperations
 from tallymq.admin.webhooks import WebhookOperations
 from tallymq.exceptions import REFUSAL_CLASSES, ConfigurationError, TallyError, UnknownTopic, refusal_error
@@ -61,6 +62,7 @@ class Operations(
     MirrorOperations,
     MqttOperations,
     TenantOperations,
+    TraceOperations,
     TransactionOperations,
     WebhookOperations,
 ):

@@ -24,6 +24,9 @@ EventKind = Literal[
     "dead_letter",
     "waiting",
     "earlier_epoch",
+    "filtered",
+    "skipped",
+    "passed",
     "unknown",
 ]
 

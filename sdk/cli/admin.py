@@ -12,6 +12,7 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._base.settings import Settings
 from tallymq._cluster.survey import Survey
 from tallymq._produce.engine import Engine
+from tallymq._trace.search import Query, Search
 from tallymq._transport.channel import Reply
 from tallymq._transport.servers import Servers
 from tallymq.admin import Admin
@@ -93,6 +94,13 @@ class CommandAdmin(Admin):
     async def all_by_name(self, request: NamedRequest, reply_type: type[Protobuf], field: str) -> list[Any]:
         """Like `call`, for the items in `field` of all pages."""
         return await self._all_by_name(request, reply_type, field, None)
+
+    @operation
+    async def search(self, query: Query) -> Search:
+        """Return a finished search for a key."""
+        search = Search(lambda request, reply: self._call(request, reply, None), TallyError, query)
+        await search.run()
+        return search
 
     def _run(self, start: Callable[[Engine], Coroutine[Any, Any, object]]) -> object:
         return self._loop.run(start, writes=self._writes)

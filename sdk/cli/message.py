@@ -1,4 +1,4 @@
-"""`tallymq message`: publish, get, find, tail, consume."""
+"""`tallymq message`: publish, get, find, trace, tail, consume."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ import click
 from click.core import ParameterSource
 
 from tallymq._base.compression import plain_body
+from tallymq._trace.search import Query
 from tallymq.admin import Transaction
 from tallymq.admin._reading import read
 from tallymq.cli.command import Group, Run, pass_run
@@ -23,10 +24,11 @@ from tallymq.cli.consume import Consumption
 from tallymq.cli.delayed import cancel, list_delayed
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
-from tallymq.cli.printer import Column, Item
+from tallymq.cli.printer import Column, Item, show
 from tallymq.cli.publish import BATCH_BYTES_MAX, LinePublisher, Publisher, check_size
 from tallymq.cli.record import delivery_items, record_item, show_body, show_headers
 from tallymq.cli.tail import Tail
+from tallymq.cli.trace import trace
 from tallymq.cli.transaction import transaction_item
 from tallymq.cli.values import duration, header, identity, moment, start_position, timeout, valid_text
 from tallymq.exceptions import DecodeError
@@ -57,6 +59,7 @@ POSITION_COLUMNS = (Column("OFFSET", "offset"), Column("VISIBLE", "visible_time"
 message = Group("message", help="Messages: publish, look up, watch and consume them.")
 message.add_command(list_delayed)
 message.add_command(cancel)
+message.add_command(trace)
 
 
 @message.command(
@@ -254,15 +257,24 @@ def tail(run: Run, topic: str, lines: int, follow: bool, queue: int | None, sinc
 @click.option("--limit", type=click.IntRange(min=1), default=100, show_default=True, help="Stop after this many.")
 @pass_run
 def find(run: Run, topic: str, key: str, since: int | None, queue: int | None, limit: int) -> None:
-    """Print the messages of TOPIC that have a key, oldest first.
+    """Print the visible messages of TOPIC that have a key, oldest first, and name those that are not visible yet.
 
     There is no index: the nodes read every stored message from --since on, so give it for a large topic.
     """
     if not key:
         raise click.UsageError("--key is empty.")
+    # These come first, so that a message that becomes visible meanwhile is not missed.
+    pending = run.reader.search(Query(key, topic, limit=limit, pending_only=True))
     found = Tail(run, topic, queue).show_since(since or 0, key, limit)
-    if found in (0, limit):
-        run.printer.say(f"Stopped at --limit {limit}; there may be more." if found else "No message has that key.")
+    for each in pending.messages:
+        state = admin.MessageState.Name(each.state).removeprefix("MESSAGE_STATE_").lower().replace("_", " ")
+        run.printer.say(f"Message {each.message_id.hex()} has that key, and is {state}.")
+    for line in pending.unchecked:
+        run.printer.say(f"Not checked for messages that are not visible yet: {show(line)}")
+    if found == limit:
+        run.printer.say(f"Stopped at --limit {limit}; there may be more.")
+    elif not found:
+        run.printer.say("Found no visible message with that key. `tallymq message trace` looks further.")
 
 
 @message.command(

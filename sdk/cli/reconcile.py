@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 
@@ -13,6 +12,7 @@ from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.inbox import database
 from tallymq.cli.printer import Column, Printer, item_of, show
+from tallymq.cli.progress import ProgressBar
 from tallymq.cli.relay import URL_VARIABLE
 from tallymq.cli.values import moment, valid_text
 from tallymq.types import utc_time
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from tallymq.admin import Difference, Reconciliation
 
 FROM_VARIABLE = "TALLYMQ_SENDER_DATABASE_URL"
-BAR_WIDTH = 30
-REDRAW_S = 0.1
 _LINE = "{:<10}  {:<32}  {:>5}  {:>10}  {:<24}  {}"
 _FIELDS = ("kind", "message_id", "queue", "offset", "time", "key")
 _REASONS = {
@@ -112,19 +110,8 @@ class _Report:
     def __init__(self, printer: Printer) -> None:
         self._printer = printer
         self._count = 0
-        self._drawn_s = 0.0
-
-    def advance(self, done: int, total: int) -> None:
-        if self._printer.err.isatty() and time.monotonic() >= self._drawn_s + REDRAW_S:
-            self._drawn_s = time.monotonic()
-            bar = "#" * (BAR_WIDTH * done // max(total, 1))
-            print(f"\r[{bar:<{BAR_WIDTH}}] {done:,} of {total:,}", end="", file=self._printer.err, flush=True)
-
-    def close(self) -> None:
-        """Erase the bar."""
-        if self._drawn_s:
-            self._drawn_s = 0.0
-            print("\r\x1b[K", end="", file=self._printer.err, flush=True)
+        bar = ProgressBar(printer)
+        self.advance, self.close = bar.advance, bar.close
 
     def add(self, difference: Difference) -> None:
         item, printer = item_of(difference), self._printer

@@ -20,7 +20,7 @@ from tallymq.memory.state import State
 from tallymq.memory.transactions import Transactions
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import frames_pb2
-from tallymq.proto.broker_logic import dead_letters, delayed, reconciliation, resets, search
+from tallymq.proto.broker_logic import dead_letters, delayed, reconciliation, resets, search, trace
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.group_options import check_update, update_of
 from tallymq.proto.broker_logic.groups import (
@@ -320,6 +320,24 @@ class Admin:
             if any(positions):
                 for info, position in zip(queues, positions, strict=True):
                     yield info, position or initial_position(group, info)
+
+    def trace_transactions(self, request: pb.TraceTransactionsRequest) -> pb.TraceReply:
+        """Search a part of the transactions."""
+        tracer = self._tracer(trace.trace_of(request))
+        list(tracer.transactions())
+        return tracer.reply
+
+    def trace_queue(self, request: pb.TraceQueueRequest) -> pb.TraceReply:
+        """Search a part of a queue."""
+        tracer, topic = self._tracer(trace.trace_of(request)), self._topic(request.topic)
+        if request.queue >= len(topic.queue_shards):
+            raise Refused(Error.UNKNOWN_QUEUE, topic.name)
+        list(tracer.queue(topic.topic_id))
+        return tracer.reply
+
+    def _tracer(self, wanted: trace.Trace) -> trace.Tracer:
+        trace.check_trace(wanted)
+        return trace.Tracer(lambda: self._view, self._state.shard.read, wanted, lambda *_: True)
 
     def scan_group(self, request: pb.ScanGroupRequest) -> pb.ScanGroupReply:
         """List a page of a queue's messages with their fates for a group."""

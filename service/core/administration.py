@@ -21,6 +21,7 @@ from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
+from tallymq.service.core.admin.topics.trace import TraceAdmin
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
@@ -60,6 +61,7 @@ class Administration:
         add(ReconciliationAdmin(cluster))
         add(DeadLetterAdmin(cluster))
         add(DelayedAdmin(cluster, authorizer))
+        add(TraceAdmin(cluster, authorizer))
         add(TransactionAdmin(cluster, authorizer, checks))
         add(AccessAdmin(cluster, authorizer, open_secrets(settings)))
         add(AuditAdmin(cluster, authorizer, settings.audit_kept_ms))

@@ -40,7 +40,7 @@ COMMANDS = {
     "webhook": {"create", "list", "show", "update", "resume", "rotate-secret", "delete"},
     "dead-letter": {"list", "show", "redrive", "delete"},
     "topic": {"create", "update", "list", "show", "delete"},
-    "message": {"find", "publish", "get", "tail", "consume", "list", "cancel"},
+    "message": {"find", "trace", "publish", "get", "tail", "consume", "list", "cancel"},
     "context": {"add", "use", "list", "remove"},
     "transaction": {"adopt", "list", "show", "check", "commit", "rollback"},
     "group": {"reset", "create", "update", "pause", "resume", "list", "show", "delete", "dead-letters"},

@@ -428,3 +428,18 @@ def test_a_node_that_is_down_is_marked_and_removed(console, cluster):
     console.click("Remove", console.row("node-3"))
     console.click("Remove node")
     expect(console.row("Remove node-3")).to_contain_text("done")
+
+
+def test_a_message_is_traced_to_each_group(console, api):
+    api.call("PUT /topics/parcels", queue_count=1)
+    api.send("parcels", MARKED_UP)
+    api.prepare("parcels", "shop", **MARKED_UP)
+    api.call("POST /ack", receipts=[api.receive("parcels", "invoices", 1)[0]["receipt"]])
+    api.bury(api.receive("parcels", "couriers", 1), MARKUP)
+    console.open("/console/trace")
+    console.fill(q=MARKUP, topic="parcels")
+    console.click("Trace")
+    console.shows("in doubt", "tallymq dead-letter redrive couriers parcels")
+    expect(console.row("invoices")).to_contain_text("acknowledged")
+    expect(console.row("couriers").locator("q")).to_have_text(MARKUP)
+    console.check("trace")

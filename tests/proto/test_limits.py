@@ -23,6 +23,7 @@ from tallymq.proto.broker_logic import (
     requests,
     resets,
     topics,
+    trace,
     validation,
 )
 from tallymq.proto.broker_logic.encoding import to_message
@@ -264,6 +265,8 @@ LENGTH_MAX = {
     "ListAuditRecordsRequest.after": PLACE_BYTES,
     **{f"CreateMirrorRequest.tls_{name}": mirror_limits.PEM_BYTES_MAX for name in ("ca", "certificate", "key")},
     "CreateMirrorRequest.credential": CREDENTIAL_BYTES_MAX, "CreateMirrorRequest.servers": joining.ADDRESS_BYTES_MAX,
+    "TraceQueueRequest.key": batches.KEY_BYTES_MAX, "TraceTransactionsRequest.key": batches.KEY_BYTES_MAX,
+    "TraceQueueRequest.after": trace.PLACE_BYTES, "TraceTransactionsRequest.after": trace.PLACE_BYTES,
     "FindMessagesRequest.key": batches.KEY_BYTES_MAX,
     **{f"{verb}TenantRequest.name": quotas.TENANT_BYTES_MAX for verb in ("Create", "Update", "Delete", "Get")},
     **{f"{verb}UserQuotasRequest.name": validation.PRINCIPAL_BYTES_MAX for verb in ("Update", "Get")},
@@ -359,6 +362,11 @@ RANGES = {
     "ListAuditRecordsRequest.since_time_ms": (0, validation.TIME_MS_MAX),
     "ListConnectionsRequest.limit": (0, validation.LIMIT_MAX),
     "ListAuditRecordsRequest.limit": (0, validation.LIMIT_MAX),
+    **{
+        f"Trace{what}Request.{end}_time_ms": (0, validation.TIME_MS_MAX)
+        for what in ("Queue", "Transactions")
+        for end in ("since", "until")
+    },
     "ScanGroupRequest.since_time_ms": (0, validation.TIME_MS_MAX),
     "RedeliverMessagesRequest.offsets": (0, (1 << 63) - 1),
     "FindMessagesRequest.since_time_ms": (0, validation.TIME_MS_MAX),

@@ -81,6 +81,9 @@ def groups() -> Iterator[tuple[str, str, Make]]:
         yield "ResetGroup", name, lambda _, given=given: A.ResetGroupRequest(**given)
     for name, fields in (("UNKNOWN_QUEUE", {"queue": 4}), ("OUT_OF_RANGE", {"since_time_ms": -1})):
         yield "FindMessages", name, lambda _, fields=fields: A.FindMessagesRequest(topic="transfers", **fields)
+        yield "TraceQueue", name, lambda _, fields=fields: A.TraceQueueRequest(topic="transfers", key="k", **fields)
+    yield "TraceTransactions", "UNKNOWN_SHARD", lambda _: A.TraceTransactionsRequest(shard=4_000, key="k")
+    yield "TraceTransactions", "OUT_OF_RANGE", lambda _: A.TraceTransactionsRequest(key="k", after=b"x")
     yield "ListGroups", "TEXT_TOO_LONG", lambda _: A.ListGroupsRequest(after=LONG)
     yield "ListGroups", "OUT_OF_RANGE", lambda _: A.ListGroupsRequest(limit=1_001)
     yield "ListGroups", "OUT_OF_RANGE", lambda _: A.ListGroupsRequest(after="bank-b", limit=(1 << 32) - 1)

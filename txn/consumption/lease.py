@@ -219,7 +219,7 @@ def _new_cursor(
     if command.start_at_ms:
         start = offset_at(draft, keys.queue_id_of(queue.topic_id, number), queue, command.start_at_ms)
     cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
-    cursor = unhandled.under_filter(cursor, group)
+    cursor = unhandled.under_filter(replace(cursor, skipped=unhandled.added((), [(0, start)])), group)
     if queue.ordered_by_key or group.deletion or versioning.known(draft) >= MONOTONIC_TOKENS_VERSION:
         # A token from a deleted group or topic must not be valid for its successor.
         return replace(cursor, lease_last=key_lock.first_token(draft.stamped_ms))
@@ -244,7 +244,11 @@ def _lease_waiting(
                 break
             budget.records = 1
         leased = replace(
-            stamp, first_offset=in_flight.first_offset, attempt=in_flight.attempt + 1, suspect=in_flight.suspect
+            stamp,
+            first_offset=in_flight.first_offset,
+            attempt=in_flight.attempt + 1,
+            suspect=in_flight.suspect,
+            reason=in_flight.reason,
         )
         runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], leased, outstanding, budget)
         if taken == 0:

@@ -200,4 +200,4 @@ def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claim
         state = cursor.offsets or OffsetState(has_offset=True, reset_ms=cursor.reset_ms)
     state = replace(state, claimed_until_ms=draft.stamped_ms + CLAIM_MS)
     # These consumers have their own filters and no inbox, so all that they pass counts as `unhandled`.
-    return _Claimed(queue, cursor_id, replace(cursor, offsets=state, filter_id=0), state)
+    return _Claimed(queue, cursor_id, replace(cursor, offsets=state, filter_id=0, skipped=()), state)

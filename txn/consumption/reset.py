@@ -41,7 +41,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
     # Skipping the scans where there is nothing to find avoids their tombstones.
     first_dead = keys.dead_key(cursor_id, offset) if old.dead_letters else b""
     cursor = replace(
-        old,
+        unhandled.with_skipped(old, offset, queue.next_offset),
         next_offset=offset,
         lease_last=token,
         leased=0,

@@ -20,6 +20,8 @@ from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlight
 
 LEASE_ENDED = "lease ended"
 """The reason stored with a dead letter if its last consumer gave none."""
+RETRY_REASON_CHARACTERS_MAX = 200
+"""How much of its reason a message keeps while it is retried."""
 REFUND_DUE_MS = 1
 """One due time for all refunded messages, so they are redelivered in offset order whenever they were refunded."""
 
@@ -54,7 +56,8 @@ def retry_or_dead_letter(
         return cursor
     due_ms = due_ms or draft.stamped_ms + backoff_ms(group, in_flight.attempt)
     for part, members in parts:
-        put_range(draft, cursor_id, members, replace(part, lease=0, consumer=0, due_ms=due_ms, refund_expired=False))
+        failed = replace(part, reason=reason[:RETRY_REASON_CHARACTERS_MAX])
+        put_range(draft, cursor_id, members, replace(failed, lease=0, consumer=0, due_ms=due_ms, refund_expired=False))
     if due_ms <= draft.stamped_ms:
         draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
     return replace(cursor, waiting=cursor.waiting + count)

@@ -59,3 +59,12 @@ def runs_of(first_offset: int, members: int) -> list[tuple[int, int]]:
 def after_reset(ranges: Ranges, watermark: int, offset: int) -> Ranges:
     """Return the ranges once a group has been moved from its ack watermark to an offset."""
     return tuple([(first, min(end, offset)) for first, end in added(ranges, [(watermark, offset)]) if first < offset])
+
+
+def with_skipped(cursor: CursorState, offset: int, end_offset: int) -> CursorState:
+    """Record what a reset to an offset certainly skips. `end_offset` is the end of the queue."""
+    is_unknown = cursor.offsets is not None or (cursor.reset_ms and cursor.reached_offset is None)
+    reached = end_offset if is_unknown else max(cursor.next_offset, cursor.reached_offset or 0)
+    # The oldest range is dropped: joining two would include the offsets between them.
+    skipped = after_reset(cursor.skipped[1 - RANGES_MAX :], reached, offset)
+    return replace(cursor, skipped=skipped, reached_offset=reached)

@@ -280,6 +280,11 @@ class GroupDelivery(Struct, frozen=True):
     attempts: int = 0
     time_ms: int = 0
     reason: str = ""
+    """Why its last attempt failed."""
+    detail: str = ""
+    """Explains the stage."""
+    paused: bool = False
+    replay_epoch: int = 0
 
 
 class MessageDelivery(Struct, frozen=True):

@@ -444,6 +444,10 @@ class CursorState(Struct, frozen=True):
     unhandled: tuple[tuple[int, int], ...] = ()
     filter_id: int = 0
     offsets: OffsetState | None = None
+    skipped: tuple[tuple[int, int], ...] = ()
+    """Ranges that the group has certainly passed without a lease. Like `unhandled`, no rule may read them."""
+    reached_offset: int | None = None
+    """No offset from here on was leased before the last reset. None if no reset has recorded that."""
 
 
 class InFlightRange(Struct, frozen=True):
@@ -466,6 +470,8 @@ class InFlightRange(Struct, frozen=True):
     refund_expired: bool = False
     suspect: bool = False
     no_backoff: bool = False
+    reason: str = ""
+    """Why the last attempt failed. No rule may read it, because a replica that ran a version before 13 lacks it."""
 
 
 class DeadState(Struct, frozen=True):

@@ -255,10 +255,14 @@ class DeliveryStage(IntEnum):
     LEASED = 2
     AWAITS_RETRY = 3
     ACKNOWLEDGED = 4
-    """Acknowledged, or a dead letter that has since been deleted."""
     DEAD_LETTER = 5
     BEHIND = 6
     """Not delivered, because the group has not finished an earlier message of the same key on a key-ordered topic."""
+    FILTERED = 7
+    SKIPPED = 8
+    """Never delivered, because the group started after it or was reset past it."""
+    PASSED = 9
+    """The group is past it, and the state does not tell whether a consumer handled it."""
 
 
 class NodeStage(IntEnum):

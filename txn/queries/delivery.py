@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from tallymq.txn.consumption.in_flight import Spanning, entries_at, overlapping, spanning
-from tallymq.txn.consumption.retry import REFUND_DUE_MS
+from msgspec.structs import replace
+
+from tallymq.txn.consumption.in_flight import entries_at
+from tallymq.txn.messages.delayed_index import message_id
 from tallymq.txn.messages.placement import parts_of
 from tallymq.txn.messages.queue import offset_at
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import GroupDelivery, HalfInfo, MessageDelivery
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.state import (
-    CursorState,
-    DeadState,
     HalfState,
     KeyHashesState,
     QueueEntry,
@@ -22,13 +22,17 @@ from tallymq.txn.model.state import (
     TimesState,
 )
 from tallymq.txn.model.types import DeliveryStage, View
+from tallymq.txn.queries.group_delivery import Matches, Position
+from tallymq.txn.queries.stored import bit_of, offset_of, records_of
 
 ENTRIES_MAX = 4_096
 """The most queue entries to scan, starting at the earliest time that the message could have become visible."""
 GROUPS_MAX = 64
+_FINISHED = (DeliveryStage.ACKNOWLEDGED, DeliveryStage.FILTERED, DeliveryStage.SKIPPED, DeliveryStage.PASSED)
+_UNTRACED = "the group acknowledged it, or it was redriven; `tallymq message trace` tells which"
 
 
-def standing(view: View, half: HalfInfo, bit: int) -> MessageDelivery | None:
+def standing(view: View, half: HalfInfo, bit: int, matches: Matches = lambda *_: None) -> MessageDelivery | None:
     """Return a committed message's status, or None if it is not visible, was trimmed, or is beyond the scan limit."""
     decided = next((made for made in half.decisions if made.bits >> bit & 1), None)
     draft = reading(view)
@@ -41,10 +45,9 @@ def standing(view: View, half: HalfInfo, bit: int) -> MessageDelivery | None:
         queue_id = keys.queue_id_of(queue.topic_id, number)
         entry = _find(draft, queue_id, target, max(decided.time_ms, due_ms), half, bit)
         if entry is not None:
-            selected = bits.unpack(entry.selected) if entry.selected else bits.full(entry.source.reference.count)
-            offset = entry.first_offset + (selected & bits.full(bit)).bit_count()
+            groups = _groups(draft, half.topic, queue_id, entry, bit, matches)
             moved_to = None if number == half.queue else number
-            return MessageDelivery(offset, entry.visible_ms, _groups(draft, queue_id, offset), moved_to)
+            return MessageDelivery(offset_of(entry, bit), entry.visible_ms, groups, moved_to)
     return None
 
 
@@ -65,40 +68,35 @@ def _find(
     """Return the queue entry that holds a half batch's record. Visibility times rise with offsets, so bisect first."""
     for entry in islice(entries_at(draft, queue_id, offset_at(draft, queue_id, queue, from_ms)), ENTRIES_MAX):
         reference = entry.source.reference
-        if (reference.index, reference.batch) == (half.index, half.batch):
-            selected = bits.unpack(entry.selected) if entry.selected else bits.full(reference.count)
-            if selected >> bit & 1:
-                return entry
+        if (reference.index, reference.batch) == (half.index, half.batch) and records_of(entry) >> bit & 1:
+            return entry
     return None
 
 
-def _groups(draft: Draft, queue_id: bytes, offset: int) -> tuple[GroupDelivery, ...]:
-    start = keys.CURSORS + queue_id
-    cursors = draft.range(start, keys.end_of(start), GROUPS_MAX, CursorState)
-    return tuple([_standing(draft, key[1:], cursor, offset) for key, cursor in cursors])
+def _groups(
+    draft: Draft, topic: str, queue_id: bytes, entry: QueueEntry, bit: int, matches: Matches
+) -> tuple[GroupDelivery, ...]:
+    """Return each group's status at the first offset of the message that it has not finished, or else the last."""
+    position = Position(draft, topic, keys.queue_number_of(queue_id), entry, offset_of(entry, bit), matches)
+    only = entry.redrive.group_number if entry.redrive else 0
+    found, wanted = {each.group: each for each in position.groups(GROUPS_MAX, only)}, message_id(entry.source, bit)
+    later = _later_entries(draft, keys.number_at(queue_id, 0), position)
+    for number, copy in islice(later, ENTRIES_MAX):
+        if copy.redrive is not None and (own := bit_of(copy.source, wanted) & records_of(copy)):
+            again = Position(draft, topic, number, copy, offset_of(copy, bits.first(own)), matches)
+            for each in again.groups(1, copy.redrive.group_number):
+                if each.group in found and found[each.group].stage in _FINISHED:
+                    found[each.group] = each
+    if next(later, None) is not None:
+        for name, each in found.items():
+            if each.stage is DeliveryStage.ACKNOWLEDGED:
+                found[name] = replace(each, stage=DeliveryStage.PASSED, detail=_UNTRACED)
+    return tuple(found.values())
 
 
-def _standing(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int) -> GroupDelivery:
-    # A message that was sent back may lie above the cursor.
-    if offset >= cursor.next_offset and cursor.offsets is None:
-        return GroupDelivery(cursor.group, DeliveryStage.NOT_YET)
-    in_flight = _holding(overlapping(draft, cursor_id, offset, offset + 1), offset)
-    if in_flight is not None:
-        if in_flight.attempt == 0:
-            # The cursor has passed it but it was never delivered. It has a due time once it holds its key lock.
-            stage = DeliveryStage.NOT_YET if in_flight.due_ms else DeliveryStage.BEHIND
-            return GroupDelivery(cursor.group, stage)
-        stage = DeliveryStage.LEASED if in_flight.lease else DeliveryStage.AWAITS_RETRY
-        return GroupDelivery(
-            cursor.group, stage, in_flight.attempt, 0 if in_flight.due_ms == REFUND_DUE_MS else in_flight.due_ms
-        )
-    letter = _holding(spanning(draft, keys.dead_key(cursor_id, offset), offset + 1, DeadState), offset)
-    if letter is not None:
-        return GroupDelivery(cursor.group, DeliveryStage.DEAD_LETTER, letter.attempts, letter.time_ms, letter.reason)
-    is_passed = offset < cursor.next_offset
-    return GroupDelivery(cursor.group, DeliveryStage.ACKNOWLEDGED if is_passed else DeliveryStage.NOT_YET)
-
-
-def _holding(found: Iterator[tuple[int, Spanning]], offset: int) -> Spanning | None:
-    """Return the value in `found` whose bit for `offset` is set, if any."""
-    return next((one for _, one in found if bits.unpack(one.outstanding) >> (offset - one.first_offset) & 1), None)
+def _later_entries(draft: Draft, topic_id: int, position: Position) -> Iterator[tuple[int, QueueEntry]]:
+    for number, first, end in position.redriven_ranges():
+        for entry in entries_at(draft, keys.queue_id_of(topic_id, number), first):
+            if entry.first_offset >= end:
+                break
+            yield number, entry

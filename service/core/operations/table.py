@@ -18,6 +18,7 @@ from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin, may_create_topic
+from tallymq.service.core.admin.topics.trace import TraceAdmin, may_trace
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, may_list_transactions
 from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.consume.filter_claims import FilterClaims
@@ -162,6 +163,12 @@ OPERATIONS = Table({
                   audit=Audit("consumer_group", "group")),
         Operation("admin.replay.find_messages", ReplayAdmin.find_messages, SHARD, may(BROWSE, "topic", "search.topic"),
                   retry=True),
+    ),
+    TraceAdmin: (
+        Operation("admin.trace.trace_transactions", TraceAdmin.trace_transactions, SHARD, may_trace,
+                  also=FILTERS, retry=True),
+        Operation("admin.trace.trace_queue", TraceAdmin.trace_queue, SHARD, may(BROWSE, "topic", "trace.topic"),
+                  also=FILTERS, retry=True),
     ),
     DelayedAdmin: (
         Operation("admin.delayed.list_delayed_messages", DelayedAdmin.list_delayed_messages, ANY_NODE,

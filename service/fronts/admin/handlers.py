@@ -16,6 +16,7 @@ from tallymq.proto.broker_logic.groups import GroupSettings, group_message, sett
 from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.proto.broker_logic.search import found_reply, search_of
 from tallymq.proto.broker_logic.topics import changes_of, holder_message, options_of, topic_message
+from tallymq.proto.broker_logic.trace import trace_of
 from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.access.audit import AuditAdmin
 from tallymq.service.core.admin.access.tenants import TenantAdmin
@@ -31,6 +32,7 @@ from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
+from tallymq.service.core.admin.topics.trace import TraceAdmin
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
 from tallymq.service.core.api import Core
 from tallymq.service.core.clients.registry import current_address
@@ -127,6 +129,12 @@ class Admin(AccessHandlers):
         self, request: pb.FindMessagesRequest, principal: Principal
     ) -> frames_pb2.FindMessagesReply:
         return found_reply(await self._call(ReplayAdmin.find_messages, principal, search_of(request)))
+
+    async def trace_transactions(self, request: pb.TraceTransactionsRequest, principal: Principal) -> pb.TraceReply:
+        return pb.TraceReply.FromString(await self._call(TraceAdmin.trace_transactions, principal, trace_of(request)))
+
+    async def trace_queue(self, request: pb.TraceQueueRequest, principal: Principal) -> pb.TraceReply:
+        return pb.TraceReply.FromString(await self._call(TraceAdmin.trace_queue, principal, trace_of(request)))
 
     async def scan_group(self, request: pb.ScanGroupRequest, principal: Principal) -> pb.ScanGroupReply:
         scanned = await self._call(ReconciliationAdmin.scan_group, principal, reconciliation.scan_of(request))

@@ -118,6 +118,8 @@ ADMIN_ROUTES = (
     _route("DELETE /v1/topics/{name}", "DeleteTopic"),
     _route("GET /v1/topics/{topic}/queues/{queue}/messages", "Browse", reply=BrowseReply, to_json=_browsed),
     _route("GET /v1/topics/{topic}/queues/{queue}/search", "FindMessages", reply=FindMessagesReply, to_json=_found),
+    _route("GET /v1/topics/{topic}/queues/{queue}/trace", "TraceQueue"),
+    _route("GET /v1/shards/{shard}/trace", "TraceTransactions"),
     _route("GET /v1/messages/{message_id}", "GetMessage"),
     _route("POST /v1/messages/{message_id}/cancel", "CancelMessage"),
     _route("GET /v1/topics/{topic}/delayed-messages", "ListDelayedMessages"),

@@ -18,11 +18,14 @@ MIRROR_READ_BYTES_MAX = 48 << 10
 _REQUEST_BYTES_MAX = {
     "Browse": WAITING_REQUEST_BYTES_MAX,
     "FindMessages": WAITING_REQUEST_BYTES_MAX,
+    "TraceQueue": WAITING_REQUEST_BYTES_MAX,
+    "TraceTransactions": WAITING_REQUEST_BYTES_MAX,
     "BrowseForMirror": MIRROR_READ_BYTES_MAX,
 }
 _READS = (
     *("Browse", "BrowseDeadLetters", "BrowseForMirror", "FindMessages", "GetMessage", "GetTransaction"),
     *("ListDeadLetters", "ListDelayedMessages", "ListRetainedMessages", "ListTransactions", "ScanGroup"),
+    *("TraceQueue", "TraceTransactions"),
 )
 """The methods that change nothing and whose replies carry messages or their keys."""
 

@@ -18,7 +18,8 @@ GUIDE = Path(__file__).resolve().parents[3] / "docs" / "guides" / "admin.md"
 
 
 def test_every_administrative_call_is_made_by_a_method():
-    source = "".join(path.read_text() for path in Path(tallymq.admin.__file__).parent.rglob("*.py"))
+    folder = Path(tallymq.admin.__file__).parent
+    source = "".join(path.read_text() for each in (folder, folder.with_name("_trace")) for path in each.rglob("*.py"))
     calls = admin_pb2.DESCRIPTOR.services_by_name["Admin"].methods
     # A call's path is derived from the name of its request.
     assert [call.name for call in calls if call.input_type.name != f"{call.name}Request"] == []

@@ -25,6 +25,7 @@ from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan
 from tallymq.proto.broker_logic.resets import ResetRequest
 from tallymq.proto.broker_logic.search import Search
 from tallymq.proto.broker_logic.topics import TopicChanges
+from tallymq.proto.broker_logic.trace import Trace
 from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
@@ -73,6 +74,7 @@ ARGUMENTS = {
     "Redelivery": Redelivery("", "", 0, 0, ()),
     "Scan": Scan("", ""),
     "Search": Search(""),
+    "Trace": Trace(),
     "Selection": Selection("", ""),
     "TopicChanges": TopicChanges(),
     "TransactionFilter": TransactionFilter(),

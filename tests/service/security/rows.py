@@ -175,6 +175,8 @@ RESOURCES = (
     Row("Admin.GetTopic", topic("describe"), lambda n: {"name": n.topic}),
     Row("Admin.Browse", topic("consume"), lambda n: {"topic": n.topic, "queue": 0}),
     Row("Admin.FindMessages", topic("consume"), lambda n: {"topic": n.topic, "queue": 0, "since_time_ms": 1}),
+    Row("Admin.TraceQueue", topic("consume"), lambda n: {"topic": n.topic, "queue": 0, "key": "k"}),
+    Row("Admin.TraceTransactions", topic("consume"), lambda n: {"topic": n.topic, "shard": 0, "key": "k"}),
     Row("Admin.GetMessage", topic("consume"), lambda n: {"message_id": n.decided_id}, hidden="UNKNOWN_MESSAGE"),
     Row("Admin.ListDelayedMessages", topic("describe"), lambda n: {"topic": n.topic}),
     Row(

@@ -10,7 +10,7 @@ from tallymq.service.core.simple.tokens import Tokens
 from tallymq.service.fronts.http.guard import SUPERVISOR_HEADER
 from tests.service.core.identity.support import Issuer
 from tests.service.security.calls import fetch
-from tests.service.security.rows import BODY, MESSAGING, ROWS, messages, routes_of
+from tests.service.security.rows import BODY, MESSAGING, PREPARE, ROWS, messages, routes_of
 from tests.service.security.world import PATHS, bearer, running_world
 from tests.support.waiting import wait_for
 
@@ -139,3 +139,16 @@ def test_no_secret_token_or_body_is_in_a_log_metric_error_audit_record_or_proces
     assert '"debug"' in places["log of node-1"]
     canaries = [*world.secrets, *sent, BODY, BODY.encode().hex(), added.token, "canary-token", JWT.rpartition(".")[2]]
     assert [(place, each) for place, text in places.items() for each in canaries if each in text] == []
+
+
+def test_a_trace_shows_only_the_topics_and_groups_that_the_caller_may_see(world):
+    names = world.names
+    (reader,) = [row.grants for row in ROWS if row.rpc == "Admin.TraceQueue"]
+    half = {"topic": names.topic, "key": "traced", "body": b"x"}
+    world.ask("Broker.Prepare", PREPARE, producer_group=names.producers, messages=[half], check_after_ms=3_600_000)
+    for caller, wanted in (("administrator", (1, False)), (reader, (0, True)), ("other tenant", (0, False))):
+        reply = world.ask("Admin.TraceTransactions", caller, shard=1, key="traced")
+        assert (len(reply.messages), reply.has_hidden) == wanted
+    assert not world.ask("Admin.TraceTransactions", "other tenant", shard=1, key=names.decided_id.hex()).ByteSize()
+    reply = world.ask("Admin.TraceQueue", reader, topic=names.topic, key=names.decided_id.hex())
+    assert (len(reply.messages[0].groups), reply.has_hidden) == (0, True)

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from tallymq.txn.consumption.group import default_group
+from tallymq.txn.consumption.in_flight import entries_at
 from tallymq.txn.consumption.offsets import CLAIM_MS
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys
@@ -12,7 +13,8 @@ from tallymq.txn.model.answers import DeliveryStage
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.types import Batch, Identity
-from tallymq.txn.queries import delivery, lookup, offsets, progress
+from tallymq.txn.queries import lookup, offsets, progress
+from tallymq.txn.queries.group_delivery import Position
 from tests.support.view import Shard
 from tests.txn.epochs.test_begin import begin_epoch
 
@@ -192,8 +194,10 @@ def test_what_is_sent_back_above_the_cursor_is_shown_but_is_not_finished():
     queue.commit(1)
     queue.send_back(2)
     queue.send_back(3, dead_letter=True)
-    stages = [delivery._groups(reading(queue.view), keys.queue_id_of(1, 0), offset)[0].stage for offset in range(4)]
-    assert stages == [DeliveryStage[each] for each in ("ACKNOWLEDGED", "NOT_YET", "AWAITS_RETRY", "DEAD_LETTER")]
+    draft = reading(queue.view)
+    entries = list(entries_at(draft, keys.queue_id_of(1, 0), 0))
+    stages = [Position(draft, "t", 0, entries[n // 3], n, lambda *_: True).groups(1)[0].stage for n in range(4)]
+    assert stages == [DeliveryStage[each] for each in ("PASSED", "NOT_YET", "AWAITS_RETRY", "DEAD_LETTER")]
     # Reconciliation expects no inbox row for the first, and none yet for the others.
     assert progress.progress(queue.view, *AT).fates(0, 4) == (0b1110, 0b1000, 0b0001)
     assert (queue.position().floor_offset, queue.trim()) == (1, 0)

@@ -7,16 +7,18 @@ import struct
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from itertools import takewhile
 
 import structlog
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
+from tallymq.proto.broker_logic.filters import passes
 from tallymq.proto.broker_logic.model import Transaction
 from tallymq.proto.broker_logic.reserved_groups import check_producer_group
 from tallymq.proto.broker_logic.validation import LIMIT_DEFAULT, LIMIT_MAX, check_id, check_range, check_text
+from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.slices import cut, positions_of
 from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.transactions.key_search import find_in_doubt
@@ -37,6 +39,7 @@ from tallymq.txn.model.commands import OPERATOR, CheckSent, Decide, Decision, Re
 from tallymq.txn.model.outcomes import Decided, DecisionOutcome
 from tallymq.txn.model.types import Inherited, TransactionState
 from tallymq.txn.queries import cross_shard, lookup
+from tallymq.txn.queries.group_delivery import Matches
 from tallymq.txn.queries.transactions import Listed
 
 HALVES_SCANNED_MAX = 20_000
@@ -178,7 +181,7 @@ class TransactionAdmin:
         if transaction.decision is not None:
             # The lookup finds the message's offset from the time of its decision.
             half = replace(half, decisions=(transaction.decision,))
-        delivery = lookup.standing(shard.view, half, record)
+        delivery = lookup.standing(shard.view, half, record, _matches(shard, half, record))
         if delivery is not None and delivery.queue is not None:
             transaction.half = replace(transaction.half, queue=delivery.queue)
         if delivery is not None:
@@ -381,6 +384,16 @@ def may_list_transactions(
         authorizer.authorize(principal, Action.DESCRIBE, Resource("producer_group", criteria.producer_group))
     else:
         authorizer.authorize(principal, Action.DISCOVER, CLUSTER)
+
+
+def _matches(shard: Shard, half: HalfInfo, number: int) -> Matches:
+    """Return the test of a message against filters. It reads the message only if a group has one."""
+
+    @cache
+    def record() -> Record:
+        return RecordBatch.FromString(cut(shard.read(half.reference), 1 << number)).records[0]
+
+    return lambda tags, where: passes(record(), tags, where)
 
 
 def _raise_unless_applied(outcome: DecisionOutcome) -> None:

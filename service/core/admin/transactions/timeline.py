@@ -27,6 +27,9 @@ class EventKind(Enum):
     DEAD_LETTER = auto()
     WAITING = auto()
     EARLIER_EPOCH = auto()
+    FILTERED = auto()
+    SKIPPED = auto()
+    PASSED = auto()
 
 
 @dataclass
@@ -53,11 +56,11 @@ _KINDS = {
     DeliveryStage.ACKNOWLEDGED: EventKind.ACKNOWLEDGED,
     DeliveryStage.DEAD_LETTER: EventKind.DEAD_LETTER,
     DeliveryStage.BEHIND: EventKind.WAITING,
+    DeliveryStage.FILTERED: EventKind.FILTERED,
+    DeliveryStage.SKIPPED: EventKind.SKIPPED,
+    DeliveryStage.PASSED: EventKind.PASSED,
 }
-_TEXTS = {
-    DeliveryStage.AWAITS_RETRY: "comes again",
-    DeliveryStage.BEHIND: "waits for another message of its key",
-}
+_TEXTS = {DeliveryStage.AWAITS_RETRY: "comes again", DeliveryStage.LEASED: ""}
 _INHERITED = {
     Inherited.WHOLE: "in doubt at a restore or recovery, so producers can only commit it",
     Inherited.ROLLBACK_REFUSED: "a producer answered rollback for its batch, which an operator must confirm",
@@ -100,5 +103,5 @@ def _decision_event(transaction: Transaction, decision: DecisionInfo) -> Event:
 
 
 def _group_event(delivery: GroupDelivery) -> Event:
-    text = _TEXTS.get(delivery.stage, delivery.reason)
+    text = _TEXTS.get(delivery.stage, delivery.reason or delivery.detail)
     return Event(_KINDS[delivery.stage], delivery.time_ms, delivery.group, text, attempts=delivery.attempts)

@@ -14,6 +14,7 @@ from tallymq.service.fronts.http.console.pages import (
     quotas,
     search,
     topics,
+    trace,
     transactions,
     users,
 )
@@ -24,6 +25,7 @@ ROUTES: tuple[Page | Action, ...] = (
     *dependency_map.ROUTES,
     *transactions.ROUTES,
     *search.ROUTES,
+    *trace.ROUTES,
     *topics.ROUTES,
     *messages.ROUTES,
     *groups.ROUTES,
@@ -39,6 +41,7 @@ NAVIGATION = {
     "": "Overview",
     "map": "Dependency map",
     "transactions": "Transactions",
+    "trace": "Trace a message",
     "topics": "Topics",
     "groups": "Groups",
     "dead-letters": "Dead letters",

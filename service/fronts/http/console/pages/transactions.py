@@ -13,6 +13,13 @@ from tallymq.service.fronts.http.console.formats import counted
 from tallymq.service.fronts.http.console.pages.messages import get_message
 from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, url
 
+_FINISHED = (
+    pb.TRANSACTION_EVENT_KIND_ACKNOWLEDGED,
+    pb.TRANSACTION_EVENT_KIND_DEAD_LETTER,
+    pb.TRANSACTION_EVENT_KIND_FILTERED,
+    pb.TRANSACTION_EVENT_KIND_SKIPPED,
+    pb.TRANSACTION_EVENT_KIND_PASSED,
+)
 _UNFINISHED = (pb.TRANSACTION_EVENT_KIND_DELIVERED, pb.TRANSACTION_EVENT_KIND_WAITING)
 
 
@@ -42,8 +49,7 @@ async def _show(visit: Visit) -> View:
         with suppress(Refused):
             message = await get_message(visit)
     is_final = transaction.state == pb.TRANSACTION_STATE_ROLLED_BACK or (
-        reply.events[-1].kind in (pb.TRANSACTION_EVENT_KIND_ACKNOWLEDGED, pb.TRANSACTION_EVENT_KIND_DEAD_LETTER)
-        and not any(each.kind in _UNFINISHED for each in reply.events)
+        reply.events[-1].kind in _FINISHED and not any(each.kind in _UNFINISHED for each in reply.events)
     )
     shown = {"events": reply.events, "message": message, "is_final": is_final, "id": visit.text("id").lower()}
     return View("transaction.html", {"transaction": transaction, **shown})

@@ -1,0 +1,194 @@
+"""Searches all shards' transactions and then all queues, which is the order in which a message passes them."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.refusals import Error
+
+TOPICS_PAGE = 1_000
+NAMES_SHOWN_MAX = 8
+
+_UNFINISHED = (
+    pb.DELIVERY_STATE_WAITING,
+    pb.DELIVERY_STATE_IN_FLIGHT,
+    pb.DELIVERY_STATE_RETRYING,
+    pb.DELIVERY_STATE_DEAD,
+)
+_OF_ONE_TOPIC = (Error.PERMISSION_DENIED, Error.UNKNOWN_TOPIC, Error.TOPIC_DELETING, Error.TOPIC_NOT_READY)
+_Request = pb.TraceTransactionsRequest | pb.TraceQueueRequest
+
+
+@dataclass(frozen=True)
+class Query:
+    """What to look for. `progress` gets the shards and queues that are done, their total, and the messages read."""
+
+    key: str
+    topic: str = ""
+    group: str = ""
+    since_ms: int = 0
+    until_ms: int = 0
+    limit: int = 20
+    pending_only: bool = False
+    duration_s_max: float = math.inf
+    progress: Callable[[int, int, int], object] | None = None
+
+
+class Search:
+    """One search. `call` takes a request and its reply's type, and raises `failure`, which has a name and a message."""
+
+    def __init__(self, call: Callable[[Any, Any], Awaitable[Any]], failure: type[Any], query: Query) -> None:
+        self._call, self._failure, self.query = call, failure, query
+        self._until_s = time.monotonic() + query.duration_s_max
+        self._found: dict[tuple[str, bytes], pb.TracedMessage] = {}
+        self._gaps: dict[str, dict[str, None]] = {}
+        """The places that were not checked, by reason."""
+        self._failed_shards: dict[int, str] = {}
+        self._topic_of_id = ""
+        """Set once the key has turned out to be a message's id."""
+        self._done = self._total = self.scanned = self.topics = 0
+        self.is_complete, self.is_truncated = True, False
+
+    @property
+    def messages(self) -> list[pb.TracedMessage]:
+        """What was found, oldest first."""
+        return sorted(self._found.values(), key=lambda each: each.time_ms or math.inf)
+
+    @property
+    def unchecked(self) -> list[str]:
+        """A sentence for each thing that could not be checked."""
+        return [f"{_listed(list(places))}: {reason}" for reason, places in self._gaps.items()]
+
+    def note(self, place: str, reason: str, *, is_stored: bool = True) -> None:
+        """Record that a place was not checked. What is no longer stored leaves the search complete."""
+        self._gaps.setdefault(reason, {})[place] = None
+        self.is_complete &= not is_stored
+
+    async def run(self) -> None:
+        """Search. Raises only if the topics cannot be listed, or a named topic or group cannot be read."""
+        topics = await self._topics()
+        if self.query.group:
+            await self._call(pb.GetGroupRequest(name=self.query.group), pb.GetGroupReply)
+        shards = sorted({shard for topic in topics for shard in topic.queue_shards})
+        self._total = len(shards) + sum(len(topic.queue_shards) for topic in topics)
+        for shard in shards:
+            if not self._topic_of_id:
+                request = pb.TraceTransactionsRequest(shard=shard, topic=self.query.topic)
+                await self._scan(request, shard, f"transactions of shard {shard}")
+            self._advance(1)
+        for topic in topics:
+            if self._topic_of_id in ("", topic.name) and not self.is_truncated:
+                await self._search_topic(topic)
+            else:
+                self._advance(len(topic.queue_shards))
+        if not self._found and not self.query.pending_only:
+            reason = "A rollback is forgotten after an hour. A cancelled message is found only by its id, for a day."
+            self.note("discarded messages", reason, is_stored=False)
+
+    async def _topics(self) -> list[pb.Topic]:
+        if self.query.topic:
+            return [(await self._call(pb.GetTopicRequest(name=self.query.topic), pb.GetTopicReply)).topic]
+        found: list[pb.Topic] = []
+        while True:
+            request = pb.ListTopicsRequest(after=found[-1].name if found else "", limit=TOPICS_PAGE)
+            found += (page := (await self._call(request, pb.ListTopicsReply)).topics)
+            if len(page) < TOPICS_PAGE:
+                return found
+
+    async def _search_topic(self, topic: pb.Topic) -> None:
+        is_whole = True
+        for queue, shard in enumerate(topic.queue_shards):
+            request = pb.TraceQueueRequest(topic=topic.name, queue=queue, group=self.query.group)
+            is_whole &= await self._scan(request, shard, f"topic {topic.name}")
+            self._advance(1)
+        self.topics += is_whole
+        for message in self._found.values():
+            if message.topic == topic.name and message.may_be_redriven and not is_whole:
+                for each in message.groups:
+                    if each.state == pb.DELIVERY_STATE_ACKNOWLEDGED:
+                        each.state = pb.DELIVERY_STATE_PASSED
+                        each.detail = "the group acknowledged it, or it was redriven to a part that was not searched"
+
+    async def _scan(self, request: _Request, shard: int, place: str) -> bool:
+        """Read all parts of a shard's transactions or of a queue, and return whether that succeeded."""
+        query = self.query
+        request.key, request.pending_only = query.key, query.pending_only
+        request.since_time_ms, request.until_time_ms = query.since_ms, query.until_ms
+        while not self.is_truncated or self._awaits_redrives(request.topic):
+            request.id_only = bool(self._topic_of_id)
+            if (reply := await self._ask(request, shard, place)) is None:
+                return False
+            for message in reply.messages:
+                self._merge(message)
+            if reply.has_hidden:
+                self.note(place, "Some groups are left out: you may not describe them, or there are too many.")
+            if reply.is_trimmed:
+                self.note(place, "Retention has removed older messages.", is_stored=False)
+            self.scanned += reply.scanned_count
+            if not reply.next:
+                break
+            request.after = reply.next
+            self._advance(0)
+        return True
+
+    async def _ask(self, request: _Request, shard: int, place: str) -> pb.TraceReply | None:
+        reason = "The search ran out of time." if time.monotonic() > self._until_s else self._failed_shards.get(shard)
+        if reason is None:
+            try:
+                reply: pb.TraceReply = await self._call(request, pb.TraceReply)
+            except self._failure as error:
+                if error.name == Error.PERMISSION_DENIED and self.query.topic:
+                    raise
+                reason = "You have no grant to consume." if error.name == Error.PERMISSION_DENIED else error.message
+                if error.name not in _OF_ONE_TOPIC:
+                    # Otherwise each of its queues would wait for the timeout.
+                    self._failed_shards[shard] = reason
+            else:
+                return reply
+        self.note(place, reason)
+        return None
+
+    def _awaits_redrives(self, topic: str) -> bool:
+        return any(each.topic == topic and each.may_be_redriven for each in self._found.values())
+
+    def _merge(self, seen: pb.TracedMessage) -> None:
+        known = self._found.get(name := (seen.topic, seen.message_id))
+        if known is not None and known.HasField("offset"):
+            _merge_groups(known, seen.groups)
+        elif seen.redriven and not self.query.since_ms <= seen.time_ms <= (self.query.until_ms or math.inf):
+            return
+        elif known is None and len(self._found) == self.query.limit:
+            self.is_truncated = True
+            self.note("further matches", f"The search stopped at {self.query.limit}.")
+        else:
+            self._found[name] = seen
+            if seen.message_id.hex() == self.query.key.lower():
+                self._topic_of_id = seen.topic
+            if seen.redriven or seen.state == pb.MESSAGE_STATE_EXPIRED:
+                reason = "Its first offset is removed or outside the period, so other groups are not shown."
+                self.note(f"message {seen.message_id.hex()}", reason, is_stored=False)
+
+    def _advance(self, parts: int) -> None:
+        self._done += parts
+        if self.query.progress is not None:
+            self.query.progress(self._done, self._total, self.scanned)
+
+
+def _merge_groups(message: pb.TracedMessage, later: Sequence[pb.TracedDelivery]) -> None:
+    """Keep each group's state at the first offset that it has not finished, or else at the last."""
+    known = {each.group: each for each in message.groups}
+    for each in later:
+        if each.group not in known:
+            message.groups.append(each)
+        elif known[each.group].state not in _UNFINISHED:
+            known[each.group].CopyFrom(each)
+
+
+def _listed(places: list[str]) -> str:
+    more = len(places) - NAMES_SHOWN_MAX
+    return ", ".join(places[:NAMES_SHOWN_MAX]) + (f" and {more:,} more" if more > 0 else "")

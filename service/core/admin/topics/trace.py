@@ -1,0 +1,59 @@
+"""Search one shard's transactions, or one queue, for a key or an id. Each call needs the shard's leader."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import cache
+
+from tallymq.proto.broker_logic.trace import Trace, Tracer, check_trace
+from tallymq.proto.broker_logic.validation import check_name
+from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.admin.groups.replay import SCANS_MAX
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.policy import Kind
+
+
+class TraceAdmin:
+    """The methods return an encoded TraceReply."""
+
+    def __init__(self, cluster: Cluster, authorizer: Authorizer) -> None:
+        self._cluster = cluster
+        self._authorizer = authorizer
+        self._scans = cluster.pools.get("searches", SCANS_MAX, "searches")
+
+    async def trace_transactions(self, principal: Principal, trace: Trace) -> bytes:
+        """Search a part of a shard's transactions, on the topics that the caller may read."""
+        check_trace(trace)
+        if (shard := self._cluster.shards.get(trace.shard)) is None:
+            raise Refused(Error.UNKNOWN_SHARD, str(trace.shard))
+        return await self._run(principal, shard, trace, Tracer.transactions)
+
+    async def trace_queue(self, principal: Principal, trace: Trace) -> bytes:
+        """Search a part of a queue."""
+        check_name(trace.topic, "topic")
+        check_trace(trace)
+        topic = self._cluster.topic(trace.topic)
+        shard = self._cluster.shard_of_queue(topic, trace.queue)
+        return await self._run(principal, shard, trace, lambda tracer: tracer.queue(topic.topic_id))
+
+    async def _run(
+        self, principal: Principal, shard: Shard, trace: Trace, scan: Callable[[Tracer], Iterator[None]]
+    ) -> bytes:
+        @cache
+        def shows(kind: Kind, name: str) -> bool:
+            action = Action.BROWSE if kind == "topic" else Action.DESCRIBE
+            return self._authorizer.allows(principal, action, Resource(kind, name))
+
+        await self._cluster.catch_up(shard)
+        tracer = Tracer(lambda: shard.view, shard.read, trace, shows)
+        async with self._scans.queue(principal.name):
+            for _ in scan(tracer):
+                await self._cluster.query_slice.pause()
+        return tracer.reply.SerializeToString()
+
+
+def may_trace(authorizer: Authorizer, principal: Principal, trace: Trace) -> None:
+    """Require the right to read the topic if the call names one, and otherwise some topic."""
+    authorizer.authorize(principal, Action.BROWSE, Resource("topic", trace.topic or UNRESOLVED))
