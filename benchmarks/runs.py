@@ -40,7 +40,8 @@ BALANCE_MS = 2_000
 """Frozen nodes lose leadership. Rebalance faster than the default half minute, since each run waits for it."""
 SETTLE_S = 3.0
 """The delay after startup before nodes count as idle."""
-SDK_KINDS = ("transfers", "callers", "handler")
+LONE_KINDS = ("lone", "lone-half")
+SDK_KINDS = ("transfers", "callers", "handler", *LONE_KINDS)
 """The kinds of work that stand for applications. Their topics get the default placement; all others are spread."""
 GO_FLAGS = {
     "unary": [],
@@ -216,6 +217,8 @@ class Runs:
             row.facts["closed_loop_per_s"] = most.operations_per_s
             row.work = replace(work, rate=most.operations_per_s / work.records / 2)
         self._repeat(row, partial(self._once, cluster, row.work, ""))
+        if work.kind in LONE_KINDS:
+            row.facts["nodes CPU us"] = round(statistics.median(sum(one.cpu_us_servers) for one in row.repeats))
         return row
 
     def _forwarded(self, cluster: Cluster, work: Work) -> Row:
@@ -379,6 +382,9 @@ class Runs:
             line = json.dumps({name: value for name, value in asdict(offer).items() if value not in (None, "")})
         elif work.kind == "handler":
             command = module("benchmarks.handler", cluster.url, topic, work.stored, options.seconds, options.warm_up_s)
+        elif work.kind in LONE_KINDS:
+            shape = (work.rate, options.seconds, options.warm_up_s)
+            command = module("benchmarks.lone", work.kind, cluster.url, topic, *shape)
         elif work.kind in GO_FLAGS:
             program = build_unary(options.build)
             if program is None:

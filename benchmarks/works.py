@@ -109,6 +109,8 @@ WORKS: Sequence[Work] = (
     Work("forwarded", "transactions, 1 KiB, one in flight, simple API, forwarded", "forwarded", queues=1, light=True),
     Work("rate", "transactions, 1 KiB, 100/s", "transactions", rate=100.0, light=True),
     Work("end-to-end", "publish to consumer, 1 KiB, 100/s", "end-to-end", rate=100.0, light=True),
+    Work("lone", "publish to a handler of the SDK, 1 KiB, 100/s", "lone", rate=100.0, light=True),
+    Work("lone-half", "half message to a handler of the SDK, 1 KiB, 100/s", "lone-half", rate=100.0, light=True),
     replace(SMALL, key="backlog", name="small, on a backlog of 1 M", stored=MILLION, baseline=False),
     replace(
         SMALL, key="backlog-10m", name="small, on a backlog of 10 M", stored=10 * MILLION, baseline=False, long=True
