@@ -35,6 +35,8 @@ COMMIT_UPDATE_MS = 10
 """Delay before followers are sent a new commit index for topic and group changes, if no other message carries it."""
 COMMIT_UPDATE_LATE_MS = 50
 """The same delay for deferrable entries. Followers rarely read those, and the next append usually comes sooner."""
+COMMIT_STEP_MS = 100
+"""Interval at which followers apply a steady stream of small deferrable entries."""
 DEFER_MS = 40
 """Until an uncommitted entry is also sent to deferred followers. Longer than a busy node's group commit."""
 
@@ -196,6 +198,8 @@ def _consensus_settings(settings: HostSettings, shard: int, shard_count: int) ->
         heartbeat_ms=settings.heartbeat_ms,
         commit_update_ms=min(COMMIT_UPDATE_MS, settings.heartbeat_ms),
         commit_update_late_ms=min(COMMIT_UPDATE_LATE_MS, settings.heartbeat_ms),
+        # Controllers compare the applied index of the metadata shard across nodes.
+        commit_step_ms=0 if shard == METADATA_SHARD else min(COMMIT_STEP_MS, settings.heartbeat_ms),
         defer_ms=min(DEFER_MS, settings.heartbeat_ms),
         apply_ms_max=max(min(APPLY_MS_MAX, settings.election_ms_min // APPLY_SHARE // shard_count), 1),
         election_ms_min=settings.election_ms_min,

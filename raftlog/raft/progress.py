@@ -57,7 +57,8 @@ class Progress:
         self.probing = True
         self.sequence = 0
         self.sent_commit = 0
-        self.sent_commit_ms = LONG_AGO_MS
+        # When `sent_commit` last advanced, and when a message last advanced or withheld it.
+        self.commit_step_ms = self.sent_commit_ms = LONG_AGO_MS
         self.last_contact_ms = now_ms
         # Until the follower replies in this leadership, `last_contact_ms` is a grace period and no sign of life.
         self.has_replied = False
@@ -104,7 +105,8 @@ class Progress:
     def commit_sent(self, index: int, now_ms: int) -> None:
         """Record that a message lets the follower commit up to `index`."""
         if index > self.sent_commit:
-            self.sent_commit, self.sent_commit_ms = index, now_ms
+            self.sent_commit = index
+            self.commit_step_ms = self.sent_commit_ms = now_ms
 
     def sent(self, last_index: int, size_bytes: int, now_ms: int) -> None:
         """Record that the entries up to `last_index` are in flight."""

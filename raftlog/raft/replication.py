@@ -9,6 +9,8 @@
   whether a snapshot fits (`snapshot.admission`).
 - No acknowledgement to a client waits for a follower to apply, so the commit index travels with messages that are sent
   anyway. The leader sends a separate commit update at once if it sent none recently, and otherwise after a short delay.
+- With small entries that may wait, the commit index advances in steps, so that the follower applies them in batches.
+  Every empty message carries the current one.
 
 `Raft` implements the follower's side.
 """
@@ -33,6 +35,11 @@ ENTRIES_MAX = 1024
 SEND_MS_MAX = 20
 """Time spent sending per tick, before other shards and heartbeats get to run. A follower that was down may lack a
 hundred thousand small entries, and they all fit in its window."""
+
+COMMIT_STEP_ENTRIES_MAX = 16
+"""Committed entries that a follower applies together. Meanwhile the callers of the shards that it leads wait."""
+SMALL_APPEND_BYTES_MAX = 8 << 10
+"""A larger message always carries the current commit index: its entries are a batch already."""
 
 SNAPSHOT_RETRY_ELECTIONS = 2
 """Election timeouts before retrying a snapshot that could not be sent or did not fit."""
@@ -118,15 +125,36 @@ class Replicator:
             index += 1
         if peer not in self._tracker.voters and progress.next_index < incarnation_of(peer):
             self._callbacks.on_copied(size_bytes)
-        self._send_append(peer, progress, progress.next_index - 1, tuple(entries))
+        withholds_commit = size_bytes <= SMALL_APPEND_BYTES_MAX and self._may_withhold_commit(progress)
+        self._send_append(peer, progress, progress.next_index - 1, tuple(entries), withholds_commit=withholds_commit)
         progress.sent(index - 1, size_bytes, self._now_ms())
 
-    def _send_append(self, peer: str, progress: Progress, previous: int, entries: tuple[LogEntry, ...]) -> None:
+    def _may_withhold_commit(self, progress: Progress) -> bool:
+        """Return whether the follower may wait for a larger batch. A lone entry finds the CPU caches cold."""
+        return (
+            0 < self._raft.commit_index - progress.sent_commit < COMMIT_STEP_ENTRIES_MAX
+            and self._now_ms() < progress.commit_step_ms + self._settings.commit_step_ms
+            and not self.deferral.is_urgent(progress)
+        )
+
+    def _send_append(
+        self,
+        peer: str,
+        progress: Progress,
+        previous: int,
+        entries: tuple[LogEntry, ...],
+        *,
+        withholds_commit: bool = False,
+    ) -> None:
         # Every log starts after the same entry 0, wherever its base is now.
         term = self._journal.term_known(previous) if previous else 0
-        commit_index = self._raft.commit_index
+        if withholds_commit:
+            # Postpone the separate commit update too: the next entry will probably make it unnecessary.
+            commit_index, progress.sent_commit_ms = progress.sent_commit, self._now_ms()
+        else:
+            commit_index = self._raft.commit_index
+            progress.commit_sent(min(commit_index, previous + len(entries)), self._now_ms())
         message = AppendEntries(self._raft.term, progress.next_sequence(), previous, term, commit_index, entries)
-        progress.commit_sent(min(commit_index, previous + len(entries)), self._now_ms())
         self._outbox.post(peer, message)
 
     # Heartbeats and commit updates

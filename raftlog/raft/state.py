@@ -40,6 +40,8 @@ class ConsensusSettings:
             follower within this interval, the leader sends an empty one.
         commit_update_late_ms: The same interval for entries proposed with `may_wait`. Deferral also ends after this
             long without a new entry.
+        commit_step_ms: Small entries proposed with `may_wait` advance a follower's commit index at this interval, so
+            that it applies them in batches. With 0, each one does.
         defer_ms: Deferral ends once entries have waited this long for a quorum.
         election_ms_min: Lower bound of the randomized election timeout.
         election_ms_max: Its upper bound. A leader steps down after this long without hearing from a quorum.
@@ -55,6 +57,7 @@ class ConsensusSettings:
     heartbeat_ms: int = HEARTBEAT_MS
     commit_update_ms: int = 10
     commit_update_late_ms: int = 10
+    commit_step_ms: int = 0
     defer_ms: int = 10
     election_ms_min: int = 1_000
     election_ms_max: int = 2_000
@@ -68,9 +71,9 @@ class ConsensusSettings:
     def __post_init__(self) -> None:
         if not 0 < 2 * self.heartbeat_ms <= self.election_ms_min < self.election_ms_max:
             raise ValueError("heartbeat_ms must be at most half of election_ms_min, and that below election_ms_max")
-        delays = (self.commit_update_ms, self.commit_update_late_ms, self.defer_ms)
+        delays = (self.commit_update_ms, self.commit_update_late_ms, self.commit_step_ms, self.defer_ms)
         if not all(0 <= delay <= self.heartbeat_ms for delay in delays):
-            raise ValueError("commit_update_ms, commit_update_late_ms and defer_ms must be at most heartbeat_ms")
+            raise ValueError("the commit intervals and defer_ms must be at most heartbeat_ms")
         limits = (self.append_bytes_max, self.in_flight_bytes_max, self.unapplied_bytes_max)
         if min(*limits, self.apply_entries_max, self.backlog_entries_max, self.apply_ms_max) < 1:
             raise ValueError("limits must be at least 1")

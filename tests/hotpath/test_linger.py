@@ -137,6 +137,19 @@ def test_the_commit_index_reaches_followers_with_the_next_frame() -> None:
     on_nodes("publish", look)
 
 
+@pytest.mark.parametrize("shard", [METADATA_SHARD, 1])
+def test_followers_apply_in_batches_except_on_the_metadata_shard(shard: int) -> None:
+    async def look(_leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:
+        lags = []
+        for number in range(FRAMES):
+            await stream.frame(10 + number, queue, "publish")
+            applied = [node.host.shards[shard].applied_index for node in nodes]
+            lags.append(max(applied) - min(applied))
+        assert max(lags) == 1 if shard == METADATA_SHARD else max(lags) >= FRAMES // 2
+
+    on_nodes("publish", look, shard)
+
+
 def test_followers_hear_of_a_new_topic_at_once() -> None:
     async def look(leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:
         metadata = next(node for node in nodes if node.host.shards[METADATA_SHARD].is_leader)

@@ -15,6 +15,7 @@ import pytest
 from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.node.group_commit import GroupCommitter
 from tallymq.raftlog.node.host import Host
+from tallymq.raftlog.raft.replication import SMALL_APPEND_BYTES_MAX
 from tallymq.raftlog.wal.writer import LogWriter
 from tests.hotpath.loop import VirtualLoop
 from tests.hotpath.nodes import DOER, VirtualLinks, running
@@ -24,7 +25,7 @@ Events = list[tuple[str, str]]
 """Pairs of node name and action."""
 
 
-def events_of_a_frame(patch: pytest.MonkeyPatch, body_bytes: int = 1024) -> tuple[Events, str]:
+def events_of_a_frame(patch: pytest.MonkeyPatch, body_bytes: int) -> tuple[Events, str]:
     """Publish a message after a warm-up. Return the events on all nodes in order, and the leader's name."""
     events: Events = []
 
@@ -60,7 +61,7 @@ def events_of_a_frame(patch: pytest.MonkeyPatch, body_bytes: int = 1024) -> tupl
 
 
 def test_work_on_the_critical_path_runs_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    events, leader = events_of_a_frame(monkeypatch)
+    events, leader = events_of_a_frame(monkeypatch, 2 * SMALL_APPEND_BYTES_MAX)
     print(*events, sep="\n")
     own = [what for who, what in events if who == leader]
     assert own.index("sends") < own.index("writes"), "followers get the entry before the leader writes it"

@@ -187,7 +187,10 @@ def _draw_cpu_contention(seed: int, shape: Shape) -> Shape:
         return shape
     heartbeat_ms = shape.consensus.heartbeat_ms
     settings = replace(
-        shape.consensus, commit_update_late_ms=heartbeat_ms, defer_ms=chance.choice((2, 10, heartbeat_ms))
+        shape.consensus,
+        commit_update_late_ms=heartbeat_ms,
+        commit_step_ms=heartbeat_ms,
+        defer_ms=chance.choice((2, 10, heartbeat_ms)),
     )
     return replace(shape, consensus=settings, is_contended=True)
 

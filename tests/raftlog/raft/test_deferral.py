@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tallymq.raftlog.membership import Demote
-from tallymq.raftlog.raft.consensus import ProposalKind, ProposalOutcome
+from tallymq.raftlog.raft.consensus import ConsensusSettings, ProposalKind, ProposalOutcome
 from tallymq.raftlog.raft.deferral import HELD_BYTES_MAX, HELD_ENTRIES_MAX
 from tallymq.raftlog.raft.messages import AppendEntries
 from tests.raftlog.raft.world import SETTINGS, Node, World
@@ -18,9 +18,11 @@ ROUND_MS = SYNC_MS + 2
 """Links take one millisecond each way."""
 
 
-def contended(names: str = "abc", *, is_contended: bool = True) -> tuple[World, Node]:
+def contended(
+    names: str = "abc", *, is_contended: bool = True, settings: ConsensusSettings = DEFERRING
+) -> tuple[World, Node]:
     """Return a cluster with a leader, one entry after a heartbeat."""
-    world = World(names, settings=DEFERRING)
+    world = World(names, settings=settings)
     world.delay_ms = (1, 1)
     world.sync_ms = lambda: SYNC_MS  # type: ignore[method-assign]
     assert world.run(10_000, lambda: world.leader() is not None)
