@@ -1,5 +1,5 @@
 # Build from the repository's root: docker build -f packaging/docker/Dockerfile -t tallymq .
-FROM python:3.11-slim-bookworm AS build
+FROM python:3.14-slim-bookworm AS build
 # The database drivers are for `tallymq relay`.
 ARG EXTRAS=server,psycopg,pymysql
 WORKDIR /src
@@ -7,7 +7,7 @@ COPY . .
 RUN python3 -m venv /opt/tallymq \
     && /opt/tallymq/bin/pip install --no-cache-dir --constraint constraints.txt ".[${EXTRAS}]"
 
-FROM python:3.11-slim-bookworm
+FROM python:3.14-slim-bookworm
 RUN groupadd --gid 10001 tallymq \
     && useradd --no-log-init --uid 10001 --gid 10001 --home-dir /var/lib/tallymq --shell /usr/sbin/nologin tallymq \
     && install -d -o 10001 -g 10001 /var/lib/tallymq

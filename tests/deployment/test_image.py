@@ -3,11 +3,11 @@
 import os
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.conftest import PYTHON314
 from tests.deployment.files import DOCKERFILE, ROOT, image_stage, output_of, render_compose, run_tool
 
 pytestmark = pytest.mark.long
@@ -25,13 +25,15 @@ def test_compose_builds_the_image_and_publishes_its_plaintext_ports_on_loopback_
 
 
 @pytest.mark.soak
+@pytest.mark.needs_python314
 def test_the_build_stage_installs_a_server_from_the_files_that_docker_would_get(tmp_path):
+    assert DOCKERFILE.read_text().count("FROM python:3.14-") == 2
     context, target, stage = tmp_path / "context", tmp_path / "installed", image_stage(0)
     context.mkdir()
     for name in (line[1:] for line in (ROOT / ".dockerignore").read_text().splitlines() if line.startswith("!")):
         (shutil.copytree if (ROOT / name).is_dir() else shutil.copy)(ROOT / name, context / name)
     script = f"{stage['ARG']}; {stage['RUN'].replace('/opt/tallymq', str(target))}"
-    variables = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.defpath}", "PYTHONSAFEPATH": ""}
+    variables = {**os.environ, "PATH": f"{PYTHON314.parent}:{os.defpath}", "PYTHONSAFEPATH": ""}
     subprocess.run(["sh", "-c", script], cwd=context, env=variables, timeout=1_800, check=True)
     shutil.rmtree(context)
     assert "are valid" in output_of(run_tool(target / "bin/tallymqd", "--check", "--data", tmp_path / "data"))
