@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import cache
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -24,6 +25,7 @@ class Metrics(Collector):
         self._gauges: list[tuple[str, str, Callable[[], Samples]]] = []
         self._collectors: list[Callable[[], Iterable[Metric]]] = []
         self.calls = self._counter("tallymq_calls", "Calls and stream frames by outcome", ("rpc", "outcome"))
+        self._calls_of = cache(self.calls.labels)
         self.checks_sent = self._counter("tallymq_checks_sent", "Checks sent to producers")
         self.checks_unanswered = self._counter(
             "tallymq_checks_unanswered", "Checks that had no producer to go to, or got no answer"
@@ -53,7 +55,7 @@ class Metrics(Collector):
 
     def count_call(self, rpc: str, outcome: str) -> None:
         """Count a call, or a frame of a stream, by its outcome: OK or the error's name."""
-        self.calls.labels(rpc, outcome).inc()
+        self._calls_of(rpc, outcome).inc()
 
     def count_quota_rejection(self, quota: str, is_tenant: bool) -> None:
         """Count a rejection by a tenant's quota, or by a user's."""

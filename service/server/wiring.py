@@ -280,7 +280,9 @@ class Parts:
         """Dispatch the effects of an applied entry. Runs on the event loop and must be fast."""
         for effect in effects:
             if isinstance(effect, QueueGrew):
-                self.delivery.grew(effect.topic, effect.queue, effect.group)
+                # A new leader wakes all the dispatchers of its shard.
+                if self.cluster.shards[shard].is_leader:
+                    self.delivery.grew(effect.topic, effect.queue, effect.group)
                 self.consumers.watches.grew(shard, effect.topic, effect.group)
                 self.cluster.queue_grew(effect.topic, effect.queue)
             elif isinstance(effect, ChecksDue):

@@ -7,6 +7,7 @@ import ctypes
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from io import FileIO
 from pathlib import Path, PurePosixPath
 
 import structlog
@@ -28,6 +29,7 @@ STEP_PART = 1 / 16
 TENANTS_FACTOR = 4
 """Each further step above the threshold sheds this many times more tenants, in case the busiest are not the cause."""
 STEPS_MAX = 8
+STATM_BYTES_MAX = 256
 
 log = structlog.get_logger("tallymq.service.core.shares")
 
@@ -63,7 +65,9 @@ def used_bytes() -> int:
 
 def _resident_bytes(pid: int) -> int:
     try:
-        _, resident, shared, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
+        # Ten times a second: pathlib and a text file would cost several times as much.
+        with FileIO(f"/proc/{pid}/statm") as file:
+            _, resident, shared, *_ = map(int, file.read(STATM_BYTES_MAX).split())
     except OSError:
         return 0
     return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
