@@ -688,12 +688,14 @@ class LeasedRange(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., lease: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ...) -> None: ...
 
 class AcknowledgeRequest(_message.Message):
-    __slots__ = ("consumer_group", "ranges")
+    __slots__ = ("consumer_group", "ranges", "may_linger")
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
+    MAY_LINGER_FIELD_NUMBER: _ClassVar[int]
     consumer_group: str
     ranges: _containers.RepeatedCompositeFieldContainer[LeasedRange]
-    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ...) -> None: ...
+    may_linger: bool
+    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., may_linger: bool = ...) -> None: ...
 
 class NegativeAcknowledgeRequest(_message.Message):
     __slots__ = ("consumer_group", "ranges", "delay_ms", "reason", "dead_letter")

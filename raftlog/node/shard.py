@@ -45,6 +45,8 @@ from tallymq.txn.queries.apply_cost import estimate_cost
 
 GROUP_COMMIT_BYTES_MAX = 4 * 1024 * 1024
 """Limit on what one shard appends per group commit: enough to keep a disk busy without monopolizing the loop."""
+PIGGYBACK_S_MAX = 0.02
+"""How long a piggybacked command waits for another proposal before it gets an entry of its own."""
 OK = "ok"
 
 Caller = asyncio.Future[Result]
@@ -174,6 +176,7 @@ class ShardHandle:
         self._appended: dict[int, list[Proposal[Caller]]] = {}
         self._entries = 0
         self._pauses = 0
+        self._piggyback_timer: asyncio.TimerHandle | None = None
 
     @property
     def is_leader(self) -> bool:
@@ -284,6 +287,18 @@ class ShardHandle:
             NotLeader, Overloaded, DiskFull, ShardStopped: The command was definitely not stored.
             ValueError: The bodies do not match the batches, or the command is too large.
         """
+        caller = self._enqueue(command, bodies)
+        self._owner.proposed(self.number)
+        return caller
+
+    def piggyback(self, command: Command) -> Caller:
+        """Like `propose`, but wait up to `PIGGYBACK_S_MAX` to share the next proposal's entry. Order is kept."""
+        caller = self._enqueue(command, ())
+        if self._piggyback_timer is None:
+            self._piggyback_timer = caller.get_loop().call_later(PIGGYBACK_S_MAX, self._owner.proposed, self.number)
+        return caller
+
+    def _enqueue(self, command: Command, bodies: Sequence[Body]) -> Caller:
         rejection = self._rejection()
         if rejection is not None and not (isinstance(rejection, DiskFull) and is_admitted(command, rejection.taken)):
             raise rejection
@@ -293,7 +308,6 @@ class ShardHandle:
             raise Overloaded(f"{self._proposals.held_bytes} bytes are waiting to be stored in shard {self.number}")
         caller = Answer()
         self._proposals.add(command, bodies, caller, size, estimate_cost(self.view, command, self.applied_index))
-        self._owner.proposed(self.number)
         return caller
 
     def read_barrier(self) -> asyncio.Future[None]:
@@ -380,6 +394,9 @@ class ShardHandle:
 
     def gather(self) -> bool:
         """Batch queued proposals into entries and append them. Return whether any remain queued."""
+        if self._piggyback_timer is not None:
+            self._piggyback_timer.cancel()
+            self._piggyback_timer = None
         if not self._consensus.is_leader:
             # Leadership can end before it was ever announced, with proposals queued in the meantime.
             self.lost_leadership()

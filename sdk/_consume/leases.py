@@ -90,10 +90,10 @@ class LeaseCalls:
         self._routes = routes
         self._channels = channels
 
-    async def acknowledge(self, shard: int, leased: Sequence[Leased]) -> None:
-        """Acknowledge messages."""
+    async def acknowledge(self, shard: int, leased: Sequence[Leased], *, may_linger: bool = False) -> None:
+        """Acknowledge messages. With `may_linger`, the leader waits briefly for an entry that can carry them."""
         for part in _parts(ranges_of(self._topic, leased)):
-            request = messaging_pb2.AcknowledgeRequest(consumer_group=self._group, ranges=part)
+            request = messaging_pb2.AcknowledgeRequest(consumer_group=self._group, ranges=part, may_linger=may_linger)
             reply = await self.call(shard, "Acknowledge", request, messaging_pb2.LeaseReply)
             if self._lost is not None and (first := min(_lost(part, reply), default=None)):
                 self._lost.note(first.queue, first.offset)
@@ -260,6 +260,8 @@ class OutcomeBatcher:
                         await self._urgent.wait()
             # Yield once, so that handlers that finish together are acknowledged together.
             await asyncio.sleep(0)
+            # Several in one interval show that the shard is busy enough for another entry to follow soon.
+            may_linger = len(self._done) > 1 and not self._urgent.is_set()
             self._wake.clear()
             self._urgent.clear()
             next_time = loop.time() + ACK_INTERVAL_S
@@ -269,7 +271,7 @@ class OutcomeBatcher:
             cut_short, self._cut_short = self._cut_short, []
             try:
                 if done:
-                    await self._calls.acknowledge(self._shard, done)
+                    await self._calls.acknowledge(self._shard, done, may_linger=may_linger)
                 # Dead letters first: a nack takes its key's later messages out of the lease, a dead letter does not.
                 for outcome, leased in sorted(back.items(), key=lambda item: not item[0].dead_letter):
                     await self._calls.nack(self._shard, leased, outcome)

@@ -299,13 +299,18 @@ class Cluster:
         """Return where clients reach `node`, "" if unknown."""
         return self._client_addresses.get(node, "")
 
-    def propose(self, shard: Shard, command: Command, bodies: Sequence[bytes] = ()) -> asyncio.Future[Result]:
-        """Propose a command. Raises Refused if it certainly was not proposed; the future may raise raftlog errors."""
+    def propose(
+        self, shard: Shard, command: Command, bodies: Sequence[bytes] = (), *, may_linger: bool = False
+    ) -> asyncio.Future[Result]:
+        """Propose a command. Raises Refused if it certainly was not proposed; the future may raise raftlog errors.
+
+        With `may_linger`, a command without bodies waits briefly to share the next proposal's entry.
+        """
         if not shard.is_leader:
             raise self.not_leader(shard)
         sizes = () if self.charges is None else self.charges.admit(shard, command)
         try:
-            future = shard.propose(command, bodies)
+            future = shard.piggyback(command) if may_linger else shard.propose(command, bodies)
         except raftlog_errors.NotLeader:
             raise self.not_leader(shard) from None
         except raftlog_errors.RaftLogError as error:
@@ -320,20 +325,20 @@ class Cluster:
             return self.not_leader(shard)
         return from_exception(error)
 
-    async def ask(self, shard: Shard, command: Command) -> Result:
+    async def ask(self, shard: Shard, command: Command, *, may_linger: bool = False) -> Result:
         """Return the result of `command`, which may be a rejection. Raises Refused if the proposal failed."""
         change = current_change.current.get()
         if change is not None and (unchanged := await change.before(shard, command)) is not None:
             return unchanged
-        future = self.propose(shard, command)
+        future = self.propose(shard, command, may_linger=may_linger)
         try:
             return await outcome_of(future)
         except Exception as error:
             raise self.error_of(shard, error) from error
 
-    async def require(self, shard: Shard, command: Command) -> Result:
+    async def require(self, shard: Shard, command: Command, *, may_linger: bool = False) -> Result:
         """Like `ask`, but also raises Refused if the state machine rejects the command."""
-        result = await self.ask(shard, command)
+        result = await self.ask(shard, command, may_linger=may_linger)
         if isinstance(result, outcomes.Rejection):
             raise from_outcome(result)
         return result

@@ -112,6 +112,9 @@ class Shard(Protocol):
     def propose(self, command: Command, bodies: Sequence[bytes] = ()) -> asyncio.Future[Result]:
         """Replicate and apply `command`. Raises synchronously if it certainly was not proposed."""
 
+    def piggyback(self, command: Command) -> asyncio.Future[Result]:
+        """Like `propose`, but wait briefly to share the next proposal's entry."""
+
     def pause(self) -> None:
         """Keep proposals queued until `resume` has been called as often as this."""
 

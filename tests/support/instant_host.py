@@ -99,6 +99,9 @@ class InstantShard:
     def last_index(self) -> int:
         return self.applied_index
 
+    def piggyback(self, command: Command) -> asyncio.Future[Result]:
+        return self.propose(command)
+
     def propose(self, command: Command, bodies: Sequence[bytes] = ()) -> asyncio.Future[Result]:
         if not self.is_leader:
             raise errors.NotLeader(self.leader)

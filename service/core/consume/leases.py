@@ -40,9 +40,11 @@ class Leases:
         self._cluster = cluster
         self._traffic = traffic
 
-    async def acknowledge(self, principal: Principal, group: str, ranges: Ranges) -> list[bool]:
-        """Mark messages as handled."""
-        held = await self._propose(self._place(group, ranges), Acknowledge(group, ranges))
+    async def acknowledge(
+        self, principal: Principal, group: str, ranges: Ranges, *, may_linger: bool = False
+    ) -> list[bool]:
+        """Mark messages as handled. With `may_linger`, wait briefly to share the shard's next entry."""
+        held = await self._propose(self._place(group, ranges), Acknowledge(group, ranges), may_linger=may_linger)
         return _count(self._traffic.acknowledged, group, ranges, held)
 
     async def negative_acknowledge(
@@ -103,11 +105,12 @@ class Leases:
             raise Refused(Error.SEVERAL_SHARDS, f"shards {sorted(shards)}")
         return cluster.shards[shards.pop()]
 
-    async def _propose(self, shard: Shard, command: LeaseCommand) -> list[bool]:
+    async def _propose(self, shard: Shard, command: LeaseCommand, *, may_linger: bool = False) -> list[bool]:
         held: list[bool] = []
         for chunk in ranges_in_chunks(shard.view, command) if shard.is_leader else (command.ranges,):
             try:
-                result = await self._cluster.require(shard, replace(command, ranges=chunk))
+                part = replace(command, ranges=chunk)
+                result = await self._cluster.require(shard, part, may_linger=may_linger and not held)
             except Refused as refused:
                 if not held:
                     raise

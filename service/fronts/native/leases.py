@@ -28,7 +28,7 @@ async def answer_lease_request(
             )
         )
     if isinstance(request, messaging_pb2.AcknowledgeRequest):
-        held = await broker.acknowledge(principal, group, ranges)
+        held = await broker.acknowledge(principal, group, ranges, may_linger=request.may_linger)
     elif isinstance(request, messaging_pb2.ReleaseRequest):
         held = await broker.release(principal, group, ranges)
     else:

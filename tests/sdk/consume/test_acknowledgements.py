@@ -19,9 +19,11 @@ class Calls:
 
     def __init__(self) -> None:
         self.acknowledged: asyncio.Queue[list[int]] = asyncio.Queue()
+        self.may_linger = False
         self.batcher = OutcomeBatcher(0, self)
 
-    async def acknowledge(self, _shard: int, leased: Sequence[Leased]) -> None:
+    async def acknowledge(self, _shard: int, leased: Sequence[Leased], *, may_linger: bool) -> None:
+        self.may_linger = may_linger
         self.acknowledged.put_nowait([each.offset for each in leased])
 
     async def nack(self, *_arguments: object) -> None:
@@ -59,6 +61,15 @@ async def test_the_first_acknowledgement_goes_at_once_and_later_ones_together(
     elif reason == "nack":
         calls.batcher.nack(Leased(0, 1, 4), Nack())
     assert await calls.next() == [1, 2, 3]
+    assert not calls.may_linger
+
+
+@pytest.mark.parametrize("count", [1, 2])
+async def test_only_collected_acknowledgements_may_linger_on_the_leader(calls: Calls, count: int) -> None:
+    for offset in range(count):
+        calls.batcher.acknowledge(Leased(0, 1, offset), may_linger=True)
+    await calls.next()
+    assert calls.may_linger == (count > 1)
 
 
 async def test_a_collected_acknowledgement_goes_after_the_interval(calls: Calls) -> None:
@@ -97,8 +108,8 @@ async def test_an_acknowledgement_does_not_wait_if_a_crash_would_cost_an_attempt
         setattr(delivery, field, value)
         receive(buffer, delivery, *arguments)
 
-    async def count(*arguments: object) -> None:
-        await acknowledge(*arguments)
+    async def count(*arguments: object, **options: bool) -> None:
+        await acknowledge(*arguments, **options)
         acknowledged.release()
 
     monkeypatch.setattr(Buffer, "receive", receive_changed)
