@@ -41,6 +41,14 @@ def test_each_kind_of_row_reports_its_figures(tmp_path: Path) -> None:
     assert set(dict(rows["start"]["facts"])) == {"new, s", "again, s", "new, longest, s"}  # type: ignore[call-overload]
 
 
+def test_lone_messages_report_the_cpu_of_all_nodes(tmp_path: Path) -> None:
+    rows = bench(tmp_path, "--only", "lone*")
+    assert [row["key"] for row in rows] == ["lone", "lone-half"]
+    for row in rows:
+        assert row["facts"]["nodes CPU us"] == round(sum(row["cpu_us_servers"])) > 0
+        assert row["p50_ms"] > 0
+
+
 def test_messages_are_followed_from_end_to_end_more_than_once(tmp_path: Path) -> None:
     (row,) = bench(tmp_path, "--only", "end-to-end", "--repeats", "2")
     repeats: list[dict[str, object]] = row["repeats"]  # type: ignore[assignment]
