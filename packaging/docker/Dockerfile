@@ -1,6 +1,6 @@
 # Build from the repository's root: docker build -f packaging/docker/Dockerfile -t tallymq .
 FROM python:3.14-slim-bookworm AS build
-# The database drivers are for `tallymq relay`.
+# The database drivers are for `tallymq relay` and `tallymq sink`.
 ARG EXTRAS=server,psycopg,pymysql
 WORKDIR /src
 COPY . .

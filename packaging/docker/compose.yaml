@@ -52,6 +52,17 @@ services:
     # The name of the host, for a database that runs there.
     extra_hosts: ["host.docker.internal:host-gateway"]
     ports: ["127.0.0.1:7372:7072"]
+  # Applies a topic to a database. Set the four SINK_ variables, and start it with `--profile sink`.
+  sink:
+    <<: *node
+    profiles: [sink]
+    entrypoint: [tallymq, sink, --listen-http, "0.0.0.0:7072"]
+    command: ["${SINK_TOPIC:-}", --group, "${SINK_GROUP:-}", --sql, "${SINK_SQL:-}", --expect-rows, "1"]
+    environment:
+      TALLYMQ_SERVER: node-1:7070,node-2:7070,node-3:7070
+      TALLYMQ_DATABASE_URL: ${SINK_DATABASE_URL:-}
+    extra_hosts: ["host.docker.internal:host-gateway"]
+    ports: ["127.0.0.1:7472:7072"]
 
 volumes:
   node-1:

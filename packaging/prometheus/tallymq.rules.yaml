@@ -263,6 +263,18 @@ groups:
           summary: "Rows of {{ $labels.table }} were set aside."
           description: >-
             `tallymq relay status` shows the reasons. Correct the rows and run `tallymq relay retry`, or delete them.
+      - alert: TallyMQSinkDown
+        expr: >-
+          max by (job, topic, group) (last_over_time(tallymq_sink_up[1d]))
+          unless max by (job, topic, group) (tallymq_sink_up) == 1
+        for: 5m
+        labels:
+          severity: page
+        annotations:
+          summary: "No sink of group {{ $labels.group }} applies {{ $labels.topic }}."
+          description: >-
+            Its messages wait until the topic's retention ends. Start `tallymq sink`, or read in its log why it cannot
+            use the database.
       - alert: TallyMQSagaStuck
         expr: max by (job, group, saga) (tallymq_sagas{state="stuck"}) > 0
         for: 1m

@@ -5,11 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 
 REQUEST_S = 5.0
 REQUEST_BYTES_MAX = 16 * 1024
 CONNECTIONS_MAX = 32
+
+
+def page_of(metrics: Mapping[str, tuple[str, str]], labels: Mapping[str, str], values: Sequence[float]) -> str:
+    """Return the first of these metrics, each a type and a help text, with one value each."""
+    named = ",".join(f'{name}="{value}"' for name, value in labels.items())
+    return "".join(
+        f"# HELP {name} {meaning}\n# TYPE {name} {kind}\n{name}{{{named}}} {value}\n"
+        for (name, (kind, meaning)), value in zip(metrics.items(), values, strict=False)
+    )
 
 
 class MetricsServer:

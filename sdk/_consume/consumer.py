@@ -15,7 +15,7 @@ from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
 from tallymq._consume.final_failures import FinalFailures
 from tallymq._consume.group_commit import GroupCommit
-from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
+from tallymq._consume.handlers import ConsumerSpec, Outcome, Worker, describe_error
 from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage, RunAlone
 from tallymq._consume.isolation import Isolation, Slot
 from tallymq._consume.leases import Nack, cut_reason
@@ -139,7 +139,12 @@ class Consumer:
             return False
         for work in works:
             self._buffer.settle(work, None)
+        self._count("applied", len(works))
         return True
+
+    def _count(self, outcome: Outcome, count: int = 1) -> None:
+        if self._spec.on_outcome is not None:
+            self._spec.on_outcome(outcome, count)
 
     async def _handle_alone(self, worker: Worker, work: Work) -> None:
         if not self._buffer.drop_lost([work]):
@@ -151,7 +156,8 @@ class Consumer:
             self._reserved[worker] = [work]
         with closing(self._isolation.enter(self, suspect=suspect)) as slot:
             try:
-                if not await self._failures.attempt(work.message, partial(self._call, worker, [work], slot)):
+                is_new = await self._failures.attempt(work.message, partial(self._call, worker, [work], slot))
+                if not is_new:
                     log.info(
                         "Message %s of %s was done before; acknowledged, not run", work.message.id, self._spec.topic
                     )
@@ -163,8 +169,10 @@ class Consumer:
                 raise
             except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
                 self._buffer.settle(work, _nack_for(work.message, error))
+                self._count("rejected" if isinstance(error, Reject) else "failed")
             else:
                 self._buffer.settle(work, None)
+                self._count("applied" if is_new else "duplicate")
             if work.suspect:
                 # If the next suspect killed the process first, this one would be charged too.
                 await self._buffer.flush_shard(work.shard)

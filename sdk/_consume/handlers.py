@@ -34,6 +34,7 @@ log = logging.getLogger("tallymq")
 
 Handler = Callable[..., object]
 Ordered = Literal["key"] | None
+Outcome = Literal["applied", "duplicate", "failed", "rejected"]
 Result = TypeVar("Result")
 
 ABANDONED_THREADS_MAX = 4
@@ -76,6 +77,8 @@ class ConsumerSpec:
     sender: Sender | None = None
     """Set when the consumer starts."""
     interceptor: Interceptor | None = None
+    on_outcome: Callable[[Outcome, int], None] | None = None
+    """Called on the loop with a number of messages, once their transaction has ended."""
 
     @property
     def takes_lists(self) -> bool:

@@ -32,16 +32,25 @@ FREE_LOSSES_MAX = 4
 """How many connections may break under a message's handler before it runs alone."""
 TRACKED_MESSAGES_MAX = 65_536
 """The most messages whose losses are remembered."""
-_NOT_STORED = "What the handler of %s, group %s, published cannot be stored; it runs again: %s"
-_NOT_READABLE = "Messages of %s, group %s, may have been applied before, and wait: %s"
 
 
 class HandlingCancelled(Exception):
     """The messages are no longer to be handled here: the consumer is closing, or a lease is lost."""
 
 
+class NotReady(Exception):
+    """One of our own handlers, such as a sink whose table is missing, could handle no message now."""
+
+
 class RunAlone(Exception):
     """The message has lost too many connections. It is to be handled again, as a suspect."""
+
+
+_WAITS: dict[type[Exception], str] = {
+    SendFailed: "What the handler of %s, group %s, published cannot be stored; it runs again: %s",
+    Unreadable: "Messages of %s, group %s, may have been applied before, and wait: %s",
+    NotReady: "Messages of %s, group %s, wait: %s",
+}
 
 
 class InboxOutage:
@@ -71,8 +80,8 @@ class InboxOutage:
                 is_new = await worker.handle(messages)
             except (SplitBatch, StaleAttempt, Pruned):
                 raise
-            except (SendFailed, Unreadable) as error:
-                self._warn(_NOT_STORED if isinstance(error, SendFailed) else _NOT_READABLE, error)
+            except (SendFailed, Unreadable, NotReady) as error:
+                self._warn(_WAITS[type(error)], error)
             except ConnectionLost as error:
                 if worker.reached_handler and self._count_loss(messages, error):
                     await self._wait(worker, messages[0], is_lost)

@@ -350,7 +350,7 @@ def _detached(pooled: Any) -> Any:  # noqa: ANN401 - SQLAlchemy need not be inst
 
 def _from_url(text: str) -> Source:
     url = urls.parse(text)
-    make = {"sqlite": _sqlite_url, "postgresql": _postgresql_url}.get(url.family, _mysql_url)
+    make = {"sqlite": _sqlite_url, "postgresql": _postgresql_url}.get(url.family, mysql_source)
     try:
         return _sqlalchemy_url(url) if url.driver else make(url)
     except ConfigurationError:
@@ -501,7 +501,8 @@ def _psycopg2_url(url: urls.DatabaseUrl) -> Source:
     return source
 
 
-def _mysql_url(url: urls.DatabaseUrl) -> Source:
+def mysql_source(url: urls.DatabaseUrl, **arguments: object) -> Source:
+    """Return the source of a plain MySQL URL. The blocking connections of handlers also get `arguments`."""
     parts = urlsplit(url.text)
     if not parts.netloc.endswith(url.hosts) or "," in url.hosts:
         raise urls.invalid("it has several hosts, or a special character that is not encoded")
@@ -524,7 +525,7 @@ def _mysql_url(url: urls.DatabaseUrl) -> Source:
         connect = partial(_mysqlclient, database=database, **settings, **translated)
     else:
         raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql[rsa]")
-    source = Source(connect)
+    source = Source(partial(connect, **arguments))
     # Not for handlers, whose statements may take any length of time.
     source.open_own = lambda: connect(read_timeout=SILENT_S)
     # Not with TLS: aiomysql falls back to plain text if the server offers none.

@@ -46,6 +46,7 @@ from tallymq.cli.relay import relay
 from tallymq.cli.saga import saga
 from tallymq.cli.scaling import NODE_VERBS, SHARD_VERBS
 from tallymq.cli.shard import shard
+from tallymq.cli.sink import sink
 from tallymq.cli.tenant import tenant, user_defaults, user_quota
 from tallymq.cli.topic import topic
 from tallymq.cli.transaction import transaction
@@ -86,7 +87,7 @@ root.params.append(
 )
 NOUNS = (
     topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
-    completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay,
+    completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay, sink,
     inbox, reconcile, doctor, saga, connection, mqtt,
 )  # fmt: skip
 for noun in NOUNS:

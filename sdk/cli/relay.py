@@ -60,6 +60,7 @@ topic_option = click.option(
 where_option = click.option(
     "--where", default="", metavar="SQL", help="Send and delete only the rows that meet this condition."
 )
+listen_option = click.option("--listen-http", default="", metavar="HOST:PORT", help="Serve /metrics and /health there.")
 row_security_option = click.option(
     "--allow-row-security", is_flag=True, help="A policy is meant to show this role only some of the rows."
 )
@@ -107,7 +108,7 @@ relay = _RunByDefault(
     show_default=True,
     help="Whether later rows of a rejected row's key wait for it, on a key-ordered topic.",
 )
-@click.option("--listen-http", default="", metavar="HOST:PORT", help="Serve /metrics and /health there.")
+@listen_option
 @pass_run
 def run_(
     run: Run,
@@ -136,7 +137,7 @@ def run_(
         client = run.client(
             group=group or default_group, checker=database.source, mode="outbox", on_rejected=on_rejected
         )
-        with _logging(database):
+        with logging_to_stderr(database, "tallymq.relay"):
             run_relay(client, database, source, listener)
 
 
@@ -219,10 +220,17 @@ def _opened(
     urls = urls or [os.environ.get(URL_VARIABLE, "")]
     if len(urls) > 1 or not urls[0]:
         raise click.UsageError(f"Give one database URL, or set {URL_VARIABLE}. The commands are run, status and retry.")
-    try:
+    with as_failures():
         if group:
             check_name(group, "Producer group")
         yield Database(urls[0]), table_of(table, columns, topic, where, allows_row_security=allows_row_security)
+
+
+@contextmanager
+def as_failures() -> Iterator[None]:
+    """Turn the block's errors into failures."""
+    try:
+        yield
     except ConfigurationError as error:
         raise Failure(Exit.USAGE, error.message, hint=error.hint) from None
     except TallyError as error:
@@ -252,18 +260,21 @@ class _Formatter(logging.Formatter):
         self._database = database
 
     def format(self, record: logging.LogRecord) -> str:
+        if record.exc_info and record.levelno < logging.ERROR:
+            # A failed attempt, not a bug. Its text may quote the message.
+            record.msg, record.exc_info = f"{record.msg}: {type(record.exc_info[1]).__name__}", None
         lines = self._database.redacted(super().format(record)).splitlines()
         return "\n".join(map(plain_text, lines if record.exc_info else lines[:1]))
 
 
 @contextmanager
-def _logging(database: Database) -> Iterator[None]:
-    """Write a log with times to stderr, in place of a command's remarks."""
+def logging_to_stderr(database: Database, name: str) -> Iterator[None]:
+    """Write a log with times to stderr, in place of a command's remarks. The named logger also writes INFO."""
     handler = logging.StreamHandler()
     handler.setFormatter(_Formatter(database))
     logger = logging.getLogger("tallymq")
     before, logger.handlers = logger.handlers, [handler]
-    logging.getLogger("tallymq.relay").setLevel(logging.INFO)
+    logging.getLogger(name).setLevel(logging.INFO)
     try:
         yield
     finally:

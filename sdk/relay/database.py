@@ -17,6 +17,7 @@ from tallymq.relay.layout import MIGRATE_HINT
 Result = TypeVar("Result")
 
 _NEITHER = "The argument is neither a database URL nor a command of `tallymq relay`."
+_GRANTS = "Grant SELECT and DELETE on the table, and all four rights on tallymq_*."
 
 
 class Database:
@@ -42,7 +43,7 @@ class Database:
         """Return a runner of steps with one connection of its own."""
         return Checker(self.source.unpooled, DaemonThreads(1, "tallymq-intake"), keeps_connection=True)
 
-    def ask(self, make: Make[Result]) -> Result:
+    def ask(self, make: Make[Result], grants: str = _GRANTS) -> Result:
         """Run steps and wait for their result. Raises ConfigurationError or Unavailable."""
 
         async def run() -> Result:
@@ -61,7 +62,7 @@ class Database:
             if is_missing_table(error):
                 raise ConfigurationError(f"A table is missing: {problem}", hint=MIGRATE_HINT) from None
             if is_refusal(error):
-                hint = "Use the primary. Grant SELECT and DELETE on the table, and all four rights on tallymq_*."
+                hint = f"Use the primary. {grants}"
                 raise ConfigurationError(f"The database refuses: {problem}", hint=hint) from None
             hint = "Is it running, and is the URL right?"
             raise Unavailable(f"The database cannot be used: {problem}", hint=hint) from None

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Sequence
 
+from tallymq._base.metrics_server import page_of
 from tallymq._db.checker import Checker
 from tallymq._db.reach import Reach
 from tallymq.relay.intake import Intake
@@ -76,11 +77,7 @@ class Metrics:
                 max(each.oldest_age_ms or 0 for each in self._backlogs) / 1000,
                 sum(each.rejected for each in self._backlogs),
             ]
-        labels = f'{{table="{self._table.name}",group="{self._group}"}}'
-        return "".join(
-            f"# HELP {name} {meaning}\n# TYPE {name} {kind}\n{name}{labels} {value}\n"
-            for (name, (kind, meaning)), value in zip(METRICS.items(), values, strict=False)
-        )
+        return page_of(METRICS, {"table": self._table.name, "group": self._group}, values)
 
     def problem(self) -> str:
         """Return why the relay is unhealthy, or an empty string."""

@@ -59,7 +59,7 @@ def command_lines(command: click.Command, words: tuple[str, ...] = ()) -> Iterat
 
 def test_the_commands_are_those_that_are_promised() -> None:
     found = {name: set(getattr(noun, "commands", {})) for name, noun in root.commands.items()}
-    alone = ("bench", "plan", "migrate", "certs", "explain", "completion", "worker", "reconcile", "doctor")
+    alone = ("bench", "plan", "migrate", "certs", "explain", "completion", "worker", "reconcile", "doctor", "sink")
     assert found == {**COMMANDS, **{name: set() for name in alone}}
 
 

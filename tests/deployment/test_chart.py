@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from tallymq.cli.relay import URL_VARIABLE, relay
+from tallymq.cli.sink import sink
 from tests.deployment.files import CHART, helm_template, image_stage, output_of, render_chart, run_tool
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_helm]
@@ -32,6 +33,8 @@ nodes: &workload
   extraVolumeMounts: [{name: keys, mountPath: /keys}]
 gateways: *workload
 relay: {replicas: 2, secretName: bank, args: [--table, outbox, --columns, debezium], extraEnv: [{name: A, value: b}]}
+sinkDefaults: {secretName: shop}
+sinks: {a: {args: [a, --group, g, --into, t], replicas: 0}, b: {args: [b, --group, g, --sql, "CALL p(:x, 'y')"]}}
 """
 
 
@@ -156,6 +159,15 @@ def test_a_relay_gets_valid_options_its_url_from_a_secret_and_no_private_key(obj
     assert objects["PodMonitor", "tallymq-relay"]["spec"]["selector"]["matchLabels"] == template["metadata"]["labels"]
 
 
+def test_each_sink_has_its_own_pods_and_valid_options(objects):
+    first, second = (objects["Deployment", f"tallymq-sink-{name}"]["spec"] for name in "ab")
+    assert (first["replicas"], second["replicas"]) == (0, 1)
+    assert first["selector"] != second["selector"] == objects["PodMonitor", "tallymq-sink-b"]["spec"]["selector"]
+    (container,) = second["template"]["spec"]["containers"]
+    options = sink.make_context("sink", container["command"][2:] + container["args"]).params
+    assert (container["command"][1], options["topic"], options["sql"]) == ("sink", "b", ("CALL p(:x, 'y')",))
+
+
 def test_adding_a_node_restarts_no_other():
     three, four = (render_chart(*IMAGE, "--set", f"nodes.replicas={n}")["StatefulSet", "tallymq"] for n in (3, 4))
     assert three["spec"] | {"replicas": 4} == four["spec"]
@@ -167,6 +179,7 @@ def test_adding_a_node_restarts_no_other():
         ("image.repository=", "set image.repository"),
         ("nodes.replicas=2", "at least bootstrap.nodes"),
         ("relay.replicas=1", "set relay.secretName"),
+        ("sinks.a.secretName=s", "set sinks.a.args"),
         ("nodes.replica=4", "replica"),
         ("serviceAccountIssuer=a,nodes.settings.jwt_keys_url=https://b", "a cluster has one issuer"),
         ("storage.size=20GB", "size"),

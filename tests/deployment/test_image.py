@@ -15,8 +15,8 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.needs_compose
 def test_compose_builds_the_image_and_publishes_its_plaintext_ports_on_loopback_only():
-    named = render_compose("packaging/docker/compose.yaml", "--profile", "relay")
-    assert named.keys() - render_compose().keys() == {"relay"}
+    named = render_compose("packaging/docker/compose.yaml", "--profile", "relay", "--profile", "sink")
+    assert named.keys() - render_compose().keys() == {"relay", "sink"}
     services = named.values()
     assert {Path(each["build"]["context"], each["build"]["dockerfile"]) for each in services} == {DOCKERFILE}
     ports = [port for each in services for port in each["ports"]]

@@ -121,6 +121,26 @@ relay:
   extraVolumes: []
   extraVolumeMounts: []
 
+# By name, the Deployments of `tallymq sink`, which applies a topic to your database. Each overrides sinkDefaults.
+sinks: {}
+sinkDefaults:
+  replicas: 1
+  # Required, as for the relay.
+  secretName: ""
+  # Required, such as [orders, --group, archive, --into, orders].
+  args: []
+  resources:
+    requests: {cpu: 250m, memory: 192Mi}
+  onePerMachine: false
+  terminationGracePeriodSeconds: 30
+  nodeSelector: {}
+  tolerations: []
+  podAnnotations: {}
+  serviceAccountName: ""
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001

@@ -15,6 +15,7 @@ from tallymq.raftlog.errors import DiskFull
 from tallymq.relay.metrics import METRICS as RELAY_METRICS
 from tallymq.sagas.metrics import METRICS as SAGA_METRICS
 from tallymq.service.features.webhooks import metrics as webhook_metrics
+from tallymq.sink.metrics import METRICS as SINK_METRICS
 from tests.service.core.transactions.test_check_times import DAY_MS, Clock
 from tests.service.core.transactions.test_checks import Producer, prepare
 from tests.service.core.transactions.test_cross_shard import Transaction, commit, handle
@@ -140,6 +141,7 @@ async def test_alerts_ask_for_metrics_that_a_node_has(instant: Running) -> None:
     # A metric with nothing to report has no samples.
     names = {family.name for family in text_string_to_metric_families(instant.node._metrics.page().decode())}
     names |= {family.name for family in webhook_metrics.families([])} | RELAY_METRICS.keys() | SAGA_METRICS.keys()
+    names |= SINK_METRICS.keys()
     for name, expression in rules().items():
         asked = set(re.findall(r"tallymq_\w+", expression))
         assert asked, name
@@ -242,6 +244,7 @@ OUTAGES = {
     "a backlog that shrinks": only(relay_up="1x40", relay_backlog_rows="90000-1000x40", relay_backlog_seconds="99x40"),
     "a relay without its database": only(relay_up="1x10 0x30", fires=["RelayDown"]),
     "a relay that has ended": only(relay_up="1x10 stale", fires=["RelayDown"]),
+    "a sink without its database": only(sink_up="1x10 0x30", fires=["SinkDown"]),
     "one of two relays": (target("mq", "a", UP) | {RELAY % "r": "1x10 stale", RELAY % "s": "1x40"}, {}),
     "a stuck saga": (target("mq", "a", UP) | {SAGAS % "stuck": "1x40"}, {"TallyMQSagaStuck": 1}),
     "running sagas": (target("mq", "a", UP) | {SAGAS % "running": "9x40", SAGAS % "stuck": "1x9 stale"}, {}),

@@ -1,6 +1,6 @@
 {{/*
-What nodes, gateways and relays share. Each template takes a workload: a dict with `root` (the chart's context),
-`component` (node, gateway, relay or upgrade-check), `name` and `values` (such as .Values.nodes).
+What nodes, gateways, relays and sinks share. Each template takes a workload: a dict with `root` (the chart's context),
+`component` (node, gateway, relay, sink-NAME or upgrade-check), `name` and `values` (such as .Values.nodes).
 */}}
 
 {{- define "tallymq.selector" -}}
@@ -66,7 +66,7 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- if ne .component "upgrade-check" }}
 ports:
-  {{- if ne .component "relay" }}
+  {{- if not .command }}
   - {name: client, containerPort: 7070}
   {{- end }}
   - {name: web, containerPort: 7072}

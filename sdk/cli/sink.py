@@ -1,0 +1,92 @@
+"""`tallymq sink`: applies the messages of a topic to a database."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any
+
+import click
+
+from tallymq.cli.command import Command, Run, pass_run
+from tallymq.cli.relay import URL_VARIABLE, as_failures, listen_option, listening, logging_to_stderr, url_argument
+from tallymq.cli.values import duration, valid_text
+
+
+@click.command(
+    cls=Command,
+    examples=(
+        "tallymq sink orders sqlite:///shop.db --group archive --into orders",
+        "tallymq sink orders --group audit --into event --columns id=@id,data=@body",
+        "tallymq sink paid --group shop --sql 'UPDATE orders SET paid = :amount WHERE id = :@key'",
+    ),
+)
+@click.argument("topic")
+@url_argument
+@click.option("--group", required=True, help="The consumer group. Its sinks share the messages.")
+@click.option(
+    "--sql", multiple=True, type=valid_text, metavar="SQL", help="Run this for each message; may be repeated."
+)
+@click.option("--into", default="", metavar="TABLE", help="Insert a row for each message instead.")
+@click.option(
+    "--columns", default="", metavar="COLUMN=FIELD,...", help="With --into.  [default: each field of the body]"
+)
+@click.option("--expect-rows", type=click.IntRange(0), metavar="N", help="Each statement must match so many rows.")
+@click.option("--retry", is_flag=True, help="Retry what the database refuses, before it becomes a dead letter.")
+@click.option("--start-at", default="earliest", show_default=True, help="For a new group: also latest, or a time.")
+@click.option("--tags", metavar="TAGS", help="Only messages with these tags, `a || b`.")
+@click.option("--where", metavar="SQL", help="Only messages whose headers meet this condition.")
+@click.option("--batch", type=click.IntRange(1, 1_000), default=500, show_default=True, help="Messages per commit.")
+@click.option("--concurrency", type=click.IntRange(1, 64), default=1, show_default=True, help="Open transactions.")
+@click.option("--lease", type=duration, default="30s", show_default=True, help="How long a dead sink's messages wait.")
+@click.option("--inbox-keep", type=duration, help="Prune the group's inbox rows after so long.  [default: never]")
+@listen_option
+@pass_run
+def sink(
+    run: Run,
+    topic: str,
+    urls: Sequence[str],
+    group: str,
+    sql: Sequence[str],
+    into: str,
+    columns: str,
+    expect_rows: int | None,
+    retry: bool,
+    lease: int,
+    inbox_keep: int | None,
+    listen_http: str,
+    **options: Any,  # noqa: ANN401 - further arguments of consumer()
+) -> None:
+    """Apply a topic's messages to a database until SIGTERM or Ctrl-C.
+
+    Each takes effect exactly once, or becomes a dead letter. Several sinks may run, and any may be killed. The URL may
+    be in TALLYMQ_DATABASE_URL instead, which keeps its password out of the process list.
+
+    In --sql, :amount and :customer.id are fields of the JSON body, and :note? is NULL if it is missing. There are also
+    :@id, :@key, :@tag, :@topic, :@time, :@headers.NAME, :@body and :@bytes.
+    """
+    from tallymq._db.urls import is_url
+    from tallymq.relay.database import Database
+    from tallymq.sink.drivers import driver_of, without_driver
+    from tallymq.sink.handler import Sink
+    from tallymq.sink.running import check, run_sink
+    from tallymq.sink.targets import Statements, Table
+
+    urls = urls or [os.environ.get(URL_VARIABLE, "")]
+    if len(urls) > 1 or not is_url(urls[0]) or is_url(topic):
+        raise click.UsageError(f"Give the topic and then one database URL, or set {URL_VARIABLE}.")
+    if bool(sql) == bool(into):
+        raise click.UsageError("Give either --sql or --into.")
+    if columns and not into:
+        raise click.UsageError("--columns goes with --into.")
+    with as_failures(), listening(listen_http) as listener:
+        url = without_driver(urls[0])
+        database, driver = Database(url), driver_of(url)
+        target = Statements(driver, sql) if sql else Table(driver, into, columns)
+        handler = Sink(driver, target, group, expect_rows, retries=retry)
+        check(database, handler)
+        keep = None if inbox_keep is None else timedelta(milliseconds=inbox_keep)
+        with run.client(inbox=driver.source, inbox_keep=keep) as client, logging_to_stderr(database, "tallymq.sink"):
+            client.consumer(topic, group=group, ordered="key", lease_s=lease / 1000, **options)(handler.apply)
+            run_sink(client, database, handler, listener)

@@ -1,0 +1,196 @@
+"""Runs and checks a sink's statements on each database."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any, Protocol
+
+from tallymq._db import errors, urls
+from tallymq._db.sources import Source, mysql_source, source_of
+from tallymq._db.steps import text
+from tallymq._optional import load
+from tallymq.exceptions import ConfigurationError
+from tallymq.sink.templates import Template
+
+Rows = Sequence[Sequence[object]]
+
+CHECK_S = 5
+"""How long a check waits for a lock."""
+IDLE_S = 30
+"""PostgreSQL ends the transaction of a sink that is frozen for so long, which frees its rows for the others."""
+_FOUND_ROWS = 2
+"""MySQL's client flag to count the rows that an UPDATE matched, and not only those that it changed."""
+_MULTI_STATEMENTS = 1 << 16
+_PACKET_CHARACTERS_MAX = 256 * 1024
+_MYSQL_BAD_DATA = {1265, 1292, 1364, 1365, 1366, 1411, 1644, 1690, 3140, 3141, 3819, 4025}
+"""Wrong or missing values, SIGNAL and CHECK constraints, some of which the drivers raise as OperationalError."""
+_MYSQL_TARGET = re.compile(
+    r"\b(?:UPDATE|INSERT|REPLACE|DELETE)(?:\s+(?:LOW_PRIORITY|IGNORE|INTO|FROM)\b)*\s+(?:`?(\w+)`?\.)?`?(\w+)",
+    re.IGNORECASE,
+)
+
+
+class Driver(Protocol):
+    """The methods take a connection of `source`."""
+
+    dialect: str
+    source: Source
+
+    def columns(self, db: Any, table: str) -> list[str]:
+        """Return the names of a table's columns."""
+
+    def check(self, db: Any, template: Template) -> None:
+        """Compile a statement without running it."""
+
+    def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
+        """Prepare a batch's transaction. With `is_exclusive`, keep it from deadlocking with others of this lock."""
+
+    def run(self, db: Any, template: Template, rows: Rows, *, counts: bool) -> list[int]:
+        """Run a statement with each row of parameters, in order. With `counts`, return the row count of each."""
+
+
+def without_driver(url: str) -> str:
+    """Return a URL without the name of an SQLAlchemy driver: the sink chooses its own. Raises ConfigurationError."""
+    parsed = urls.parse(url)
+    return replace(parsed, driver="").text if parsed.driver else url
+
+
+def driver_of(url: str) -> Driver:
+    """Return the driver for a plain URL. Raises ConfigurationError."""
+    plain = urls.parse(url)
+    if plain.family == "postgresql":
+        return _PostgreSql(plain)
+    return _Sqlite(plain) if plain.family == "sqlite" else _MySql(plain)
+
+
+def is_bad_data(error: Exception) -> bool:
+    """Return whether a statement failed because of its values: by a type, a constraint or a trigger."""
+    is_named = any(each.__name__ == "DataError" for each in type(error).__mro__)
+    return is_named or errors.is_violation(error) or not errors.codes(error).isdisjoint({"P0001", *_MYSQL_BAD_DATA})
+
+
+class _PostgreSql:
+    dialect = "postgresql"
+
+    def __init__(self, url: urls.DatabaseUrl) -> None:
+        load("psycopg", "RawCursor", purpose="A sink on PostgreSQL", install="psycopg[binary]")
+        from psycopg import RawCursor
+
+        self._cursor: Any = RawCursor
+        self.source = source_of(url.text)
+
+    def columns(self, db: Any, table: str) -> list[str]:
+        sql = "SELECT attname FROM pg_attribute WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped"
+        return [name for (name,) in db.execute(sql + " ORDER BY attnum", [table])]
+
+    def check(self, db: Any, template: Template) -> None:
+        from psycopg import DataError, IntegrityError
+        from psycopg.errors import error_from_result
+
+        # Unlike preparing, EXPLAIN checks the rights too. A domain or a function may refuse its NULLs.
+        with contextlib.suppress(DataError, IntegrityError), db.transaction(force_rollback=True):
+            db.execute(f"SET LOCAL lock_timeout = '{CHECK_S}s'")
+            if (prepared := db.pgconn.prepare(b"", template.sql.encode())).error_message:
+                raise error_from_result(prepared)
+            if "CALL" not in template.words[:1]:
+                self._cursor(db).execute(f"EXPLAIN {template.sql}", [None] * len(template.parameters))
+
+    def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
+        take = "pg_advisory_xact_lock" if is_exclusive else "pg_advisory_xact_lock_shared"
+        db.execute(f"SELECT set_config('idle_in_transaction_session_timeout', '{IDLE_S}s', true), {take}({lock})")
+
+    def run(self, db: Any, template: Template, rows: Rows, *, counts: bool) -> list[int]:
+        with self._cursor(db) as cursor:
+            cursor.executemany(template.sql, rows, returning=counts)
+            return _row_counts(cursor) if counts else []
+
+
+class _MySql:
+    dialect = "mysql"
+
+    def __init__(self, url: urls.DatabaseUrl) -> None:
+        # Without strict mode, a value that does not fit is cut.
+        settings = "SET sql_mode = CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_ALL_TABLES')"
+        self.source = mysql_source(url, client_flag=_FOUND_ROWS | _MULTI_STATEMENTS, init_command=settings)
+
+    def columns(self, db: Any, table: str) -> list[str]:
+        with db.cursor() as cursor:
+            cursor.execute(f"SHOW COLUMNS FROM {table}")
+            return [text(row[0]) for row in cursor.fetchall()]
+
+    def check(self, db: Any, template: Template) -> None:
+        with db.cursor() as cursor:
+            cursor.execute(f"SET SESSION lock_wait_timeout = {CHECK_S}")
+            cursor.execute("PREPARE tallymq_sink FROM %s", ["?".join(template.parts)])
+            target = _MYSQL_TARGET.search(template.sql)
+            sql = (
+                "SELECT 1 FROM information_schema.tables JOIN information_schema.engines USING (engine) "
+                "WHERE table_schema = COALESCE(%s, DATABASE()) AND table_name = %s AND transactions = 'NO'"
+            )
+            if target and cursor.execute(sql, target.groups()):
+                message = f"Table {target[2]} cannot roll back, so a message could be applied twice."
+                raise ConfigurationError(message, hint="Convert it to InnoDB.")
+
+    def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
+        """Do nothing: InnoDB finds a deadlock at once."""
+
+    def run(self, db: Any, template: Template, rows: Rows, *, counts: bool) -> list[int]:
+        with db.cursor() as cursor:
+            if not template.words and not counts:
+                # The driver joins the rows into one INSERT. It is not safe to let it rewrite a user's statement.
+                cursor.executemany(template.sql, rows)
+                return []
+            found = []
+            for sql in _joined(cursor.mogrify(template.sql, row) for row in rows):
+                cursor.execute(sql)
+                found += _row_counts(cursor)
+        # MySQL counts an upsert's existing row twice.
+        is_upsert = "REPLACE" in template.words[:1] or "ON DUPLICATE KEY" in " ".join(template.words)
+        return [min(count, 1) if is_upsert else count for count in found] if counts else []
+
+
+class _Sqlite:
+    dialect = "sqlite"
+
+    def __init__(self, url: urls.DatabaseUrl) -> None:
+        self.source = source_of(url.text)
+
+    def columns(self, db: Any, table: str) -> list[str]:
+        return [each[0] for each in db.execute(f"SELECT * FROM {table} LIMIT 0").description]  # noqa: S608 - a checked name
+
+    def check(self, db: Any, template: Template) -> None:
+        db.execute(f"EXPLAIN {template.sql}", [None] * len(template.parameters)).fetchall()
+
+    def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
+        """Do nothing: SQLite has one writer."""
+
+    def run(self, db: Any, template: Template, rows: Rows, *, counts: bool) -> list[int]:
+        cursor, found = db.cursor(), []
+        for row in rows:
+            cursor.execute(template.sql, row).fetchall()
+            if counts:
+                # sqlite3 has no count for a statement that begins with WITH.
+                found.append(cursor.rowcount if cursor.rowcount >= 0 else db.execute("SELECT changes()").fetchone()[0])
+        return found
+
+
+def _row_counts(cursor: Any) -> list[int]:
+    """Read all results of a cursor. On MySQL, that raises the error of a later statement."""
+    counts = [cursor.rowcount]
+    while cursor.nextset():
+        counts.append(cursor.rowcount)
+    return counts
+
+
+def _joined(statements: Iterable[str]) -> Iterator[str]:
+    """Join statements, to save round trips. Each may end with a comment."""
+    packet = ""
+    for sql in statements:
+        if packet and len(packet) + len(sql) > _PACKET_CHARACTERS_MAX:
+            yield packet
+            packet = ""
+        packet += f"{sql}\n;"
+    yield packet

@@ -1,0 +1,82 @@
+"""Applies a batch of messages, and decides what a failure means for them."""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing
+from itertools import groupby
+from operator import itemgetter
+from typing import Any
+
+import xxhash
+
+from tallymq._consume.group_commit import SERIAL_S
+from tallymq._consume.inbox_outage import NotReady
+from tallymq._db import errors
+from tallymq.exceptions import ConfigurationError
+from tallymq.sink.drivers import Driver, is_bad_data
+from tallymq.sink.targets import Target
+from tallymq.types import Message, Reject
+
+
+class NotApplied(Exception):
+    """The attempt fails, and the group's retry policy applies."""
+
+
+class Sink:
+    """Shared by the workers. With `retries`, a message that the database refuses is not a dead letter at once."""
+
+    def __init__(
+        self, driver: Driver, target: Target, group: str, expected_rows: int | None = None, *, retries: bool = False
+    ) -> None:
+        self._driver = driver
+        self._target = target
+        self._expected_rows = expected_rows
+        self._refusal = NotApplied if retries else Reject
+        self._lock = xxhash.xxh64_intdigest(f"tallymq sink {group}".encode()) >> 1
+        self._serial_until = 0.0
+
+    def problem(self) -> str:
+        """Return why no message could be applied now, or an empty string. It opens a connection."""
+        try:
+            with closing(self._driver.source.open_own()) as db:
+                self._target.check(db)
+        except ConfigurationError as error:
+            return f"{error.message} {error.hint}"
+        except Exception as error:  # noqa: BLE001 - each driver has its own errors
+            return _first_line(error)
+        return ""
+
+    def apply(self, messages: list[Message], db: Any) -> None:
+        """Run the statements of the messages, in order. If it raises, the consumer calls it again for each alone."""
+        try:
+            counts = self._run(messages, db)
+        except Reject:
+            raise
+        except Exception as error:
+            if errors.is_conflict(error):
+                # Batches that share rows would deadlock again, and PostgreSQL takes a second to notice.
+                self._serial_until = time.monotonic() + SERIAL_S
+                raise
+            reason = f"statement failed: {_first_line(error)}"
+            if is_bad_data(error):
+                raise self._refusal(reason) from None
+            if problem := self.problem():
+                raise NotReady(problem) from None
+            raise NotApplied(reason) from None
+        if wrong := counts - {self._expected_rows}:
+            raise self._refusal(f"wrong row count: {min(wrong)}, expected {self._expected_rows}")
+
+    def _run(self, messages: list[Message], db: Any) -> set[int]:
+        bound = [each for message in messages for each in self._target.bind(message, db)]
+        self._driver.begin(db, self._lock, is_exclusive=time.monotonic() < self._serial_until)
+        counts: set[int] = set()
+        for template, same in groupby(bound, itemgetter(0)):
+            rows = [values for _template, values in same]
+            counts.update(self._driver.run(db, template, rows, counts=self._expected_rows is not None))
+        return counts
+
+
+def _first_line(error: Exception) -> str:
+    """Later lines may quote rows that the message's readers must not see."""
+    return str(error).partition("\n")[0] or type(error).__name__

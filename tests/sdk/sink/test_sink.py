@@ -1,0 +1,197 @@
+"""A sink on each database: what it stores and rejects, and the command as a user runs, scrapes and kills it."""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from decimal import Decimal
+from pathlib import Path
+
+import pytest
+
+from tallymq import Reject, Tally
+from tallymq._consume.inbox_outage import NotReady
+from tallymq._inbox.inbox import Inbox
+from tallymq.cli.exits import Exit
+from tallymq.sink.drivers import driver_of
+from tallymq.sink.handler import NotApplied, Sink
+from tallymq.sink.metrics import METRICS
+from tallymq.sink.targets import Statements, Table
+from tests.sdk.adapters import delivered
+from tests.sdk.relay.conftest import every_dialect
+from tests.sdk.relay.test_command import scrape
+from tests.sdk.sink.conftest import CREDIT
+from tests.support.ports import free_port
+from tests.support.waiting import wait_for
+
+QUICK = "from tallymq.cli import main; from tallymq.sink import metrics; metrics.CHECK_S = 0.2; main()"
+LARGE = "12345678901234567890.01"
+
+
+def sink_of(db, *sql, columns="", **options):
+    """Return a function that applies bodies in one transaction of the inbox."""
+    driver = driver_of(db.url)
+    sink = Sink(driver, Statements(driver, sql) if sql else Table(driver, "item", columns), "g", **options)
+    assert sink.problem() == ""
+
+    def apply(*bodies):
+        texts = [each if isinstance(each, str) else json.dumps(each) for each in bodies]
+        messages = [replace(delivered(1, 0), id=os.urandom(16).hex(), body=each.encode()) for each in texts]
+        with contextlib.closing(Inbox(driver.source, "g", "t")) as inbox:
+            assert inbox.handle(messages, lambda connection: sink.apply(messages, connection))
+
+    return apply
+
+
+def balances(db):
+    return [each for (each,) in db.ask("SELECT balance FROM wallet ORDER BY id")]
+
+
+@every_dialect
+def test_into_stores_text_and_decimals_unchanged_and_drops_no_field(shop):
+    apply, text = sink_of(shop), "'); DELETE FROM item; -- \\' %s ? :n é"
+    apply({"n": 1, "Note": text, "paid": True}, f'{{"n": 2, "price": {LARGE}}}', {"n": 3, "note": {"a": [1]}})
+    rows = [(note, price and str(price), paid) for _, note, price, paid in shop.ask("SELECT * FROM item ORDER BY n")]
+    assert rows == [(text, None, True), ("none", LARGE, None), ('{"a":[1]}', None, None)]
+    for body, reason in [({"n": 4, "more": 1}, "no column 'more'"), ({"n": 1}, "failed"), ({"n": "x"}, "failed")]:
+        with pytest.raises(Reject, match=reason):
+            apply(body)
+    shop.do("ALTER TABLE item ADD more INTEGER")
+    apply({"n": 4, "more": 1})
+    sink_of(shop, columns="n=a.b, note, price?", expected_rows=1)({"a": {"b": 5}, "note": text, "ignored": 1})
+    assert list(shop.ask("SELECT note, more FROM item WHERE n > 3 ORDER BY n")) == [("none", 1), (text, None)]
+
+
+@every_dialect
+def test_sums_are_exact_and_a_refused_message_changes_nothing(shop):
+    apply = sink_of(shop, CREDIT + " AND id LIKE '%' -- the end", expected_rows=1)
+    large = str(2**62 + 1) if shop.dialect == "sqlite" else LARGE
+    apply(f'{{"to": "a", "amount": {large}}}', {"to": "b", "amount": large}, {"to": "b", "amount": 0})
+    for body, reason in [
+        ({"to": "a"}, "missing field amount"),
+        ({"to": "c", "amount": 1}, "wrong row count: 0, expected 1"),
+        ({"to": "a", "amount": -1e25}, "statement failed"),
+        ({"to": "a", "amount": "abc"}, "num"),
+        ({"to": 0, "amount": 1}, "row count|failed"),
+        ({"to": "a\0x", "amount": 1}, "row count|failed"),
+    ]:
+        with pytest.raises(Reject, match=reason):
+            apply({"to": "b", "amount": 1}, body, {"to": "b", "amount": 1})
+    with pytest.raises(NotApplied):
+        sink_of(shop, CREDIT, expected_rows=1, retries=True)({"to": "c", "amount": 1})
+    assert (balances(shop), shop.count("tallymq_inbox")) == ([Decimal(large)] * 2, 3)
+    shop.do("DROP TABLE wallet")
+    with pytest.raises(NotReady, match="wallet"):
+        apply({"to": "a", "amount": 1})
+
+
+@every_dialect
+def test_the_statements_of_one_message_run_before_those_of_the_next(shop):
+    conflict = "DUPLICATE KEY UPDATE" if shop.dialect == "mysql" else "CONFLICT (id) DO UPDATE SET"
+    upsert = f"INSERT INTO wallet VALUES ('c', :n) ON {conflict} balance = wallet.balance + :n"
+    note = "INSERT INTO item (n) SELECT balance FROM wallet WHERE id = 'c'"
+    sink_of(shop, upsert, note, expected_rows=1)({"n": 1}, {"n": 2})
+    assert sorted(shop.ask("SELECT n FROM item")) == [(1,), (3,)]
+
+
+@pytest.mark.soak
+@every_dialect
+def test_batches_that_lock_rows_in_opposite_orders_all_commit(shop):
+    def credit(order):
+        apply = sink_of(shop, CREDIT)
+        for _ in range(10):
+            apply(*({"to": to, "amount": 1} for to in order for _ in range(100)))
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(credit, ["ab", "ba"]))
+    assert balances(shop) == [2000, 2000]
+
+
+@every_dialect
+def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare):
+    cases = [
+        ((), "either --sql or --into"),
+        (("--sql", "UPDATE wallet SET typo = :a"), "typo"),
+        (("--into", "typo"), "typo"),
+        (("--into", "item; DROP TABLE item"), "not a table name"),
+        (("--into", "item", "--columns", "typo"), "no column 'typo'"),
+    ]
+    if shop.dialect == "mysql":
+        shop.do("ALTER TABLE item ENGINE = MyISAM")
+        cases.append((("--into", "item"), "cannot roll back"))
+    for arguments, error in cases:
+        ran = bare("--server", f"127.0.0.1:{free_port()}", "sink", "t", shop.url, "--group", "g", *arguments)
+        assert (ran.code, error in ran.err) == (Exit.USAGE, True), ran.err
+
+
+@pytest.fixture
+def start(shop, cluster, tmp_path):
+    with contextlib.ExitStack() as stack:
+
+        def started(topic, *arguments):
+            command = [sys.executable, "-c", QUICK, "--server", cluster.addresses, "sink", topic, "--group", topic]
+            log = stack.enter_context((tmp_path / "log").open("ab"))
+            environment = os.environ | {"TALLYMQ_DATABASE_URL": shop.url}
+            process = subprocess.Popen([*command, *arguments], env=environment, stderr=log)
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+            return process
+
+        yield started
+    print((tmp_path / "log").read_text())
+
+
+@pytest.mark.long
+@pytest.mark.sample(1)
+@every_dialect
+def test_each_message_is_applied_once_and_in_key_order_while_sinks_are_killed(shop, start, cluster):
+    cluster.create_topic(topic := f"killed-{shop.dialect}", order="key")
+    # A repeat or a gap matches no row, and so becomes a dead letter.
+    sql = "UPDATE wallet SET balance = balance + 1 WHERE id = :@key AND balance = :n"
+    arguments = (topic, "--sql", sql, "--expect-rows", "1", "--batch", "3", "--lease", "1s")
+    with Tally(cluster.url) as tally:
+        for first in (0, 30):
+            for n in range(2 * first, 2 * first + 60):
+                tally.publish(topic, {"n": n // 2}, key="ab"[n % 2])
+            before, sinks = balances(shop), [start(*arguments) for _ in range(2)]
+            wait_for("a sink at work", lambda before=before: balances(shop) != before, pause_s=0.005)
+            for each in sinks:
+                each.kill()
+        # All that was applied comes again, as if the kills had lost every acknowledgement.
+        tally.admin.reset_group(topic, topic, to="earliest")
+        start(*arguments)
+        wait_for("the end of the backlog", lambda: not tally.admin.describe_group(topic).lag)
+        assert (balances(shop), tally.admin.describe_group(topic).dead_letters) == ([60, 60], 0)
+
+
+@pytest.mark.long
+def test_bad_messages_become_dead_letters_and_good_ones_wait_for_a_missing_table(shop, start, cluster, topic, tmp_path):
+    def wait_for_metrics(*values):
+        wait_for(f"the metrics {values}", lambda: scrape(port) == dict(zip(METRICS, values, strict=True)))
+
+    port = free_port()
+    with Tally(cluster.url) as tally:
+        for body in ({"to": "a", "amount": 1}, {"to": "a"}, {"to": "c", "amount": 7}, {"to": "b", "amount": 2}):
+            tally.publish(topic, body)
+        sink = start(topic, "--sql", CREDIT, "--expect-rows", "1", "--listen-http", f"127.0.0.1:{port}")
+        wait_for_metrics(1, 2, 0, 0, 2)
+        wait_for("the dead letters", lambda: tally.admin.describe_group(topic).dead_letters == 2)
+        reasons = {each.reason for each in tally.admin.list_dead_letters(topic, topic)}
+        assert reasons == {"missing field amount", "wrong row count: 0, expected 1"}
+        shop.do("INSERT INTO wallet VALUES ('c', 0)", "ALTER TABLE wallet RENAME TO away")
+        tally.admin.redrive_dead_letters(topic, topic, reason="row count")
+        wait_for("the message to wait", lambda: "wait: NotReady" in (tmp_path / "log").read_text())
+        wait_for_metrics(0, 2, 0, 0, 2)
+        shop.do("ALTER TABLE away RENAME TO wallet")
+        wait_for("the message", lambda: balances(shop) == [1, 2, 7])
+        wait_for("the health check", lambda: scrape(port)["tallymq_sink_up"])
+    sink.terminate()
+    assert sink.wait(60) == 0
+
+
+def test_the_guide_lists_the_metrics():
+    guide = (Path(__file__).resolve().parents[3] / "docs/guides/sink.md").read_text("utf-8")
+    assert all(f"| `{name}` | {kind} | {meaning} |" in guide for name, (kind, meaning) in METRICS.items())

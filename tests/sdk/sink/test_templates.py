@@ -1,0 +1,52 @@
+"""Which text of a statement is a parameter, and which value it gets."""
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from tallymq import ConfigurationError, Reject
+from tallymq.sink.fields import document_of
+from tallymq.sink.templates import parse
+from tests.sdk.adapters import delivered
+
+
+def values(sql, body, dialect="postgresql", **facts):
+    message = replace(delivered(1, 0), body=body, **facts)
+    return parse(dialect, f"UPDATE {sql}").values(message, document_of(message))
+
+
+@pytest.mark.parametrize(
+    ("dialect", "sql", "expected"),
+    [
+        ("postgresql", ":a::int, $x$ :b; $x$, E'\\' :c', j ? 'k', v[1:n] -- :d", "$1::int"),
+        ("mysql", ":a, 'it\\'s :b', `:c`, @v := 1 # :d", "%s"),
+        ("sqlite", ":a, 'x'' :b?', [:c] /* :d; */", "?"),
+    ],
+)
+def test_quoted_text_comments_and_casts_have_no_parameters(dialect, sql, expected):
+    assert parse(dialect, f"UPDATE {sql}\n;").sql == f"UPDATE {expected},{sql.partition(',')[2]}\n"
+
+
+@pytest.mark.parametrize(
+    "sql", ["", "COMMIT", "CALL p()", "UPDATE a; UPDATE b", "UPDATE ?", "UPDATE ':a'", "UPDATE :@b"]
+)
+def test_a_mistaken_statement_is_refused(sql):
+    with pytest.raises(ConfigurationError):
+        parse("mysql", sql)
+
+
+def test_values_come_from_the_body_and_the_properties():
+    body = b'{"a": {"b": [1, 0.10]}, "first name": true}'
+    assert values(':a.b.1, :a, :"first name", :a.c?', body) == ["0.10", '{"b":[1,0.10]}', "true", None]
+    facts = {"key_bytes": b"k", "headers": {"x-y": b"h"}, "visible_time": datetime(2030, 1, 2, tzinfo=UTC), "id": "i"}
+    found = values(':@id, :@key, :@headers."x-y", :@tag?, :@body, :@bytes, :@time', b"1", **facts)
+    assert found == ["i", "k", "h", None, "1", b"1", "2030-01-02 00:00:00.000+00:00"]
+
+
+@pytest.mark.parametrize("dialect", ["postgresql", "mysql", "sqlite"])
+def test_an_unusable_body_is_rejected(dialect):
+    numbers = [b"null", b'"NaN"', b"true", b"[]", b"1e999999999", b"1e99999999999999999999", b"9" * 5000, b'"\\ud800"']
+    for body in [b"", b"\xff", b"[]", b"[" * 100_000, *(b'{"a": %s}' % each for each in numbers)]:
+        with pytest.raises(Reject):
+            values("x + :a", body, dialect)
