@@ -15,6 +15,7 @@ const (
 	insertFence = `INSERT INTO tallymq_txn (txn_id, state, created_ms)
 		VALUES ($1, 2, EXTRACT(EPOCH FROM clock_timestamp()) * 1000) ON CONFLICT DO NOTHING`
 	selectState = `SELECT state FROM tallymq_txn WHERE txn_id = $1 FOR UPDATE`
+	rewriteRow  = `UPDATE tallymq_txn SET state = state WHERE txn_id = $1`
 
 	stateCommitted = 1
 	stateFenced    = 2
@@ -50,7 +51,11 @@ func (b bank) answer(ctx context.Context, check *tally.TransactionCheck) error {
 		if _, err := tx.Exec(ctx, insertFence, check.Id); err != nil {
 			return err
 		}
-		return tx.QueryRow(ctx, selectState, check.Id).Scan(&state)
+		if err := tx.QueryRow(ctx, selectState, check.Id).Scan(&state); err != nil {
+			return err
+		}
+		_, err := tx.Exec(ctx, rewriteRow, check.Id) // Only after a write does COMMIT wait for a synchronous replica.
+		return err
 	})
 	if err != nil {
 		return err

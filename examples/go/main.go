@@ -66,7 +66,11 @@ func run(ctx context.Context, args []string) error {
 	case len(args) == 1 && args[0] == "check":
 		forever(ctx, b.answerChecks)
 	case len(args) == 1 && args[0] == "receive":
-		forever(ctx, b.receive)
+		leaseMs, err := strconv.ParseUint(cmp.Or(os.Getenv("LEASE_MS"), "30000"), 10, 32)
+		if err != nil {
+			return err
+		}
+		forever(ctx, inbox{db, b.broker, topic, consumerGroup, uint32(leaseMs), credit}.receive)
 	}
 	return errors.New("usage: bank send FROM TO AMOUNT | check | receive")
 }

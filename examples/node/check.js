@@ -5,6 +5,7 @@ const LIMIT_WAIT = `SET LOCAL lock_timeout = '1s'`;
 const INSERT_FENCE = `INSERT INTO tallymq_txn (txn_id, state, created_ms)
   VALUES ($1, 2, EXTRACT(EPOCH FROM clock_timestamp()) * 1000) ON CONFLICT DO NOTHING`;
 const SELECT_STATE = `SELECT state FROM tallymq_txn WHERE txn_id = $1 FOR UPDATE`;
+const REWRITE_ROW = `UPDATE tallymq_txn SET state = state WHERE txn_id = $1`;
 const COMMITTED = 1;
 const FENCED = 2;
 
@@ -20,7 +21,9 @@ async function answer({ transactionId, id }) {
   const state = await transaction(async (db) => {
     await db.query(LIMIT_WAIT);
     await db.query(INSERT_FENCE, [id]);
-    return (await db.query(SELECT_STATE, [id])).rows[0]?.state;
+    const { rows } = await db.query(SELECT_STATE, [id]);
+    await db.query(REWRITE_ROW, [id]); // Only after a write does COMMIT wait for a synchronous replica.
+    return rows[0]?.state;
   });
   if (state === COMMITTED) {
     console.log("commit", id);

@@ -1,4 +1,4 @@
-"""The SQL of docs/guides/other-languages.md is what the examples run, and it agrees with the SDK's cleanup."""
+"""The SQL of the sending and receiving contracts is what the examples run, and it agrees with the SDK's cleanup."""
 
 import re
 
@@ -25,7 +25,7 @@ def test_an_example_runs_the_statements_of_the_page_and_no_others(sources, quote
     wanted = [sql for name, sql in contract.STATEMENTS.items() if name != "delete_old_fences"]
     if "java" in sources:
         wanted = [re.sub(r"\$\d", "?", sql) for sql in wanted]
-    assert len(wanted) == 8
+    assert len(wanted) == 11
     assert sorted(sql.split() for sql in found) == sorted(sql.split() for sql in wanted)
 
 

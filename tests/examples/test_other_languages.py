@@ -97,22 +97,27 @@ class Program:
 class Bank:
     """Runs one language's example and inspects its database."""
 
-    def __init__(self, command, cluster, proxy, postgres, folder, stack):
+    def __init__(self, command, cluster, address, postgres, folder, stack):
         self._command, self._cluster, self._postgres = command, cluster, postgres
         self._folder, self._stack = folder, stack
         self._environment = os.environ | {
-            "TALLYMQ_SERVER": proxy.address,
+            "TALLYMQ_SERVER": address,
             "DATABASE_URL": postgres.url,
+            "LEASE_MS": "2000",
             "JDBC_URL": f"jdbc:postgresql://127.0.0.1:{postgres.port}/postgres?user=bank",
         }
         self.db = stack.enter_context(postgres.connect())
         self.programs = []
 
-    def start(self, *arguments: str) -> Program:
+    def start(self, *arguments: str, **variables: str) -> Program:
         output = self._folder / f"{len(self.programs)}-{arguments[0]}.txt"
         with output.open("wb") as file:
             process = subprocess.Popen(
-                [*self._command, *arguments], env=self._environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file
+                [*self._command, *arguments],
+                env=self._environment | variables,
+                stdin=subprocess.DEVNULL,
+                stdout=file,
+                stderr=file,
             )
         self.programs.append(Program(process, output))
         self._stack.callback(self.programs[-1].kill)
@@ -158,7 +163,7 @@ class Bank:
 @pytest.fixture
 def bank(command, cluster, proxy, postgres, tmp_path):
     with ExitStack() as stack:
-        made = Bank(command, cluster, proxy, postgres, tmp_path, stack)
+        made = Bank(command, cluster, proxy.address, postgres, tmp_path, stack)
         made.db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
         accounts = (toolchains.EXAMPLES / "accounts.sql").read_text("utf-8")
         for sql in (*schema.statements("postgresql"), accounts, COMMIT_GATE):

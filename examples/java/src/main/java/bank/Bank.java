@@ -34,7 +34,7 @@ public final class Bank {
       } else if (args.length == 1 && args[0].equals("check")) {
         forever(new Checker(broker, database, sender)::answerChecks);
       } else if (args.length == 1 && args[0].equals("receive")) {
-        forever(new Receiver(broker, database)::receive);
+        forever(new Inbox(broker, database, TOPIC, CONSUMER_GROUP, Receiver::credit)::receive);
       } else {
         System.err.println("usage: Bank send FROM TO AMOUNT | check | receive");
         System.exit(1);

@@ -15,6 +15,8 @@ record Checker(BrokerBlockingStub broker, Database database, Sender sender) {
       VALUES (?, 2, EXTRACT(EPOCH FROM clock_timestamp()) * 1000) ON CONFLICT DO NOTHING""";
   private static final String SELECT_STATE = """
       SELECT state FROM tallymq_txn WHERE txn_id = ? FOR UPDATE""";
+  private static final String REWRITE_ROW = """
+      UPDATE tallymq_txn SET state = state WHERE txn_id = ?""";
   private static final int COMMITTED = 1;
   private static final int FENCED = 2;
 
@@ -37,6 +39,7 @@ record Checker(BrokerBlockingStub broker, Database database, Sender sender) {
       Database.update(db, LIMIT_WAIT);
       Database.update(db, INSERT_FENCE, check.getId());
       state = Database.queryInt(db, SELECT_STATE, check.getId());
+      Database.update(db, REWRITE_ROW, check.getId()); // Only after a write does COMMIT wait for a synchronous replica.
       db.commit();
     }
     if (state == COMMITTED) {

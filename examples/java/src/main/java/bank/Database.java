@@ -33,9 +33,15 @@ record Database(String url) {
 
   /** Returns the number in the first row, or 0 if there is no row. */
   static int queryInt(Connection db, String sql, Object... values) throws SQLException {
+    String text = queryText(db, sql, values);
+    return text == null ? 0 : Integer.parseInt(text);
+  }
+
+  /** Returns the text in the first row, or null if there is no row. */
+  static String queryText(Connection db, String sql, Object... values) throws SQLException {
     try (PreparedStatement statement = prepare(db, sql, values);
         ResultSet rows = statement.executeQuery()) {
-      return rows.next() ? rows.getInt(1) : 0;
+      return rows.next() ? rows.getString(1) : null;
     }
   }
 

@@ -38,6 +38,8 @@ class Credits implements RocketMQListener<Transfer>, RocketMQPushConsumerLifecyc
 
   private boolean credit(Transfer transfer) {
     if (db.update("INSERT INTO credit VALUES (?) ON CONFLICT DO NOTHING", transfer.id()) == 0) {
+      // Only after a write does COMMIT wait for a synchronous replica.
+      db.update("UPDATE credit SET id = id WHERE id = ?", transfer.id());
       return false;
     }
     if (db.update("UPDATE account SET balance = balance + ? WHERE id = ?", transfer.amount(), transfer.to()) == 0) {

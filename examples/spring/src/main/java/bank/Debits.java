@@ -51,8 +51,9 @@ class Debits implements RocketMQLocalTransactionListener {
   /** The insert waits for a debit that is running, and makes one fail that has not begun. So the answer is final. */
   private RocketMQLocalTransactionState outcome(String id) {
     try {
-      db.update("INSERT INTO debit VALUES (?, false) ON CONFLICT DO NOTHING", id);
-      boolean committed = db.queryForObject("SELECT committed FROM debit WHERE id = ?", Boolean.class, id);
+      // It rewrites an existing row, because only after a write does COMMIT wait for a synchronous replica.
+      String sql = "INSERT INTO debit VALUES (?, false) ON CONFLICT (id) DO UPDATE SET committed = debit.committed";
+      boolean committed = db.queryForObject(sql + " RETURNING committed", Boolean.class, id);
       return committed ? RocketMQLocalTransactionState.COMMIT : RocketMQLocalTransactionState.ROLLBACK;
     } catch (RuntimeException error) {
       LOG.warn("the outcome of {} is left to a later check: {}", id, error.getMessage());
