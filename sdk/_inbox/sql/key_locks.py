@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 
-from tallymq._db.steps import Rows, Statement, now_ms, number, text
+from tallymq._db.steps import Rows, Statement, insert_as_json, now_ms, number, text
 from tallymq.databases.schema import IDS_MAX
 
 KEPT_MS = 7 * 86_400_000
@@ -48,10 +48,8 @@ def _watermark(queue: int) -> str:
 
 def _upsert(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]) -> Statement:
     """Return the upsert of (name, queue, token) rows that keeps the higher token."""
-    values: list[object] = []
-    for name, queue, token in rows:
-        values += [*place, name, queue, token, now_ms()]
-    marks = ", ".join(["(" + ", ".join("?" * _PARAMETERS) + ")"] * len(rows))
+    changed_ms = now_ms()
+    whole = [(*place, *row, changed_ms) for row in rows]
     columns = "consumer_group, topic, turn, queue, token, changed_ms"
     if dialect == "mysql":
         # MySQL assigns from left to right, so the time is set while `token` is still the old value.
@@ -65,12 +63,16 @@ def _upsert(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]
             "WHEN excluded.token > tallymq_turn.token THEN excluded.changed_ms ELSE tallymq_turn.changed_ms END "
             "RETURNING turn, token, current_setting('transaction_isolation')"
         )
+        if len(rows) > 1:
+            return insert_as_json("tallymq_turn", columns, whole, f" {ending}")
     else:
         # A token that is not higher leaves the row unchanged, but still locks it.
         ending = (
             "ON CONFLICT (consumer_group, topic, turn) DO UPDATE SET token = excluded.token, "
             "changed_ms = excluded.changed_ms WHERE excluded.token > tallymq_turn.token"
         )
+    marks = ", ".join(["(" + ", ".join("?" * _PARAMETERS) + ")"] * len(rows))
+    values = [value for row in whole for value in row]
     return Statement(f"INSERT INTO tallymq_turn ({columns}) VALUES {marks} {ending}", values)  # noqa: S608 - only "?"
 
 
@@ -99,8 +101,9 @@ def take(
     # Sorted, so that concurrent handlers of overlapping keys cannot deadlock.
     ordered = sorted(deliveries, key=lambda delivery: delivery.name)
     stale: list[FencingToken] = []
-    for start in range(0, len(ordered), IDS_MAX // _PARAMETERS):
-        chunk = ordered[start : start + IDS_MAX // _PARAMETERS]
+    step = IDS_MAX if dialect == "postgresql" else IDS_MAX // _PARAMETERS
+    for start in range(0, len(ordered), step):
+        chunk = ordered[start : start + step]
         upserted = yield _upsert(
             dialect, place, [(delivery.name, delivery.queue, delivery.token) for delivery in chunk]
         )
