@@ -72,7 +72,9 @@ def measure(name: str, command: list[str], cluster: Cluster, db: Any, count: int
         return int(total)
 
     def reach(total: int) -> tuple[float, ...]:
-        wait_for(name, lambda: process.poll() is not None or applied() >= total, timeout_s=60 + count / 100, pause_s=0.05)
+        wait_for(
+            name, lambda: process.poll() is not None or applied() >= total, timeout_s=60 + count / 100, pause_s=0.05
+        )
         return applied(), time.monotonic(), cluster.nodes[0].cpu_s(), *usage(process.pid)
 
     with subprocess.Popen([sys.executable, *command]) as process:

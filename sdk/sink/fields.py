@@ -16,6 +16,7 @@ from tallymq.types import Message, Reject
 
 _NAME = r'(?:\w+|"[^"]+")'
 FIELD = rf"@?(?!\d){_NAME}(?:\.{_NAME})*\??"
+_MISSING = object()
 _PROPERTIES: dict[str, Callable[[Message], object]] = {
     "id": attrgetter("id"),
     "key": lambda message: message.key_bytes.decode() or _MISSING,
@@ -25,7 +26,6 @@ _PROPERTIES: dict[str, Callable[[Message], object]] = {
     "body": lambda message: message.body.decode(),
     "bytes": attrgetter("body"),
 }
-_MISSING = object()
 _decode = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
