@@ -45,6 +45,7 @@ from tallymq.cli.values import duration, valid_text
 @pass_run
 def sink(
     run: Run,
+    /,
     topic: str,
     urls: Sequence[str],
     group: str,
