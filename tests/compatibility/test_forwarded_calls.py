@@ -11,6 +11,7 @@ from msgspec import inspect
 from tallymq.service.bootstrap import renewal
 from tallymq.service.controllers import access
 from tallymq.service.controllers import quotas as exchange
+from tallymq.service.core.admin.transactions.timeline import EventKind
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.gateway import directory, sessions
 from tallymq.service.gateway.admission import GatewayHello, NodeHello
@@ -52,6 +53,10 @@ def names():
 
 def test_no_name_in_a_forwarded_call_is_renamed_moved_or_removed():
     assert set(RECORD.read_text().split()) - names() == set()
+
+
+def test_a_forwarded_timeline_has_only_the_kinds_of_events_that_released_gateways_decode():
+    assert {each.value for each in EventKind} == set(range(1, 11))
 
 
 if __name__ == "__main__":

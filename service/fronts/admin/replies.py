@@ -56,7 +56,9 @@ def message(found: StoredMessage) -> pb.GetMessageReply:
 
 def event(found: Event) -> pb.TransactionEvent:
     """Encode an event of a transaction's timeline."""
-    return pb.TransactionEvent(**vars(found) | {"kind": f"TRANSACTION_EVENT_KIND_{found.kind.name}"})
+    values = vars(found).copy()
+    values["kind"] = f"TRANSACTION_EVENT_KIND_{values.pop('exact_kind') or found.kind.name}"
+    return pb.TransactionEvent(**values)
 
 
 def node(status: NodeStatus) -> pb.NodeStatus:

@@ -15,7 +15,7 @@ TEXT_BYTES_MAX = 1_024
 
 
 class EventKind(Enum):
-    """The kinds of events in a timeline."""
+    """The kinds of events in a timeline. Older nodes and gateways cannot decode a new one: use `Event.exact_kind`."""
 
     PREPARED = auto()
     CHECKED = auto()
@@ -27,9 +27,6 @@ class EventKind(Enum):
     DEAD_LETTER = auto()
     WAITING = auto()
     EARLIER_EPOCH = auto()
-    FILTERED = auto()
-    SKIPPED = auto()
-    PASSED = auto()
 
 
 @dataclass
@@ -44,6 +41,8 @@ class Event:
     last_time_ms: int = 0
     offset: int = 0
     attempts: int = 0
+    exact_kind: str = ""
+    """The name of a newer kind, which replaces `kind` in the reply."""
 
     def __post_init__(self) -> None:
         self.by, self.text = clipped(self.by, TEXT_BYTES_MAX), clipped(self.text, TEXT_BYTES_MAX)
@@ -56,9 +55,6 @@ _KINDS = {
     DeliveryStage.ACKNOWLEDGED: EventKind.ACKNOWLEDGED,
     DeliveryStage.DEAD_LETTER: EventKind.DEAD_LETTER,
     DeliveryStage.BEHIND: EventKind.WAITING,
-    DeliveryStage.FILTERED: EventKind.FILTERED,
-    DeliveryStage.SKIPPED: EventKind.SKIPPED,
-    DeliveryStage.PASSED: EventKind.PASSED,
 }
 _TEXTS = {DeliveryStage.AWAITS_RETRY: "comes again", DeliveryStage.LEASED: ""}
 _INHERITED = {
@@ -104,4 +100,6 @@ def _decision_event(transaction: Transaction, decision: DecisionInfo) -> Event:
 
 def _group_event(delivery: GroupDelivery) -> Event:
     text = _TEXTS.get(delivery.stage, delivery.reason or delivery.detail)
-    return Event(_KINDS[delivery.stage], delivery.time_ms, delivery.group, text, attempts=delivery.attempts)
+    kind = _KINDS.get(delivery.stage, EventKind.ACKNOWLEDGED)
+    exact_kind = "" if delivery.stage in _KINDS else delivery.stage.name
+    return Event(kind, delivery.time_ms, delivery.group, text, attempts=delivery.attempts, exact_kind=exact_kind)
