@@ -1,9 +1,16 @@
-"""Tracing within a batch, after retention, and for groups that consume by offsets."""
+"""Tracing within a batch, after retention, and for groups that consume by offsets or follow another site."""
+
+import msgspec
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic import trace
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
-from tests.txn.consumption.test_offsets import Queue
+from tallymq.txn.consumption.offsets import CLAIM_MS
+from tallymq.txn.model import commands as c
+from tallymq.txn.model import keys
+from tallymq.txn.model.state import CursorState
+from tallymq.txn.model.types import Put
+from tests.txn.consumption.test_offsets import AT, Queue
 
 BATCH = RecordBatch(records=[Record(key=key) for key in (b"a", b"b", b"a")]).SerializeToString()
 
@@ -38,3 +45,44 @@ def test_a_dead_letter_is_found_after_its_offset_was_trimmed():
     queue.commit(6)
     assert queue.trim() == 6
     assert traced(queue, "a") == [(2, pb.MESSAGE_STATE_EXPIRED, pb.DELIVERY_STATE_DEAD)]
+
+
+def fates(queue):
+    """Return the group's states for the offsets 1 and 4."""
+    return [pb.DeliveryState.Name(each[2]).removeprefix("DELIVERY_STATE_") for each in traced(queue, "b")]
+
+
+def lease_first(queue):
+    queue.acknowledge(queue.do(c.Lease("g", "t", 0, 1, 1, 10_000, 1_000, False)))
+
+
+def test_what_a_group_finished_at_another_site_is_not_shown_as_acknowledged():
+    queue = Queue()
+    lease_first(queue)
+    queue.do(c.AdvanceGroup(*AT, 1, 0, 3))
+    queue.acknowledge(queue.lease())
+    assert fates(queue) == ["PASSED", "ACKNOWLEDGED"]
+    queue.reset(0)
+    queue.acknowledge(queue.lease())
+    assert fates(queue) == ["ACKNOWLEDGED"] * 2
+
+
+def test_what_a_consumer_by_offsets_may_have_read_is_not_shown_as_skipped():
+    queue = Queue()
+    queue.commit(6)
+    queue.commit(0, may_rewind=True)
+    queue.after(CLAIM_MS)
+    lease_first(queue)
+    queue.reset(6)
+    assert fates(queue) == ["PASSED"] * 2
+
+
+def test_a_cursor_that_an_older_node_rewrote_does_not_show_a_handled_message_as_skipped():
+    queue = Queue()
+    queue.acknowledge(queue.lease())
+    queue.reset(0)
+    ((key, value),) = queue.view.range(keys.CURSORS, keys.end_of(keys.CURSORS), 2)
+    released = msgspec.msgpack.decode(value)[: CursorState.__struct_fields__.index("skipped")]
+    queue.view.fold([Put(key, msgspec.msgpack.encode(released))])
+    queue.reset(6)
+    assert fates(queue) == ["PASSED"] * 2

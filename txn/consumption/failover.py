@@ -21,7 +21,7 @@ def advance(draft: Draft, command: AdvanceGroup) -> Done | Rejection:
     _, queue, cursor_id, cursor = found
     if cursor is None or (cursor.next_offset, cursor.reset_ms) != (command.from_offset, command.reset_ms):
         return Done()
-    cursor = replace(cursor, next_offset=command.offset)
+    cursor = replace(cursor, next_offset=command.offset, followed_until=command.offset)
     draft.put(keys.cursor_key(cursor_id), cursor)
     growth.wake_descendants(draft, cursor_id, cursor, queue, command.from_offset)
     return Done()

@@ -136,7 +136,7 @@ def hand_to_leases(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: Q
     if cursor.dead_letters and not cursor.clearing_from and draft.range(*above, 1, DeadState):
         cursor = replace(cursor, clearing_from=above[0])
         draft.put_timer(draft.stamped_ms, keys.Timer.RESET, cursor_id)
-    draft.put(keys.cursor_key(cursor_id), replace(cursor, offsets=None))
+    draft.put(keys.cursor_key(cursor_id), replace(cursor, offsets=None, reached_offset=queue.next_offset))
     return None
 
 

@@ -67,4 +67,4 @@ def with_skipped(cursor: CursorState, offset: int, end_offset: int) -> CursorSta
     reached = end_offset if is_unknown else max(cursor.next_offset, cursor.reached_offset or 0)
     # The oldest range is dropped: joining two would include the offsets between them.
     skipped = after_reset(cursor.skipped[1 - RANGES_MAX :], reached, offset)
-    return replace(cursor, skipped=skipped, reached_offset=reached)
+    return replace(cursor, skipped=skipped, reached_offset=reached, followed_until=min(cursor.followed_until, offset))

@@ -447,7 +447,9 @@ class CursorState(Struct, frozen=True):
     skipped: tuple[tuple[int, int], ...] = ()
     """Ranges that the group has certainly passed without a lease. Like `unhandled`, no rule may read them."""
     reached_offset: int | None = None
-    """No offset from here on was leased before the last reset. None if no reset has recorded that."""
+    """No offset from here on was delivered before the last reset or change to leases. None if that is not recorded."""
+    followed_until: int = 0
+    """Offsets below this may have been finished at another site instead. No rule may read it."""
 
 
 class InFlightRange(Struct, frozen=True):

@@ -126,6 +126,8 @@ class Position:
         if self._is_in(unhandled.under_filter(cursor, group).unhandled):
             causes = "its start, a reset, an earlier filter or the deletion of a dead letter"
             return DeliveryStage.PASSED, f"the group acknowledged it, or passed it by {causes}"
+        if self._offset < cursor.followed_until:
+            return DeliveryStage.PASSED, "the group finished it here or at another site, where it may be a dead letter"
         if (passes := self._passes_filter(group)) is None:
             return DeliveryStage.PASSED, "the group acknowledged or filtered it"
         if not passes:
