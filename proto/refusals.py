@@ -527,12 +527,12 @@ class Error(StrEnum):
     UNKNOWN_TRANSACTION = _row(
         "SERVICE-001 UNKNOWN_TRANSACTION NOT_FOUND",
         "This node has no transaction with this id.",
-        "It may have been decided and since expired, or it may be on a shard that another node holds.",
+        "It may have expired after its decision, or be on another node's shard. Try `tallymq message trace ID`.",
     )
     UNKNOWN_MESSAGE = _row(
         "SERVICE-002 UNKNOWN_MESSAGE NOT_FOUND",
         "This node has no message with this id.",
-        "Check the id. The message may have passed its retention.",
+        "Check the id. `tallymq message trace ID` also finds older messages, until retention removes them.",
     )
     SHUTTING_DOWN = _row(
         "SERVICE-003 SHUTTING_DOWN UNAVAILABLE",

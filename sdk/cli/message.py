@@ -16,6 +16,7 @@ import click
 from click.core import ParameterSource
 
 from tallymq._base.compression import plain_body
+from tallymq._trace.advice import trace_step
 from tallymq._trace.search import Query
 from tallymq.admin import Transaction
 from tallymq.admin._reading import read
@@ -54,6 +55,7 @@ MESSAGE_COLUMNS = (
     Column("PRIORITY", "priority"),
     Column("BORN", "born_time"),
 )
+TRACE_COLUMN = Column("GROUPS", "message_id", "see `tallymq message trace {}`".format)
 POSITION_COLUMNS = (Column("OFFSET", "offset"), Column("VISIBLE", "visible_time"))
 
 message = Group("message", help="Messages: publish, look up, watch and consume them.")
@@ -189,7 +191,7 @@ def get(run: Run, which: str, queue: int | None, offset: int | None, raw: bool) 
         except DecodeError as error:
             raise Failure(Exit.FAILURE, error.message, error.code, error.name, error.hint) from error
         return
-    run.printer.one(item, MESSAGE_COLUMNS if offset is None else (*MESSAGE_COLUMNS, *POSITION_COLUMNS))
+    run.printer.one(item, (*MESSAGE_COLUMNS, *(() if offset is None else POSITION_COLUMNS), TRACE_COLUMN))
     if not run.printer.for_programs:
         run.printer.heading("")
         run.printer.heading(show_body(item) if reply.HasField("record") else f"<not shown: {item['state']}>")
@@ -268,9 +270,12 @@ def find(run: Run, topic: str, key: str, since: int | None, queue: int | None, l
     found = Tail(run, topic, queue).show_since(since or 0, key, limit)
     for each in pending.messages:
         state = admin.MessageState.Name(each.state).removeprefix("MESSAGE_STATE_").lower().replace("_", " ")
-        run.printer.say(f"Message {each.message_id.hex()} has that key, and is {state}.")
+        if queue in (None, each.queue):
+            run.printer.say(f"Message {each.message_id.hex()} has that key, and is {state}.")
     for line in pending.unchecked:
         run.printer.say(f"Not checked for messages that are not visible yet: {show(line)}")
+    if found and not run.printer.for_programs:
+        run.printer.say(show(" ".join(trace_step("To see what each group has done:", key, "--topic", topic))))
     if found == limit:
         run.printer.say(f"Stopped at --limit {limit}; there may be more.")
     elif not found:

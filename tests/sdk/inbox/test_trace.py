@@ -267,3 +267,18 @@ def test_the_commands_and_the_timeline_agree_and_the_advice_runs(receiver, shop,
         assert run(*words, *["--yes"] * ("redrive" in words)).code == 0
     assert timeline()[name] == "waiting"
     assert run("message", "trace", "order-18").code == 3
+
+
+@on_a_node
+@pytest.mark.long
+def test_the_lookups_lead_to_the_trace_and_find_keeps_to_its_queue(receiver, bare):  # noqa: F811
+    def run(*words):
+        return bare("--server", receiver.url.removeprefix("tally://"), *words)
+
+    (sent,), (delayed,) = receiver.create(2).send(1), receiver.send(1, delay=timedelta(hours=1))
+    find = "message", "find", receiver.name, "--key", "k1"
+    assert f"tallymq message trace k1 --topic {receiver.name}" in run(*find).err
+    assert f"tallymq message trace {sent}" in run("message", "get", sent).out
+    assert "tallymq message trace" in run("transaction", "show", sent).err
+    assert "tallymq message trace" in run("message", "get", "ab" * 16).err
+    assert sorted(delayed in run(*find, "--queue", queue).err for queue in "01") == [False, True]
