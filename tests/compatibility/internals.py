@@ -13,10 +13,12 @@ from tallymq.txn.queries.quotas import is_counted
 
 # Given by name, because the servers that import this file need neither framework.
 TASK_OPTIONS = {"celery": "tallymq.celery.options:Options", "django tasks": "tallymq.django.tasks.options:Options"}
+PRODUCER_ENGINE = "tallymq._produce.engine:Engine"
 
 __all__ = [
     "CLI_ROOT",
     "DJANGO_SETTINGS",
+    "PRODUCER_ENGINE",
     "SETTINGS",
     "TASK_OPTIONS",
     "CountUsage",
