@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Coroutine, Generator, Iterable
+from collections.abc import Awaitable, Collection, Coroutine, Generator, Iterable
 from typing import Any
 
 from tallymq._base.settings import SETTLE_S_MIN
@@ -59,3 +59,10 @@ async def run_all(coroutines: Iterable[Coroutine[Any, Any, object]]) -> None:
         await asyncio.gather(*tasks)
     finally:
         await stop_tasks(tasks)
+
+
+async def complete_all(work: Iterable[Awaitable[None]]) -> None:
+    """Wait for all awaitables and only then raise the first error, so that every result is recorded."""
+    for result in await asyncio.gather(*work, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result

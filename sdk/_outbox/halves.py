@@ -10,12 +10,12 @@ transaction never spans shards: they learn of a decision at different times, so 
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Awaitable, Generator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from typing import Protocol
 
 from tallymq._base.records import Outgoing, is_relayed, message_id_bytes, queue_of_key, relayed
+from tallymq._base.tasks import complete_all
 from tallymq._db import lineage
 from tallymq._db.checker import Checker
 from tallymq._db.identity import Identity, Moved, only_in
@@ -116,7 +116,9 @@ class HalfShipper:
         await self._stamps.begin()
         deadline = self._engine.loop.time() + timeout_s
         try:
-            await _all([self._store(rows_of_shard, stored, deadline) for rows_of_shard in self._by_shard(chosen)])
+            await complete_all(
+                [self._store(rows_of_shard, stored, deadline) for rows_of_shard in self._by_shard(chosen)]
+            )
         except TallyError as error:
             await self._halves.rolled_back(_distinct(stored))
             return [Failure(chosen, error)]
@@ -165,7 +167,7 @@ class HalfShipper:
         async def store(row: Row) -> None:
             stored[row.number] = await self._engine.prepare(self._stamps.mark(row.outgoing), deadline)
 
-        await _all([store(row) for row in rows_of_shard])
+        await complete_all([store(row) for row in rows_of_shard])
 
     async def _confirm(self, stored: dict[int, HalfHandle]) -> list[str]:
         """Send the commits, in stored order within each queue, and return the ids of the committed transactions."""
@@ -173,11 +175,11 @@ class HalfShipper:
 
         async def decide(batches: Sequence[Sequence[HalfHandle]]) -> None:
             for halves in batches:
-                await _all([self._decide(half) for half in halves])
+                await complete_all([self._decide(half) for half in halves])
                 decided.extend(half.id for half in halves)
 
         try:
-            await _all([decide(batches) for batches in _by_queue(_distinct(stored))])
+            await complete_all([decide(batches) for batches in _by_queue(_distinct(stored))])
         except BaseException:
             await self._delete(decided)
             raise
@@ -320,10 +322,3 @@ def _by_queue(halves: Sequence[HalfHandle]) -> list[list[list[HalfHandle]]]:
         batches = queues.setdefault((half.shard, half.queue), {})
         batches.setdefault((half.index, half.batch), []).append(half)
     return [list(batches.values()) for batches in queues.values()]
-
-
-async def _all(work: Sequence[Awaitable[None]]) -> None:
-    """Wait for all awaitables and only then raise the first error, so that every result is recorded."""
-    for result in await asyncio.gather(*work, return_exceptions=True):
-        if isinstance(result, BaseException):
-            raise result

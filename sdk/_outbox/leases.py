@@ -26,7 +26,6 @@ from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq._outbox import reading, rows
 from tallymq._outbox.rows import Row, begin_watched
 from tallymq.databases import schema
-from tallymq.proto.refusals import Error
 
 LEASE_MS = 5_000
 """The lease duration, by the database's clock. An early takeover wastes a shipment but loses no message."""
@@ -36,8 +35,6 @@ LOCKED = 2**63 - 1
 """Relays before 0.3.0 would send published rows again, but cannot raise this token. On SQLite it becomes a float, with
 which they cannot record a shipment."""
 
-_DENIED = f"refusal = '{Error.PERMISSION_DENIED.name}'"
-"""A relay without the grant for a topic cannot find out whether its rows were published."""
 _HELD = "producer_group = ? AND owner = ? AND token = ?"
 
 
@@ -54,8 +51,8 @@ class Round:
     """The topics of each shipped transaction."""
     source: bytes = b""
     """The id under which to publish the rows. Empty for half messages."""
-    is_inherited: bool = False
-    """Whether an earlier relay may have published waiting rows."""
+    unfenced: frozenset[str] = frozenset()
+    """The topics of waiting rows that an earlier relay may have published."""
 
 
 @dataclass(slots=True)
@@ -67,8 +64,8 @@ class Published:
     names: list[bytes] = field(default_factory=list)
     """The rows that an earlier relay has published, as `rows.names_of` gave them."""
     token_min: int = 0
-    fenced: Collection[str] = ()
-    """If it has fenced a topic: all that it has fenced so far."""
+    fenced: set[str] = field(default_factory=set)
+    """The topics that it has fenced, or that no longer exist."""
 
 
 HELD_ELSEWHERE = Round("", "", 0)
@@ -105,14 +102,17 @@ def claim(
         yield Statement("ROLLBACK")
         return HELD_ELSEWHERE
     shipped, topics = yield from reading.unconfirmed(group, held_back)
-    found = Round(group, owner, taken[0], shipped=shipped, topics=topics, is_inherited=taken[0] == LOCKED)
+    found = Round(group, owner, taken[0], shipped=shipped, topics=topics)
+    if not shipped and taken[0] == LOCKED:
+        # The source comes first: until it is taken, a relay whose lease has expired can still read and delete rows.
+        found = replace((yield from _take_source(dialect, found)), unfenced=(yield from reading.topics(group)))
     if not shipped:
-        # The source comes first: until it is taken, a relay whose lease has expired can still delete rows.
-        found = (yield from _take_source(dialect, found)) if found.is_inherited else found
         found = replace(found, rows=(yield from reading.oldest(dialect, group, held_back, holding)))
     if found.rows and publishes and not found.source:
         yield Statement(f"UPDATE tallymq_relay SET token = {LOCKED} WHERE producer_group = ?", [group])
-        found = yield from _with_own_id(dialect, (yield from _take_source(dialect, found)))
+        found = yield from _take_source(dialect, found)
+    if found.source:
+        found = yield from _with_own_id(dialect, found)
     yield Statement("COMMIT")
     return found
 
@@ -123,17 +123,17 @@ def advance(
     """Run the next round of a relay that publishes. Return None, with no change, if it was superseded."""
     if not (token := (yield from _finish(dialect, last, published))):
         return None
-    if published.fenced and (yield from _is_recovered(last.group, published.fenced)):
-        last = yield from _with_own_id(dialect, replace(last, is_inherited=False))
+    if published.fenced:
+        last = yield from _with_own_id(dialect, replace(last, unfenced=last.unfenced - published.fenced))
     found = yield from reading.oldest(dialect, last.group, held_back, holding)
     yield Statement("COMMIT")
     return replace(last, token=token, rows=found)
 
 
-def release(dialect: str, last: Round, published: Published, fenced: Collection[str], *, has_doubt: bool) -> Plain:
+def release(dialect: str, last: Round, published: Published, *, has_doubt: bool) -> Plain:
     """End the rounds of a relay that publishes. The lease stays locked if a waiting row may have been published."""
     if token := (yield from _finish(dialect, last, published, is_last=True)):
-        if not has_doubt and (not last.is_inherited or (yield from _is_recovered(last.group, fenced))):
+        if not has_doubt and last.unfenced <= published.fenced:
             yield Statement("UPDATE tallymq_relay SET token = ? WHERE producer_group = ?", [token, last.group])
         yield Statement("COMMIT")
 
@@ -173,19 +173,10 @@ def _finish(
     return token
 
 
-def _is_recovered(group: str, fenced: Collection[str]) -> Generator[Statement, Rows, bool]:
-    """Return whether all rows that an earlier relay may have published are on these topics."""
-    topics = list(fenced)[: schema.IDS_MAX]
-    where = f"producer_group = ? AND (refusal IS NULL OR {_DENIED}) AND NOT {rows.one_of('topic', topics)}"
-    return not (yield Statement(f"SELECT 1 FROM tallymq_outbox WHERE {where} LIMIT 1", [group, *topics])).rows
-
-
 def _look(dialect: str, group: str) -> Generator[Statement, Rows, tuple[str, bool]]:
     """Return the lease's holder, and whether there are rows or a lease that a dead relay has left locked."""
     lease = "FROM tallymq_relay WHERE producer_group = ?"
-    denied = f"SELECT 1 FROM tallymq_outbox WHERE producer_group = tallymq_relay.producer_group AND {_DENIED}"
-    abandoned = f"SELECT CASE WHEN NOT EXISTS ({denied}) THEN 0 END {lease}"
-    abandoned += f" AND token >= {LOCKED} AND NOT {_is_leased(dialect)}"
+    abandoned = f"SELECT 0 {lease} AND token >= {LOCKED} AND NOT {_is_leased(dialect)}"
     work = f"COALESCE(({reading.ANY_WAITING}), ({reading.ANY_UNCONFIRMED}), ({abandoned}))"
     found = yield Statement(f"SELECT (SELECT owner {lease} AND {_is_leased(dialect)}), {work}", [group] * 4)
     return text(found.rows[0][0] or "").strip(), found.rows[0][1] is not None
@@ -216,7 +207,9 @@ def _take_source(dialect: str, claimed: Round) -> Generator[Statement, Rows, Rou
 
 
 def _with_own_id(dialect: str, held: Round) -> Generator[Statement, Rows, Round]:
-    """Tie the source's id to this database. No waiting row may have been published under the former one."""
+    """Tie the source's id to this database, once no waiting row can have been published under the former one."""
+    if held.unfenced:
+        return held
     database = xxhash.xxh32_digest(repr((yield from identify(dialect)).stamp[:2]).encode())
     source = held.source[:4] + database + held.source[8:]
     if source != held.source:

@@ -97,6 +97,12 @@ def unconfirmed(
     return sorted(shipped), topics
 
 
+def topics(group: str) -> Generator[Statement, Rows, frozenset[str]]:
+    """Return the topics of all waiting rows. It reads the whole backlog."""
+    found = yield Statement(f"SELECT DISTINCT topic FROM tallymq_outbox {WAITING}", [group, 0])
+    return frozenset(text(topic) for (topic,) in found.rows)
+
+
 def has_waiting(group: str) -> Generator[Statement, Rows, bool]:
     """Return whether a round is likely to find rows."""
     return bool((yield Statement(ANY_WAITING, [group])).rows)

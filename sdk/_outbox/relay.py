@@ -12,8 +12,9 @@ import logging
 import secrets
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
+from itertools import islice
 
-from tallymq._base.tasks import stop_tasks
+from tallymq._base.tasks import complete_all, stop_tasks
 from tallymq._db.checker import Checker
 from tallymq._db.reach import Reach
 from tallymq._db.tables import is_refusal
@@ -50,6 +51,8 @@ STORE_S = 10.0
 """The timeout for a shipment."""
 RELEASE_S = 1.0
 """The timeout for releasing the lease, and for the round before that."""
+WARN_S = 60.0
+"""How often a lasting error is logged as a warning."""
 TOPICS_AT_ONCE = 32
 """The most topics that are fenced or looked up between two rounds."""
 RETRY_S = 0.1
@@ -77,6 +80,7 @@ class Relay:
         self._failed = False
         """Whether the last shipment failed at the service, perhaps on only one of its shards."""
         self._failures = 0
+        self._warn_times: dict[str, float] = {}
         self._skipped_until: dict[str, float] = {}
         """Skipped topics, each with the loop time at which it is tried again."""
         self._halves = HalfShipper(engine, checker, halves, cleaner, self._skipped_until)
@@ -180,9 +184,9 @@ class Relay:
                     has_more, has_warned = await self.step(), False
                 if has_more:
                     continue
-                self._is_resting = not self._is_held_elsewhere and not (self._tenure and self._tenure.round.rows)
+                self._is_resting = not self._is_held_elsewhere and not (self._tenure and self._tenure.has_work)
             except TallyError as error:
-                level = logging.WARNING if self._is_primary and not self._failed else logging.INFO
+                level = self._level_of(error) if self._is_primary or not error.retryable else logging.INFO
                 log.log(level, "The outbox cannot be shipped now; its messages wait: %s", error)
                 self._failed = True
                 self._failures += 1
@@ -236,11 +240,15 @@ class Relay:
         for topic in [topic for topic, until in self._skipped_until.items() if until <= started]:
             del self._skipped_until[topic]
         self._holding, routes = holding_topics(self._engine), dict(self._engine.routes.topics)
-        found = await self._next_round(held_back.union(self._skipped_until), is_woken)
+        skipped = held_back.union(self._skipped_until)
+        found = await self._next_round(skipped, is_woken)
         if found is not None and found.shipped:
             await self._halves.settle(found)
             return True
         self._halves.note_settled()
+        if found is not None and (unfenced := found.unfenced - skipped):
+            await complete_all(map(self._fence, islice(unfenced, TOPICS_AT_ONCE)))
+            return True
         if found is not None and found.rows:
             return await self._ship(found, routes, held_back, started)
         if must_probe:
@@ -253,7 +261,7 @@ class Relay:
         """Continue the tenure while there are rows or the relay lingers. Otherwise claim the lease anew."""
         group, tenure, run = self._outbox.group, self._tenure, self._checker.run_in_time
         lingers = self._engine.loop.time() < self._linger_until
-        if tenure is not None and not tenure.must_end and tenure.skipped <= skipped and (tenure.round.rows or lingers):
+        if tenure is not None and not tenure.must_end and tenure.skipped <= skipped and (tenure.has_work or lingers):
             # If the round fails, its token is unknown.
             self._tenure = None
             if await run(lambda dialect: tenure.advance(dialect, skipped, self._holding, is_woken)):
@@ -267,7 +275,7 @@ class Relay:
         self._is_held_elsewhere = found is leases.HELD_ELSEWHERE
         if found is not None and found.source:
             self._tenure = Tenure(self._engine, found, skipped)
-        if found is not None and found.rows:
+        if found is not None and (found.rows or found.unfenced - skipped):
             self._renewing = asyncio.create_task(self._renew())
         else:
             await self._release()
@@ -318,43 +326,49 @@ class Relay:
 
     async def _is_ready(self, chosen: Sequence[Row], routes: Collection[str]) -> bool:
         """Return whether the rows can go out now. If not, learn what a round must know before it reads them."""
-        tenure = self._tenure
-        topics = dict.fromkeys([row.outgoing.topic for row in chosen])
-        missing = [each for each in topics if each not in routes or (tenure and tenure.needs_fence(each))]
-        for result in await asyncio.gather(*map(self._learn, missing[:TOPICS_AT_ONCE]), return_exceptions=True):
-            if result is not None:
-                raise result
-        return not (tenure is None and await self._support.ask(STORE_S / 3)) and not missing
+        missing = {row.outgoing.topic for row in chosen if row.outgoing.topic not in routes}
+        if missing:
+            await complete_all(map(self._find_route, islice(missing, TOPICS_AT_ONCE)))
+        return not (self._tenure is None and await self._support.ask(STORE_S / 3)) and not missing
 
-    async def _learn(self, topic: str) -> None:
-        """Find a topic's route, and fence it if need be."""
+    async def _find_route(self, topic: str) -> None:
         try:
-            if self._tenure is not None and self._tenure.needs_fence(topic):
-                # The lookup creates a declared topic. Only the fence is certain that a topic does not exist.
-                with contextlib.suppress(UnknownTopic):
-                    await self._engine.routes.queue_shards(topic, self._engine.loop.time() + STORE_S)
-                await self._tenure.fence(topic, STORE_S)
             await self._engine.routes.queue_shards(topic, self._engine.loop.time() + STORE_S)
         except TallyError as error:
-            if isinstance(error, UnknownTopic) or error.name == PERMISSION_DENIED:
-                await self._set_topic_aside(topic, error)
-            elif not self._skips(topic, error):
+            if not isinstance(error, UnknownTopic) and error.name != PERMISSION_DENIED:
                 raise
+            await self._set_topic_aside(topic, error)
 
-    def _skips(self, topic: str, error: TallyError) -> bool:
-        """Let the rows of other topics go first if this one is paused, throttled or shed. Return whether it is."""
-        if not isinstance(error, Refused) or not (error.topic or (self._tenure and error.retry_after_s)):
-            return False
-        # Half messages hold up the other topics while they wait, so they are tried less often.
-        skip_s = max(RETRY_S if self._tenure else SKIP_S, error.retry_after_s)
-        self._skipped_until[error.topic or topic] = self._engine.loop.time() + skip_s
+    async def _fence(self, topic: str) -> None:
+        assert self._tenure is not None
+        try:
+            await self._tenure.fence(topic, STORE_S)
+        except Refused as error:
+            if not error.retry_after_s and error.name != PERMISSION_DENIED:
+                raise
+            # The rows cannot be set aside, since a retry might repeat them.
+            self._skip(topic, error, error.retry_after_s or SKIP_S)
+
+    def _skip(self, topic: str, error: TallyError, skip_s: float) -> None:
+        """Let the rows of other topics go first."""
+        log.log(self._level_of(error), "Messages of topic %s wait in the outbox: %s", topic, error)
+        self._skipped_until[topic] = self._engine.loop.time() + skip_s
         self._engine.loop.call_later(skip_s, self._wake.set)
-        return True
+
+    def _level_of(self, error: TallyError) -> int:
+        """Return the log level of an error: each kind is a warning once in WARN_S."""
+        if is_due := self._engine.loop.time() >= self._warn_times.get(error.name, 0.0):
+            self._warn_times[error.name] = self._engine.loop.time() + WARN_S
+        return logging.WARNING if is_due else logging.INFO
 
     async def _on_failure(self, failed: Sequence[Row], error: TallyError) -> None:
         """Halve the size of shipments, and set a row aside once it is rejected alone. Raise if no row is at fault."""
         topic = failed[0].outgoing.topic
-        if self._skips(topic, error) or error.name in SUPERSEDED:
+        if isinstance(error, Refused) and (error.topic or (self._tenure and error.retry_after_s)):
+            # The topic is paused, throttled or shed. Half messages wait in the client, and so are tried less often.
+            self._skip(error.topic or topic, error, max(RETRY_S if self._tenure else SKIP_S, error.retry_after_s))
+            return
+        if error.name in SUPERSEDED:
             return
         if self._tenure is not None and error.name in UNSUPPORTED:
             self._support.deny()

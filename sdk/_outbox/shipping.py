@@ -1,13 +1,14 @@
 """Ships outbox rows with one publish for each topic and shard.
 
 The shard remembers the rows of the last shipment, and rejects a lower token. A relay that inherits a locked lease
-fences each topic before it ships there, and deletes the rows that the shards name. After any doubt about its own
+fences the topics of all waiting rows, and deletes the rows that the shards name. After any doubt about its own
 shipment, a relay leaves the lease locked, and so recovers in the same way.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 from collections.abc import Collection, Generator, Mapping, Sequence
 from typing import NamedTuple
@@ -20,7 +21,7 @@ from tallymq._outbox.rows import Row, names_of
 from tallymq._produce.batcher import Item, cut_frames
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import MESSAGING
-from tallymq.exceptions import TallyError
+from tallymq.exceptions import TallyError, UnknownTopic
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
 
@@ -69,7 +70,6 @@ class Tenure:
 
     def __init__(self, engine: Engine, claimed: Round, skipped: frozenset[str]) -> None:
         self._engine = engine
-        self._fenced: set[str] = set()
         self._in_doubt = 0
         """The frames whose outcome is unknown."""
         self.round = claimed
@@ -83,11 +83,16 @@ class Tenure:
         """Whether a further shipment could repeat rows."""
         return self._in_doubt > 0
 
+    @property
+    def has_work(self) -> bool:
+        """Whether another round must follow."""
+        return bool(self.round.rows or self._published.fenced)
+
     def advance(
         self, dialect: str, skipped: Collection[str], holding: Collection[str], is_woken: bool
     ) -> Generator[Statement, Rows, bool]:
         """Run the next round, unless it would have nothing to do. Return False if the relay was superseded."""
-        group, is_poll = self.round.group, not (is_woken or self.round.rows)
+        group, is_poll = self.round.group, not (is_woken or self.has_work)
         if is_poll and not (yield from reading.has_waiting(group)):
             return True
         if is_poll and self._has_blocked_rows and not (yield from reading.oldest(dialect, group, skipped, holding)):
@@ -100,23 +105,18 @@ class Tenure:
 
     def release(self, dialect: str) -> Plain:
         """Delete the published rows and release the lease."""
-        return leases.release(dialect, self.round, self._published, self._fenced, has_doubt=self.must_end)
-
-    def needs_fence(self, topic: str) -> bool:
-        """Return whether an earlier relay may have published waiting rows of a topic."""
-        return self.round.is_inherited and topic not in self._fenced
+        return leases.release(dialect, self.round, self._published, has_doubt=self.must_end)
 
     async def fence(self, topic: str, timeout_s: float) -> None:
         """Take a topic over. Its rows can be shipped after the next round. Raises TallyError."""
         request = messaging_pb2.FenceSourceRequest(topic=topic, source=self.round.source, token=self.round.token)
-        reply = await self._engine.call_any(
-            MESSAGING + "FenceSource", request, messaging_pb2.FenceSourceReply, timeout_s, waits=False
-        )
+        reply = messaging_pb2.FenceSourceReply()
+        with contextlib.suppress(UnknownTopic):
+            reply = await self._engine.call_any(MESSAGING + "FenceSource", request, type(reply), timeout_s, waits=False)
         self._published.names += reply.rows
         if reply.token > request.token:
             self._published.token_min = max(self._published.token_min, reply.token + LEAP)
-        self._fenced.add(topic)
-        self._published.fenced = self._fenced
+        self._published.fenced.add(topic)
 
     async def ship(self, rows: Sequence[Row], routes: Mapping[str, Sequence[int]], deadline: float) -> list[Failure]:
         """Publish rows of the latest round.

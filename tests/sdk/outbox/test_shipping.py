@@ -105,15 +105,28 @@ def test_a_new_row_with_the_id_of_a_shipped_one_is_sent(place, path, crashed):
     assert bodies(place) == [1, 2]
 
 
-def test_a_row_that_a_successor_lacks_the_grant_for_is_not_repeated_when_it_is_retried(place, path, crashed):
+def test_rows_wait_while_a_successor_lacks_the_grant_for_their_topic(place, path, crashed, monkeypatch, caplog):
+    async def deny(*_):
+        raise refusal_error("PERMISSION_DENIED")
+
     put(path, "bank", ("transfers", 1, "k"))
     left = crashed(place)
-    do(left, "UPDATE tallymq_outbox SET refusal = 'PERMISSION_DENIED'")
-    with client(place, left) as tally:
-        spend(tally, left, "other", 2, "k")
-    do(left, "UPDATE tallymq_outbox SET refusal = NULL")
+    with monkeypatch.context() as patch:
+        patch.setattr(Tenure, "fence", deny)
+        with client(place, left) as tally:
+            tally.start()
+            wait_for("the warning", lambda: "topic transfers wait in the outbox" in caplog.text, WAIT_S)
     drain(place, left)
     assert bodies(place) == [1]
+
+
+def test_rejected_rows_and_blocked_ones_do_not_keep_the_lease_locked(place, path, crashed):
+    put(path, "others", ("blocked", 0, "k"))
+    put(path, "bank", ("transfers", 1, "k"), ("blocked", 2, "k"), ("denied", 3, "k"))
+    do(path, "UPDATE tallymq_outbox SET refusal = 'PERMISSION_DENIED' WHERE topic = 'denied'")
+    with client(place, left := crashed(place)) as tally:
+        tally.start()
+        wait_for("the lease", lambda: (ask(left, ROWS), ask(left, LOCKS)) == ([(3,)], [(0,)]), WAIT_S)
 
 
 def test_an_idle_relay_unlocks_the_lease_of_a_dead_one(place, path, crashed):
@@ -215,9 +228,9 @@ def test_a_round_that_is_repeated_or_superseded_changes_nothing(db):  # noqa: F8
     assert db.run(leases.advance(db.dialect, first, published)) is None
     db.do(EXPIRE)
     successor = db.run(leases.claim(db.dialect, "bank", "b"))
-    assert (successor.is_inherited, successor.source, successor.token > second.token) == (True, first.source, True)
+    assert (successor.unfenced, successor.source, successor.token > second.token) == ({"t"}, first.source, True)
     assert db.run(leases.advance(db.dialect, second, published)) is None
-    db.run(leases.release(db.dialect, second, published, (), has_doubt=False))
+    db.run(leases.release(db.dialect, second, published, has_doubt=False))
     assert (db.count("tallymq_outbox"), db.ask(LOCKS)) == (2, [(1,)])
 
 
