@@ -86,6 +86,7 @@ WORKS: Sequence[Work] = (
     *three_ways("outbox", Shape(mode="outbox")),
     *three_ways("outbox-group", Shape(mode="outbox", group_commit=100)),
     transfers("outbox-group-snapshot", Shape(mode="outbox", group_commit=100, has_old_snapshot=True)),
+    replace(transfers("outbox-rate-snapshot", Shape(4, mode="outbox", rate=100.0, has_old_snapshot=True)), long=True),
     transfers("relay", Shape(mode="relay", group_commit=100)),
     transfers("relay-rate", Shape(4, mode="relay", rate=100.0)),
     transfers("transfers-rate", Shape(4, rate=100.0)),

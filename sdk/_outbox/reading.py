@@ -44,11 +44,12 @@ _PAGE = (
 _NEXT_TOPIC = (
     "SELECT topic FROM tallymq_outbox WHERE producer_group = ? AND txn_id = '' AND topic > ? ORDER BY topic LIMIT 1"
 )
+_NEWEST = "SELECT MAX(row_id) FROM tallymq_outbox"
 _ENDS = (
-    "SELECT (SELECT MIN(producer_group) FROM tallymq_outbox), (SELECT MAX(producer_group) FROM tallymq_outbox), "
-    "(SELECT MAX(row_id) FROM tallymq_outbox)"
+    "SELECT (SELECT MAX(producer_group) FROM tallymq_outbox WHERE producer_group < ?), "
+    f"(SELECT MIN(producer_group) FROM tallymq_outbox WHERE producer_group > ?), ({_NEWEST})"
 )
-"""Reads the ends of indexes: a cheap test for rows of other groups, and the newest row."""
+"""A test for rows of other groups that passes none of this group's dead rows, and the newest row."""
 
 
 def oldest(
@@ -110,7 +111,7 @@ def has_waiting(group: str) -> Generator[Statement, Rows, bool]:
 
 def newest() -> Generator[Statement, Rows, int]:
     """Return an id that no committed row exceeds."""
-    return number((yield Statement(_ENDS)).rows[0][2] or 0)
+    return number((yield Statement(_NEWEST)).rows[0][0] or 0)
 
 
 def has_rows(group: str, up_to: int, holding: Collection[str] = ()) -> Generator[Statement, Rows, bool]:
@@ -173,9 +174,9 @@ def _free(
     dialect: str, group: str, held_back: Collection[str], holding: Collection[str]
 ) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
     """Return the oldest rows that no blocking row of the same key precedes."""
-    *groups, last_id = (yield Statement(_ENDS)).rows[0]
+    *groups, last_id = (yield Statement(_ENDS, [group, group])).rows[0]
     newest_id = number(last_id or 0)
-    is_alone = all(each is None or text(each) == group for each in groups)
+    is_alone = all(each is None for each in groups)
     free: list[Sequence[Any]] = []
     first: dict[int, int] = {}
     last = 0
