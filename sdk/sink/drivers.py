@@ -25,6 +25,7 @@ _FOUND_ROWS = 2
 """MySQL's client flag to count the rows that an UPDATE matched, and not only those that it changed."""
 _MULTI_STATEMENTS = 1 << 16
 _PACKET_CHARACTERS_MAX = 256 * 1024
+_MYSQL_WRONG_VALUE = 1292
 _MYSQL_BAD_DATA = {1265, 1292, 1364, 1365, 1366, 1411, 1644, 1690, 3140, 3141, 3819, 4025}
 """Wrong or missing values, SIGNAL and CHECK constraints, some of which the drivers raise as OperationalError."""
 _MYSQL_TARGET = re.compile(
@@ -143,10 +144,13 @@ class _MySql:
                 # The driver joins the rows into one INSERT. It is not safe to let it rewrite a user's statement.
                 cursor.executemany(template.sql, rows)
                 return []
-            found = []
-            for sql in _joined(cursor.mogrify(template.sql, row) for row in rows):
+            found: list[int] = []
+            # Outside a strict INSERT or UPDATE, 'abc' = 0 is true with a warning, so a DELETE could match every row.
+            only_warns = not {"DELETE", "SELECT", "IGNORE"}.isdisjoint(template.words)
+            ending = "\n; SHOW WARNINGS" if only_warns else ""
+            for sql in _joined(cursor.mogrify(template.sql, row) + ending for row in rows):
                 cursor.execute(sql)
-                found += _row_counts(cursor)
+                found += _checked_row_counts(cursor) if only_warns else _row_counts(cursor)
         # MySQL counts an upsert's existing row twice.
         is_upsert = "REPLACE" in template.words[:1] or "ON DUPLICATE KEY" in " ".join(template.words)
         return [min(count, 1) if is_upsert else count for count in found] if counts else []
@@ -156,7 +160,14 @@ class _Sqlite:
     dialect = "sqlite"
 
     def __init__(self, url: urls.DatabaseUrl) -> None:
-        self.source = source_of(url.text)
+        plain = source_of(url.text)
+
+        def connect() -> Any:
+            db = plain.open()
+            db.execute("PRAGMA foreign_keys = ON")
+            return db
+
+        self.source = Source(connect)
 
     def columns(self, db: Any, table: str) -> list[str]:
         return [each[0] for each in db.execute(f"SELECT * FROM {table} LIMIT 0").description]  # noqa: S608 - a checked name
@@ -183,6 +194,18 @@ def _row_counts(cursor: Any) -> list[int]:
     while cursor.nextset():
         counts.append(cursor.rowcount)
     return counts
+
+
+def _checked_row_counts(cursor: Any) -> Iterator[int]:
+    """Read MySQL's results of statements that are each followed by SHOW WARNINGS. Raises the driver's DataError."""
+    while True:
+        yield cursor.rowcount
+        cursor.nextset()
+        for level, code, reason in cursor.fetchall():
+            if (text(level), code) == ("Warning", _MYSQL_WRONG_VALUE):
+                raise cursor.connection.DataError(code, reason)
+        if not cursor.nextset():
+            return
 
 
 def _joined(statements: Iterable[str]) -> Iterator[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 
 from tallymq.exceptions import ConfigurationError
 from tallymq.sink.fields import FIELD, Field
@@ -25,6 +26,10 @@ _SYNTAX = {
 }
 """The comments, quoted texts and positional parameters of each dialect."""
 _ARITHMETIC, _COMPARISONS = {"+", "-", "*", "/", "%"}, {"<", ">", "<=", ">=", "BETWEEN"}
+_WRAPPERS = {"ABS", "CAST", "COALESCE", "IFNULL", "ROUND"}
+_CAST = re.compile(r"(?:::|AS) (?:NUMERIC|DECIMAL|REAL|FLOAT\d?|(?:BIG)?INT(?:EGER)?|SIGNED)\b(?: \([\d, ]+\))?")
+_CLOSING = re.compile(r"(?:, [\d. ]+)?\)")
+"""These two match tokens that are joined by spaces."""
 
 
 class Template:
@@ -69,15 +74,36 @@ def parse(dialect: str, sql: str) -> Template:
         if re.fullmatch(f"':{FIELD}'", token[0]):
             raise ConfigurationError(f"{token[0]} is a constant text.", hint="Write a parameter without quotes.")
         if token["field"]:
-            beside = _beside(words, place)
-            field = Field.parse(token["field"])
-            parameters.append(Parameter(dialect, field, bool(beside & _ARITHMETIC), bool(beside & _COMPARISONS)))
+            parameters.append(_parameter(dialect, Field.parse(token["field"]), words, place))
             parts.append(sql[end : token.start()])
             end = token.end()
+    # On SQLite, the text '-5' would pass `:amount > 0`, and then be added as a number.
+    numbers = {each.field.name for each in parameters if each.is_operand}
+    parameters = [
+        replace(each, is_operand=True) if each.is_compared and each.field.name in numbers else each
+        for each in parameters
+    ]
     return Template(dialect, [*parts, sql[end:]], parameters, words)
 
 
-def _beside(words: Sequence[str], place: int) -> set[str]:
-    """Return the tokens on both sides of a parameter, except an operator that adds an interval to it."""
-    following = words[place + 1 : place + 3]
-    return {words[place - 1], *(() if "INTERVAL" in following else following[:1])}
+def _parameter(dialect: str, field: Field, words: Sequence[str], place: int) -> Parameter:
+    beside = _beside(words, place, place + 1)
+    is_matched = "WHERE" in words[:place] and any(
+        re.fullmatch(r"= [\w`].*", " ".join(words[place + step :: step][:2])) for step in (-1, 1)
+    )
+    return Parameter(dialect, field, bool(beside & _ARITHMETIC), bool(beside & _COMPARISONS), is_matched)
+
+
+def _beside(words: Sequence[str], start: int, end: int) -> set[str]:
+    """Return the tokens around a value and what wraps it as a number, except an operator that adds an interval."""
+    rest = " ".join(words[end:])
+    if cast := _CAST.match(rest):
+        return _beside(words, start, end + len(cast[0].split()))
+    if words[start - 1] == "(" and (closing := _CLOSING.match(rest)):
+        end += len(closing[0].split())
+        if words[start - 2] in _WRAPPERS:
+            return _beside(words, start - 2, end)
+        # Any other function may take text.
+        return set() if words[start - 2].isidentifier() else _beside(words, start - 1, end)
+    following = words[end : end + 2]
+    return {words[start - 1], *(() if "INTERVAL" in following else following[:1])}

@@ -30,6 +30,8 @@ class Parameter:
     """Whether it stands beside an arithmetic operator."""
     is_compared: bool = False
     """Whether it stands beside < or >."""
+    is_matched: bool = False
+    """Whether a WHERE clause tests it for equality with a column."""
 
     def value(self, message: Message, document: object) -> object:
         """Return what to bind. Raises Reject."""
@@ -42,6 +44,9 @@ class Parameter:
             if self.dialect == "postgresql":
                 # As text, a value takes the type of its place, and is refused if it does not fit.
                 return str(value).lower()
+            if self.dialect == "mysql" and self.is_matched and not self.is_operand:
+                # Text and a number are compared as floats: 7 would match '007', and a long id its neighbours.
+                return f"{value:d}"
             return value if value.bit_length() < 64 else self._decimal(Decimal(value))
         if isinstance(value, Decimal):
             return self._decimal(value)

@@ -97,6 +97,41 @@ def test_the_statements_of_one_message_run_before_those_of_the_next(shop):
     assert sorted(shop.ask("SELECT n FROM item")) == [(1,), (3,)]
 
 
+@every_dialect
+def test_a_value_of_another_type_matches_no_other_row(shop):
+    shop.do("INSERT INTO item (n, note) VALUES (0, '007'), (7, '07')")
+    for sql, values in [
+        ("DELETE FROM wallet WHERE id = :id", [0, False, 0.0]),
+        ("DELETE FROM item WHERE n = :id", ["abc", "7abc", {}]),
+        ("UPDATE item SET paid = TRUE WHERE n = :id", ["abc", "7abc"]),
+        ("UPDATE IGNORE item SET paid = TRUE WHERE n = :id", ["abc"] * (shop.dialect == "mysql")),
+        ("UPDATE item SET paid = TRUE WHERE note = :id", [7]),
+    ]:
+        for value in values:
+            with contextlib.suppress(Reject):
+                sink_of(shop, sql)({"id": value})
+    assert (shop.count("wallet"), shop.count("item WHERE paid IS NULL")) == (2, 2)
+    sink_of(shop, "DELETE FROM item WHERE n = :id", expected_rows=1)({"id": 0}, {"id": "7"})
+    assert shop.count("item") == 0
+
+
+@every_dialect
+def test_an_amount_in_quotes_is_a_number_in_a_function_and_in_a_condition(shop):
+    large = str(2**62 + 1) if shop.dialect == "sqlite" else LARGE
+    apply = sink_of(shop, "UPDATE wallet SET balance = balance + COALESCE(:amount?, 0.0) WHERE :amount > 0.0")
+    apply({"amount": large}, {"amount": "-5"})
+    assert balances(shop) == [Decimal(large)] * 2
+
+
+def test_sqlite_enforces_foreign_keys(shop):
+    shop.do("ALTER TABLE item ADD owner REFERENCES wallet ON DELETE CASCADE")
+    with pytest.raises(Reject, match="FOREIGN KEY"):
+        sink_of(shop)({"owner": "c"})
+    sink_of(shop)({"owner": "a"})
+    sink_of(shop, "DELETE FROM wallet WHERE id = :id")({"id": "a"})
+    assert shop.count("item") == 0
+
+
 @pytest.mark.soak
 @every_dialect
 def test_batches_that_lock_rows_in_opposite_orders_all_commit(shop):
@@ -190,6 +225,18 @@ def test_bad_messages_become_dead_letters_and_good_ones_wait_for_a_missing_table
         wait_for("the health check", lambda: scrape(port)["tallymq_sink_up"])
     sink.terminate()
     assert sink.wait(60) == 0
+
+
+@pytest.mark.soak
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("db", ["postgresql"], indirect=True)
+def test_the_log_has_no_values_that_the_database_quotes(shop, start, cluster, topic, tmp_path):
+    shop.do("ALTER TABLE item ADD UNIQUE (note) INITIALLY DEFERRED", "INSERT INTO item VALUES (1, 'private')")
+    with Tally(cluster.url) as tally:
+        ids = [tally.publish(topic, body).id for body in ({"n": "private"}, {"n": 2, "note": "private"})]
+    start(topic, "--into", "item", "--retry")
+    wait_for("both failures", lambda: all(each in (tmp_path / "log").read_text() for each in ids))
+    assert "private" not in (tmp_path / "log").read_text()
 
 
 def test_the_guide_lists_the_metrics():

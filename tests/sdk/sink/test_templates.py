@@ -36,6 +36,14 @@ def test_a_mistaken_statement_is_refused(sql):
         parse("mysql", sql)
 
 
+def test_an_operand_is_found_inside_parentheses_and_numeric_casts():
+    for sql in ["x + (:a)", ":a::numeric * 100", "x - ROUND(CAST(:a AS DECIMAL(9, 2)), 1)", "COALESCE(:a?, 0) + x"]:
+        with pytest.raises(Reject, match="not a number"):
+            values(sql, b'{"a": "NaN"}')
+    for sql in ["x + length(:a) + 1", ":a::jsonb - 'k'", "COALESCE(:a, '{}') - 'k'", "VALUES (:a)"]:
+        assert values(sql, b'{"a": {}}') == ["{}"]
+
+
 def test_values_come_from_the_body_and_the_properties():
     body = b'{"a": {"b": [1, 0.10]}, "first name": true}'
     assert values(':a.b.1, :a, :"first name", :a.c?', body) == ["0.10", '{"b":[1,0.10]}', "true", None]
