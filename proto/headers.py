@@ -57,6 +57,12 @@ def derived_id(topic: str, record: messaging_pb2.Record) -> str:
     return found[:32] if _NUMBER.match(found) and found == derived_value(found[:32], topic, record) else ""
 
 
+def first_copy_time_ms(topic: str, record: messaging_pb2.Record) -> int:
+    """Return the value of REPAIR_HEADER, or 0 if there is none, or only another message's header."""
+    found = header_of(record, REPAIR_HEADER)[:18]
+    return int(found) if found.isdecimal() and derived_id(topic, record) else 0
+
+
 def outbox_id(topic: str, record: messaging_pb2.Record) -> str:
     """Return the derived id or else the outbox's. Empty if there is none, or only another message's header."""
     if derived := derived_id(topic, record):

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -113,7 +114,8 @@ func (in inbox) claim(ctx context.Context, tx pgx.Tx, message *tally.ReceivedMes
 	}
 	if !isNew {
 		// Only after a write does COMMIT wait for a synchronous replica.
-		_, err = tx.Exec(ctx, renewInbox, timeOf(message), in.group, message.InboxId, message.OutboxId)
+		timeMs := max(message.VisibleTimeMs, message.ReplayEpoch)
+		_, err = tx.Exec(ctx, renewInbox, timeMs, in.group, message.InboxId, message.OutboxId)
 	}
 	return isNew, err
 }
@@ -131,7 +133,8 @@ func (in inbox) admit(ctx context.Context, tx pgx.Tx, message *tally.ReceivedMes
 		}
 	}
 	var horizon string
-	err := tx.QueryRow(ctx, selectHorizon, in.group, message.Topic, message.Queue, timeOf(message)).Scan(&horizon)
+	firstTime := max(cmp.Or(message.FirstCopyTimeMs, message.VisibleTimeMs), message.ReplayEpoch)
+	err := tx.QueryRow(ctx, selectHorizon, in.group, message.Topic, message.Queue, firstTime).Scan(&horizon)
 	switch horizon {
 	case "pruned":
 		return errPruned
@@ -143,8 +146,4 @@ func (in inbox) admit(ctx context.Context, tx pgx.Tx, message *tally.ReceivedMes
 
 func (in inbox) keyOf(message *tally.ReceivedMessage) []any {
 	return []any{in.group, message.Topic, message.KeyHash, message.Queue, message.FencingToken}
-}
-
-func timeOf(message *tally.ReceivedMessage) int64 {
-	return max(message.VisibleTimeMs, message.ReplayEpoch)
 }

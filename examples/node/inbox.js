@@ -69,7 +69,8 @@ async function admit(db, group, message) {
     const newer = await db.query(SELECT_NEWER, keyOf(group, message));
     if (newer.rowCount > 0) throw new Error("stale delivery: a later one of this key came first");
   }
-  const values = [group, message.topic, message.queue, timeOf(message)];
+  const firstTime = Math.max(Number(message.firstCopyTimeMs) || message.visibleTimeMs, message.replayEpoch);
+  const values = [group, message.topic, message.queue, firstTime];
   const [[horizon]] = (await db.query({ text: SELECT_HORIZON, values, rowMode: "array" })).rows;
   if (horizon !== "kept") throw new Error(horizon === "pruned" ? PRUNED : "row-level security may hide the horizon");
 }

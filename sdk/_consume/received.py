@@ -12,7 +12,7 @@ import xxhash
 from tallymq._base.compression import plain_body
 from tallymq._base.records import message_id, readable
 from tallymq.proto import messaging_pb2
-from tallymq.proto.headers import REPAIR_HEADER, derived_id, header_of, inbox_id, outbox_id
+from tallymq.proto.headers import derived_id, first_copy_time_ms, inbox_id, outbox_id
 from tallymq.types import NO_REPEAT, Message, Repeat, utc_time
 
 if TYPE_CHECKING:
@@ -49,8 +49,8 @@ def _repeat_of(delivery: messaging_pb2.Delivery, record: messaging_pb2.Record) -
     """A redrive overrides the header: that is how an operator releases a message."""
     if delivery.redriven:
         return Repeat(True, delivery.repair_time_ms, delivery.skip_held)
-    found = header_of(record, REPAIR_HEADER)[:18]
-    return Repeat(repair_ms=int(found)) if found.isdecimal() else NO_REPEAT
+    found = first_copy_time_ms(delivery.topic, record)
+    return Repeat(repair_ms=found) if found else NO_REPEAT
 
 
 @dataclass(slots=True, eq=False)

@@ -10,7 +10,14 @@ from tallymq._db import steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq.databases import schema
 from tallymq.proto import broker_pb2, broker_pb2_grpc
-from tallymq.proto.headers import INBOX_PRUNED, RELAYED_HEADER, content_hash
+from tallymq.proto.headers import (
+    DERIVED_HEADER,
+    INBOX_PRUNED,
+    RELAYED_HEADER,
+    REPAIR_HEADER,
+    content_hash,
+    derived_value,
+)
 from tallymq.proto.messaging_pb2 import Record
 from tests.examples.test_other_languages import BEFORE_THE_UPDATE, RUN_S, Bank, command, postgres  # noqa: F401
 from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
@@ -46,6 +53,14 @@ class Receiving:
         body = b'{"to": "hanmeimei", "amount": %d}' % amount
         outbox_id = "0" * 16 + content_hash("transfers", Record(key=b"k", body=body))
         return self.tally.publish("transfers", body, key="k", headers={RELAYED_HEADER: outbox_id}).id
+
+    def forward(self, amount, repair_ms=0):
+        """Send as a Python handler does, with the same derived id each time."""
+        message = {"key": "k", "body": b'{"to": "hanmeimei", "amount": %d}' % amount}
+        derived = derived_value("1" * 32, "transfers", Record(key=b"k", body=message["body"]))
+        headers = {DERIVED_HEADER: derived, REPAIR_HEADER: str(repair_ms)}
+        request = broker_pb2.SendRequest(messages=[{"topic": "transfers", "headers": headers, **message}])
+        return self.broker.Send(request, timeout=RUN_S).message_ids[0]
 
     def take(self, group="bank-b", **options):
         request = broker_pb2.ReceiveRequest(topic="transfers", consumer_group=group, **options)
@@ -111,6 +126,16 @@ def test_a_receiver_conforms_through_a_repeat_a_pause_a_redrive_a_reset_a_replay
     # A replay has ids of its own, and is not behind the horizon.
     it.reset(reapply=True)
     it.expect(32)
+
+    # A repair runs a Python handler again, after the row of what it first published was pruned.
+    it.forward(100)
+    it.expect(132)
+    first_ms = it.bank.column("SELECT MIN(created_ms) FROM tallymq_inbox")[0]
+    it.prune()
+    copy = it.forward(100, repair_ms=first_ms)
+    it.expect(132, [INBOX_PRUNED])
+    assert it.admin.redrive_dead_letters(*PLACE, message_id=copy) == 1
+    it.expect(232)
 
 
 @pytest.mark.soak

@@ -102,6 +102,8 @@ class Received(StoredMessage, frozen=True):
     origin: str = ""
     """The cluster that a mirror copied it from; empty if it was published here."""
     priority: int = 0
+    first_copy_time_ms: int = 0
+    """Not 0 if its sender ran again for a repair: the earliest time of a first copy."""
 
 
 class Read(Struct, frozen=True):

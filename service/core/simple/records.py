@@ -13,7 +13,7 @@ from tallymq.proto.broker_logic.batches import HEADERS_MAX, RECORD_BYTES_MAX, ch
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import RECORDS_MAX, check_items, check_name
-from tallymq.proto.headers import RESERVED_HEADERS, inbox_id, outbox_id
+from tallymq.proto.headers import RESERVED_HEADERS, first_copy_time_ms, inbox_id, outbox_id
 from tallymq.service.core.simple.model import MESSAGES_MAX, Extras, Message, Received, StoredMessage
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices
@@ -105,6 +105,9 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
         identifier = message_id(delivered.instance, delivered.sequence, position)
         stored = stored_message(identifier, topic, record, RESERVED_HEADERS)
         offset = delivered.first_offset + number
+        has_hidden = len(stored.headers) < len(record.headers)
+        # A redrive overrides the header: that is how an operator releases a message.
+        first_copy_ms = first_copy_time_ms(topic, record) if has_hidden and delivered.redrive is None else 0
         yield Received(
             **asdict(stored),
             receipt=tokens.receipt(group, topic, delivered.queue, delivered.lease, offset) if group else "",
@@ -115,11 +118,12 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             offset=offset,
             key_hash=xxhash.xxh64_hexdigest(record.key, 0) if is_ordered else "",
             fencing_token=delivered.lease if is_ordered else 0,
-            outbox_id=inbox_id(outbox_id(topic, record), epoch) if len(stored.headers) < len(record.headers) else "",
+            outbox_id=inbox_id(outbox_id(topic, record), epoch) if has_hidden else "",
             replay_epoch=epoch,
             origin=delivered.origin,
             inbox_id=inbox_id(identifier, epoch) if epoch else identifier,
             priority=record.priority,
+            first_copy_time_ms=min(first_copy_ms, delivered.visible_time_ms),
         )
 
 

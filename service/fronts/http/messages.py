@@ -111,6 +111,7 @@ class ReceivedMessage(CheckedMessage):
     inbox_id: str
     origin: str
     priority: int
+    first_copy_time_ms: int
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:

@@ -98,7 +98,7 @@ record Inbox(BrokerBlockingStub broker, Database database, String topic, String 
       }
     }
     String horizon =
-        Database.queryText(db, SELECT_HORIZON, group, message.getTopic(), message.getQueue(), timeOf(message));
+        Database.queryText(db, SELECT_HORIZON, group, message.getTopic(), message.getQueue(), firstTimeOf(message));
     if (!horizon.equals("kept")) {
       throw new IllegalStateException(horizon.equals("pruned") ? PRUNED : "row-level security may hide the horizon");
     }
@@ -133,6 +133,11 @@ record Inbox(BrokerBlockingStub broker, Database database, String topic, String 
 
   private static long timeOf(ReceivedMessage message) {
     return Math.max(message.getVisibleTimeMs(), message.getReplayEpoch());
+  }
+
+  private static long firstTimeOf(ReceivedMessage message) {
+    long firstCopyMs = message.getFirstCopyTimeMs();
+    return firstCopyMs == 0 ? timeOf(message) : Math.max(firstCopyMs, message.getReplayEpoch());
   }
 
   private BrokerBlockingStub call() {
