@@ -168,35 +168,37 @@ class _Claim:
         self._origin = self._key_of(origin) if task_id == request.id else ""
         self._rows = InboxClaim(group)
         self.has_called = False
-        repeat, self._repaired_id = self._repeat()
-        self.cause = Cause(group, self._origin or self._key, repeat=repeat)
+        self._repeat, self._repaired_id = self._read_repeat()
+        self.cause = Cause()
 
     def _key_of(self, name: str) -> str:
         task, place = self._task, self._place
         identity = f"{task.name} {name} {task.request.get('replaced_task_nesting', 0)} {place.replay_epoch}"
         return hashlib.sha256(identity.encode()).hexdigest()[:32]
 
-    def _repeat(self) -> tuple[Repeat, str]:
+    def _read_repeat(self) -> tuple[Repeat, str]:
         """Return the `Repeat` and the inbox id of this delivery, or of the repair which it retries."""
         request, own = self._task.request, self._place.repeat
         if any(own):
-            request.headers = {**(request.headers or {}), _REPAIR: [request.id, self._place.inbox_id, *own[1:]]}
+            request.headers = {**(request.headers or {}), _REPAIR: [request.id, self._place.inbox_id, *own]}
         match (request.headers or {}).get(_REPAIR):
-            case [request.id, str(inbox_id), int(repair_ms), bool(skip_held)]:
-                return Repeat(own.is_redriven, repair_ms, skip_held), inbox_id
+            case [request.id, str(inbox_id), bool(is_redriven), int(repair_ms), bool(skip_held)]:
+                return Repeat(is_redriven, repair_ms, skip_held), inbox_id
         return own, self._place.inbox_id
 
-    def _begin_repair(self, db: object) -> None:
-        """Withhold the rest of a canvas, which Celery would send again outside the transaction."""
-        request = self._task.request
-        self._insert(db, self._repaired_id)
-        if request.chain or request.callbacks or request.chord:
-            self.cause.withhold()
+    def _drop_canvas(self) -> None:
+        """In a repair, keep Celery from sending the rest of a canvas again. Not before the call: a retry needs it."""
+        task, request = self._task, self._task.request
+        if self._repeat.repair_ms and (request.chain or request.callbacks or request.chord):
             request.chain = request.callbacks = request.chord = None
+            # A late acknowledgement of this very message proves that the first run has sent it.
+            if not (self._repeat.is_redriven and task.acks_late and not task.acks_on_failure_or_timeout):
+                self.cause.withhold()
 
     def run_once(self, db: object, call: Callable[[], tuple[object, Guard | None]]) -> object:
         """Return the outcome of the call, or of the earlier one that has committed."""
         adapter, task = adapter_of(db), self._task
+        self.cause.set(self._group, self._origin or self._key, repeat=self._repeat)
         is_new_message, is_new_task = self._insert(db, self._place.inbox_id), self._insert(db, self._key)
         if not is_new_message:
             # This may be a later copy. If its row were pruned before it, it would seem new or lost.
@@ -204,9 +206,10 @@ class _Claim:
             older = drive(adapter, db, pruning.older_than(self._group, [self._place.inbox_id], time_ms))
             drive(adapter, db, pruning.renew(self._group, older, time_ms))
             drive(adapter, db, self._rows.replicate_reads(adapter.dialect, self._place))
-        if self.cause.repeat.repair_ms:
-            self._begin_repair(db)
+        if self._repeat.repair_ms:
+            self._insert(db, self._repaired_id)
         if not is_new_task:
+            self._drop_canvas()
             log.info("Task %s[%s] has been applied before, and does not run again", task.name, task.request.id)
             return self._earlier_outcome()
         if not is_new_message:
@@ -226,6 +229,7 @@ class _Claim:
             raise Reject(str(error), requeue=False) from None
         self.has_called = True
         outcome, guard = call()
+        self._drop_canvas()
         self.cause.end_call()
         flows.run(self._rows.confirm(adapter, db, self._key, guard))
         # A result backend in the same SQLite file would wait for this transaction's lock.

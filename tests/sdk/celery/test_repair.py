@@ -71,7 +71,7 @@ def test_the_task_that_a_repaired_task_sends_again_does_not_run_twice(shop, repa
     assert (balance(path), repair().lost) == (998, 0)
 
 
-@pytest.mark.parametrize("how", ["delay", "chain", "link", "retry"])
+@pytest.mark.parametrize("how", ["delay", "retry"])
 def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repair, place, path, how):  # noqa: F811 - a fixture
     retries = []
 
@@ -84,10 +84,9 @@ def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repai
         task.db.execute(DEBIT)
         if retries:
             raise task.retry(countdown=retries.pop())
-        if how in {"delay", "retry"}:
-            mail.delay()
+        mail.delay()
 
-    (order.si() | mail.si() if how == "chain" else order).apply_async(link=mail.si() if how == "link" else None)
+    order.delay()
     shop.finish(2)
     lose(shop.sessions, rows(path))
     assert repair().repaired == 1
@@ -102,3 +101,51 @@ def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repai
     retries.append(0)
     shop.finish(2)
     assert (balance(path), repair().lost, shop.sent()) == (998, 0, [])
+
+
+@pytest.mark.parametrize("how", ["chain", "link"])
+def test_a_repair_applies_each_task_of_a_canvas_once_and_holds_none(shop, repair, path, how):  # noqa: F811 - a fixture
+    debit = shop.debit()
+    (debit.si(1) | debit.si() if how == "chain" else debit.si(1).set(link=debit.si())).delay()
+    shop.finish(3)
+    lose(shop.sessions, rows(path))
+    assert repair().repaired == 3
+    shop.finish(4)
+    assert (balance(path), repair().lost, shop.sent()) == (996, 0, [])
+
+
+def test_a_chain_that_only_the_repair_starts_is_held_also_after_a_retry(shop, repair, path):  # noqa: F811 - a fixture
+    debit, chains = shop.debit(), []
+
+    @shop.app.task(base=InboxTask, name="order", shared=False)
+    def order():
+        for each in chains:
+            each.delay()
+
+    order.delay()
+    shop.finish(1)
+    lose(shop.sessions, rows(path))
+    chains.append(debit.si(1) | debit.si())
+    assert repair().repaired == 1
+    shop.finish(2)
+    assert "repair held" in str(shop.run(shop.take()).retval)
+    assert balance(path) == 1_000
+
+
+def test_a_task_that_runs_again_for_its_savepoint_sends_under_the_same_ids(shop, repair, path):  # noqa: F811 - a fixture
+    debit = shop.debit()
+
+    @shop.app.task(base=InboxTask, bind=True, name="order", shared=False)
+    def order(task):
+        debit.delay()
+        task.db.rollback()
+        debit.delay()
+
+    order.delay()
+    shop.finish(1)
+    of_order = rows(path)
+    shop.finish(1)
+    lose(shop.sessions, of_order)
+    assert repair().repaired == 1
+    shop.finish(2)
+    assert balance(path) == 999
