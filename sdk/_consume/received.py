@@ -47,6 +47,9 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
 
 def _repeat_of(delivery: messaging_pb2.Delivery, record: messaging_pb2.Record) -> Repeat:
     """A redrive overrides the header: that is how an operator releases a message."""
+    if delivery.replay_epoch > delivery.visible_time_ms:
+        # It is reapplied after the repair, so what its handler sends is new.
+        return Repeat(delivery.redriven)
     if delivery.redriven:
         return Repeat(True, delivery.repair_time_ms, delivery.skip_held)
     found = first_copy_time_ms(delivery.topic, record)

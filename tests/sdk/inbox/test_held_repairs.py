@@ -6,6 +6,7 @@ from contextlib import closing, suppress
 import pytest
 
 from tallymq import Reject, Step, Tally
+from tallymq.types import utc_time
 from tests.cli.conftest import bare  # noqa: F401 - a fixture
 from tests.sdk.adapters import ADD
 from tests.sdk.conftest import balance
@@ -91,6 +92,21 @@ def test_a_repair_that_failed_for_another_reason_is_still_one_after_a_redrive(ta
     assert (repair(), reasons(place)) == (1, ["a bug"])
     tally.admin.redrive_dead_letters("b", "orders")
     assert (reasons(place), len(place.messages("payouts"))) == (["repair held"], 1)
+
+
+def test_a_repaired_message_that_is_reapplied_sends_again(tally, place, path, repair):
+    tally.admin.create_topic("orders", queues=1)
+    tally.consumer("orders", group="b", concurrency=1, batch=2)(paying(tally, "payouts"))
+    tally.start()
+    tally.publish("orders", "")
+    assert repair() == 0
+    restore(path)
+    place.advance(10)
+    since = utc_time(place.now_ms() - 1_000)
+    assert repair(skip_held=True) == 1
+    place.advance(1)
+    tally.admin.reset_group("b", "orders", to=since, reapply=True)
+    assert (reasons(place), balance(path), len(place.messages("payouts"))) == ([], 1_002, 2)
 
 
 def test_a_held_command_does_not_count_as_declined(tally, place, path, repair):
