@@ -109,6 +109,7 @@ class Runner:
                 raise
             record = self._record_failure(record.id, error)
             if isinstance(error, Held):
+                self._announce(record)
                 raise
             if record.status == TaskResultStatus.READY:
                 raise
@@ -159,7 +160,7 @@ class Runner:
             if record.status != TaskResultStatus.SUCCESSFUL:
                 record.add_error(error)
                 record.status, record.failures = TaskResultStatus.READY, record.failures + 1
-                if record.failures >= self._options.attempts:
+                if record.failures >= self._options.attempts or isinstance(error, Held):
                     record.status, record.finished_at = TaskResultStatus.FAILED, timezone.now()
         return record
 

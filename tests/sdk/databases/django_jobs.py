@@ -5,6 +5,8 @@ import threading
 from django.db import connections
 from django_tasks import task
 
+from tallymq._base.records import HEADERS_MAX
+from tallymq.django import publish
 from tallymq.django.client import alias
 
 calls = []
@@ -59,3 +61,9 @@ def plain():
 
 
 renamed = task(plain)
+
+
+@task
+def send_many_headers():
+    _take()
+    publish("transfers", "full", headers={f"h{each}": "" for each in range(HEADERS_MAX - 1)})

@@ -17,6 +17,7 @@ from tallymq import ConfigurationError, TallyError
 from tallymq._inbox.causes import Cause
 from tallymq.celery import InboxTask
 from tallymq.memory import Broker, SimulatedCrash
+from tallymq.types import Repeat
 from tests.sdk.databases.test_django import MARIADB, POSTGRES, WAIT_S, World, mariadb, postgres, project  # noqa: F401
 from tests.support.waiting import wait_for
 
@@ -185,6 +186,17 @@ def test_a_task_that_a_repeated_handler_enqueues_again_publishes_under_the_same_
     shop.work(ATOMIC=True)
     ids = [each.outbox_id for each in shop.tally.receive(TOPIC, group="next", limit=4)]
     assert (len(ids), len(set(ids))) == (4, 2)
+
+
+def test_a_held_task_fails_at_once_and_runs_after_a_redrive_by_name(shop: Shop) -> None:
+    shop.tally.admin.create_topic("transfers")
+    with Cause("one message", repeat=Repeat(repair_ms=1)).on(transaction.get_connection()), transaction.atomic():
+        result = shop.jobs.send_many_headers.enqueue()
+    shop.work(ATOMIC=True, ATTEMPTS=3)
+    shop.tally.admin.redrive_dead_letters(GROUP, TOPIC)
+    assert (shop.advance(0, result), shop.balance(), shop.bodies()) == (["FAILED"], 1_000, [])
+    shop.tally.admin.redrive_dead_letters(GROUP, TOPIC, reason="repair held")
+    assert (shop.advance(0, result), shop.balance(), shop.bodies()) == (["SUCCESSFUL"], 900, ["full"])
 
 
 def test_a_task_that_has_lost_three_workers_fails(shop: Shop) -> None:
