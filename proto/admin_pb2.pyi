@@ -725,7 +725,7 @@ class ScanGroupRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., since_time_ms: _Optional[int] = ..., with_keys: bool = ..., with_outbox_ids: bool = ...) -> None: ...
 
 class ScanGroupReply(_message.Message):
-    __slots__ = ("topic_id", "first_offset", "start_offset", "next_offset", "stop_offset", "end_offset", "floor_offset", "floor_time_ms", "time_ms", "redriven_until_offset", "messages")
+    __slots__ = ("topic_id", "first_offset", "start_offset", "next_offset", "stop_offset", "end_offset", "floor_offset", "floor_time_ms", "time_ms", "redriven_until_offset", "messages", "holds_repairs")
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
     START_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -737,6 +737,7 @@ class ScanGroupReply(_message.Message):
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     REDRIVEN_UNTIL_OFFSET_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    HOLDS_REPAIRS_FIELD_NUMBER: _ClassVar[int]
     topic_id: int
     first_offset: int
     start_offset: int
@@ -748,7 +749,8 @@ class ScanGroupReply(_message.Message):
     time_ms: int
     redriven_until_offset: int
     messages: _containers.RepeatedCompositeFieldContainer[ScannedMessage]
-    def __init__(self, topic_id: _Optional[int] = ..., first_offset: _Optional[int] = ..., start_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., stop_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., floor_time_ms: _Optional[int] = ..., time_ms: _Optional[int] = ..., redriven_until_offset: _Optional[int] = ..., messages: _Optional[_Iterable[_Union[ScannedMessage, _Mapping]]] = ...) -> None: ...
+    holds_repairs: bool
+    def __init__(self, topic_id: _Optional[int] = ..., first_offset: _Optional[int] = ..., start_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., stop_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., floor_time_ms: _Optional[int] = ..., time_ms: _Optional[int] = ..., redriven_until_offset: _Optional[int] = ..., messages: _Optional[_Iterable[_Union[ScannedMessage, _Mapping]]] = ..., holds_repairs: bool = ...) -> None: ...
 
 class TraceTransactionsRequest(_message.Message):
     __slots__ = ("topic", "shard", "key", "since_time_ms", "until_time_ms", "pending_only", "id_only", "after")

@@ -85,6 +85,7 @@ class Scanned:
     time_ms: int = 0
     redriven_until_offset: int = 0
     messages: list[ScannedMessage] = field(default_factory=list)
+    holds_repairs: bool = False
 
 
 def scan_of(request: pb.ScanGroupRequest) -> Scan:

@@ -348,6 +348,7 @@ class Admin:
             raise Refused(Error.UNKNOWN_QUEUE, topic.name)
         scanner = reconciliation.Scanner(lambda: self._view, self._state.shard.read, scan)
         list(scanner.run(topic.topic_id, self._state.now_ms))
+        scanner.scanned.holds_repairs = True
         return reconciliation.scanned_reply(scanner.scanned)
 
     def redeliver_messages(self, request: pb.RedeliverMessagesRequest) -> pb.RedeliverMessagesReply:

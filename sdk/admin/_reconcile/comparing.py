@@ -23,9 +23,10 @@ from tallymq.admin._reconcile import ledger
 from tallymq.admin._reconcile.sent import sent_keys
 from tallymq.admin._reconcile.tasks import is_task_queue, read_tasks
 from tallymq.databases import schema
-from tallymq.exceptions import Unavailable
+from tallymq.exceptions import Unavailable, refusal_error
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import inbox_id
+from tallymq.proto.refusals import Error
 
 SETTLE_ROUNDS, SETTLE_S = 5, 1.0
 """How often and how long to wait for the messages of transactions that had only just committed."""
@@ -74,6 +75,8 @@ class Comparison:
         await self._inbox.run(lambda dialect: require_unfiltered(dialect, "tallymq_inbox"))
         for queue in range(len(self._topic.queue_shards)):
             state = await self._scan(queue, END)
+            if self._request.skip_held and not state.holds_repairs:
+                raise refusal_error(Error.UPGRADE_UNFINISHED, "A node would ignore skip_held. Nothing was repaired.")
             self._total += max(state.stop_offset - state.first_offset, 0)
         self._has_tasks = await is_task_queue(self._call, group, self._topic)
         await self._read_sent(is_late=False)

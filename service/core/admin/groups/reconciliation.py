@@ -32,6 +32,7 @@ class ReconciliationAdmin:
         async with self._scans.queue(principal.name):
             for _ in scanner.run(topic.topic_id, shard.clock_ms):
                 await self._cluster.query_slice.pause()
+        scanner.scanned.holds_repairs = is_supported(self._cluster, shard, MACHINE_VERSION_13)
         return scanner.scanned
 
     async def redeliver_messages(self, principal: Principal, redelivery: Redelivery) -> int:

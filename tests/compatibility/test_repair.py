@@ -1,0 +1,36 @@
+"""While versions are mixed, a repair works as it did, and `skip_held` is refused, since a node would ignore it."""
+
+import pytest
+
+from tallymq import Tally
+from tallymq.exceptions import UpgradeUnfinished
+from tests.compatibility.releases import export
+from tests.compatibility.test_rolling_upgrade import SETTINGS
+from tests.conftest import LATEST_RELEASE
+from tests.sdk.conftest import balance, bank, path  # noqa: F401 - fixtures
+from tests.sdk.inbox.test_held_repairs import paying, restore
+from tests.support.nodes import Cluster
+from tests.support.waiting import wait_for
+
+pytestmark = pytest.mark.needs_release
+
+
+@pytest.mark.parametrize("size", [pytest.param(1, marks=pytest.mark.long), pytest.param(3, marks=pytest.mark.soak)])
+def test_a_repair_beside_a_released_node(tmp_path, path, size):  # noqa: F811 - a fixture
+    url = f"sqlite:///{path}"
+    with Cluster.create(tmp_path, size, SETTINGS) as cluster:
+        cluster.nodes[0].environment = export(LATEST_RELEASE, tmp_path / "release")
+        cluster.start()
+        for topic in ("orders", "payouts"):
+            cluster.create_topic(topic, queue_count=6)
+        with Tally(cluster.url, group="b", checker=url, inbox=url) as tally:
+            tally.consumer("orders", group="b", concurrency=1, batch=4)(paying(tally, "payouts"))
+            tally.start()
+            for key in range(20):
+                tally.publish("orders", "", key=str(key))
+            wait_for("the consumer", lambda: tally.admin.reconcile("b", "orders", inbox=url).checked == 20)
+            restore(path)
+            with pytest.raises(UpgradeUnfinished):
+                tally.admin.reconcile("b", "orders", inbox=url, repair=True, skip_held=True)
+            assert tally.admin.reconcile("b", "orders", inbox=url, repair=True).repaired == 20
+            wait_for("the repair", lambda: balance(path) == 1_020)
