@@ -18,6 +18,8 @@ log = logging.getLogger("tallymq")
 
 REPORT_S = 60.0
 """The shortest interval between two reports of another database."""
+REPORTS_MAX = 16
+"""How many databases are reported in one interval. Only one that was reported can be adopted."""
 
 
 class Ownership:
@@ -31,6 +33,7 @@ class Ownership:
         self._checker = checker
         self._group = group
         self._report_time = 0.0
+        self._reported: set[Stamp] = set()
 
     async def decidable(self, stamp: Stamp, prepared_ms: int, ids: Sequence[str]) -> list[str]:
         """Return all ids if they are of this database. Otherwise return those with a marker, which proves a commit."""
@@ -50,9 +53,11 @@ class Ownership:
         return chosen
 
     async def _report(self, transaction_id: str, stamp: Stamp) -> None:
-        if time.monotonic() < self._report_time:
+        if time.monotonic() >= self._report_time:
+            self._report_time, self._reported = time.monotonic() + REPORT_S, set()
+        if stamp in self._reported or len(self._reported) >= REPORTS_MAX:
             return
-        self._report_time = time.monotonic() + REPORT_S
+        self._reported.add(stamp)
         log.error(
             "Transaction %s of group %s ran in another database than that of checker=, and waits for a client of that "
             "one. Give each database and each copy its own group. If this database has replaced that one, run "

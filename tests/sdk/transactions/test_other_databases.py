@@ -124,6 +124,16 @@ def test_a_renamed_file_decides_after_the_command_that_doctor_and_the_log_name(c
     assert "group" not in {each.check for each in examine(url)}
 
 
+def test_doctor_names_every_other_database(cluster, topic, bank, path, monkeypatch):
+    monkeypatch.setattr("tallymq._transactions.stamps.REPORT_S", 3_600)
+    for name in ("first", "second"):
+        leave_in_doubt(cluster, topic, adapters.sqlite_bank(bank(name)), commits=False)
+    url = adapters.sqlite_bank(path).url()
+    with Tally(cluster.url, group=topic, checker=url) as tally:
+        tally.start()
+        wait_for("both findings", lambda: str(examine(url)).count("transaction adopt") == 2)
+
+
 def test_an_adoption_covers_one_database_and_only_its_earlier_transactions(books):
     dialect, now_ms = books.dialect, steps.now_ms()
     gone, alive = (run(books, identify(dialect)).stamp._replace(database=each) for each in (1, 2))
