@@ -136,7 +136,7 @@ class _Report:
         printer.say(f"Checked {found.checked:,} finished messages: {found.lost:,} lost.")
         if found.repaired:
             printer.say(f"Delivered {found.repaired:,} again.")
-            printer.say("Any that would send something twice become dead letters with the reason 'repair held'.")
+            printer.say("Check again once they are handled: a dead letter, such as 'repair held', is still lost.")
         elif found.lost:
             printer.say("To deliver them again, add --repair.")
         if found.redelivering:
