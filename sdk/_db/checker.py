@@ -310,6 +310,8 @@ class Checker:
             return False, connection
         try:
             adapter.own(connection)
+            if self._keeps and self._source.on_kept is not None:
+                self._source.on_kept(connection)
             result = drive(adapter, connection, make(adapter.dialect))
             if self._keeps:
                 kept.connection, connection = connection, None

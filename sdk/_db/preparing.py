@@ -1,4 +1,4 @@
-"""Enables named prepared statements, which are faster, on handlers' PostgreSQL connections, except behind PgBouncer.
+"""Enables named prepared statements, which are faster, on long-lived PostgreSQL connections, except behind PgBouncer.
 
 In transaction mode an older PgBouncer passes names through, so the next transaction's server connection may know the
 same name as another program's statement. PgBouncer is detected by the backend process id that it reports to clients,

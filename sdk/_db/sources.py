@@ -40,6 +40,8 @@ class Source:
         self._give_back = give_back
         self.pooled = pooled
         """True if opening is cheap, so that connections should be returned at once."""
+        self.on_kept: Callable[[Any], object] | None = None
+        """Sets up a blocking connection of `open_own` that is kept for frequent statements."""
         self.open_own = open_
         """Opens a connection for checks: like `open`, but without the application's engine listeners."""
         self.gives_sessions = False
@@ -470,6 +472,7 @@ def _postgresql_url(url: urls.DatabaseUrl) -> Source:
         # Not for handlers: tcp_user_timeout also closes a connection to a live server that stops reading, as one does
         # that waits for a lock while many statements or much data are being sent.
         source.open_own = lambda: psycopg.connect(**settings(tcp_user_timeout=SILENT_S * 1000))
+        source.on_kept = preparing.preparing
         source.open_for_async = lambda: preparing.preparing_async(psycopg.AsyncConnection.connect(**settings()))
         return source
     if _installed("asyncpg"):

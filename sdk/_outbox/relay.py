@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import logging
 import secrets
+import time
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from itertools import islice
@@ -46,7 +47,8 @@ IDLE_S_MAX = 30.0
 """The longest poll interval of an idle fallback. Every such client polls forever, each time on a new connection."""
 LINGER_S = 0.25
 """How long the relay of outbox mode keeps its lease after a shipment."""
-LINGER_POLL_S = 0.01
+LINGER_POLL_S, LINGER_POLL_S_MAX = 0.01, 0.04
+"""The poll interval meanwhile. It grows slowly for as long as no poll finds the rows of another process."""
 STORE_S = 10.0
 """The timeout for a shipment."""
 RELEASE_S = 1.0
@@ -92,6 +94,7 @@ class Relay:
         """Whether the outbox carries all messages, and not only those of an outage."""
         self._linger_s = LINGER_S if self._is_primary else 0.0
         self._linger_until = 0.0
+        self._poll_s = LINGER_POLL_S
         self._pacing = Pacing()
         self._gather_s = 0.0
         self._stepping = asyncio.Lock()
@@ -212,7 +215,7 @@ class Relay:
             await asyncio.sleep(self._gather_s)
         else:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LINGER_POLL_S if self._tenure else jitter(self._idle_s or PAUSE_S)):
+                async with asyncio.timeout(self._poll_s if self._tenure else jitter(self._idle_s or PAUSE_S)):
                     await self._wake.wait()
                     self._idle_s = 0.0
 
@@ -236,8 +239,8 @@ class Relay:
             self._created.discard(topic)
         must_probe = self._failed or not self._outbox.is_fully_available
         held_back = await self._learn_leaders() if must_probe else frozenset()
-        started = self._engine.loop.time()
-        for topic in [topic for topic, until in self._skipped_until.items() if until <= started]:
+        now, cpu_s = self._engine.loop.time(), time.process_time()
+        for topic in [topic for topic, until in self._skipped_until.items() if until <= now]:
             del self._skipped_until[topic]
         self._holding, routes = holding_topics(self._engine), dict(self._engine.routes.topics)
         skipped = held_back.union(self._skipped_until)
@@ -250,7 +253,7 @@ class Relay:
             await complete_all(map(self._fence, islice(unfenced, TOPICS_AT_ONCE)))
             return True
         if found is not None and found.rows:
-            return await self._ship(found, routes, held_back, started)
+            return await self._ship(found, routes, held_back, cpu_s)
         if must_probe:
             # The outbox is empty or another relay holds the lease, so no shipment will show that the service is back.
             self._failed = False
@@ -266,6 +269,8 @@ class Relay:
             self._tenure = None
             if await run(lambda dialect: tenure.advance(dialect, skipped, self._holding, is_woken)):
                 self._tenure = tenure
+                if not is_woken:
+                    self._poll_s = LINGER_POLL_S if tenure.round.rows else min(LINGER_POLL_S_MAX, 1.1 * self._poll_s)
                 return tenure.round
         await self._release()
         publishes = self._support.is_known
@@ -298,7 +303,7 @@ class Relay:
             await self._checker.run_in_time(tenure.release)
 
     async def _ship(
-        self, found: Round, routes: Mapping[str, Sequence[int]], held_back: frozenset[str], started: float
+        self, found: Round, routes: Mapping[str, Sequence[int]], held_back: frozenset[str], cpu_s: float
     ) -> bool:
         """Ship a round's rows, or prepare the next round for that. Return whether to continue at once."""
         chosen, tenure, loop = found.rows[: self._rows_max], self._tenure, self._engine.loop
@@ -319,7 +324,7 @@ class Relay:
         has_more = len(chosen) < len(found.rows) or reading.is_backlog([row.outgoing for row in chosen])
         if has_more or held_back or not self._linger_s:
             return True
-        self._gather_s = self._pacing.pause_s(len(chosen), loop.time() - started)
+        self._gather_s = self._pacing.pause_s(loop.time(), len(chosen), time.process_time() - cpu_s)
         if tenure is None:
             self._wake.set()
         return False

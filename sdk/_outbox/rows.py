@@ -142,7 +142,7 @@ def delete(dialect: str, numbers: Sequence[int]) -> Plain:
     """Delete rows, in a relay's transaction."""
     if dialect == "postgresql" and numbers:
         # One text for any number of rows, which the driver and the server need not parse again.
-        sql = "DELETE FROM tallymq_outbox WHERE row_id = ANY(CAST(string_to_array(?, ',') AS bigint[]))"
+        sql = "DELETE FROM tallymq_outbox WHERE row_id IN (SELECT unnest(CAST(string_to_array(?, ',') AS bigint[])))"
         yield Statement(sql, [",".join(map(str, numbers))])
         return
     for chunk, marks in chunks(numbers):

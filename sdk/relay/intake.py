@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -102,7 +103,7 @@ class Intake:
                 log.warning("%s", warning)
             self._warned.update(self._layout.warnings)
         layout: Layout = self._layout
-        started = self._engine.loop.time()
+        started, cpu_s = self._engine.loop.time(), time.process_time()
         if started >= self._unresolved_until:
             self._unresolved.clear()
         holding = holding_topics(self._engine) | self._unresolved
@@ -128,7 +129,7 @@ class Intake:
         self._poll_s = POLL_S_MIN
         if reading.is_backlog([each for each in results if isinstance(each, Outgoing)]):
             return 0.0
-        return max(POLL_S_MIN, self._pacing.pause_s(len(results), self._engine.loop.time() - started))
+        return max(POLL_S_MIN, self._pacing.pause_s(started, len(results), time.process_time() - cpu_s))
 
     def _idle(self, batch: moving.Batch, took_s: float) -> float:
         now = self._engine.loop.time()

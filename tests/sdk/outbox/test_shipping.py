@@ -234,11 +234,12 @@ def test_a_round_that_is_repeated_or_superseded_changes_nothing(db):  # noqa: F8
     assert (db.count("tallymq_outbox"), db.ask(LOCKS)) == (2, [(1,)])
 
 
-def test_a_relay_gathers_only_while_its_rounds_are_slow_and_have_several_rows():
-    pacing = Pacing()
-
-    def steady(count, took_s):
-        return [pacing.pause_s(count, took_s) for _ in range(20)][-1]
-
-    assert [steady(1, 0.005), steady(100, 0.007), steady(1, 0.5), steady(100, 0.5)] == [0, 0, 0, PAUSE_S_MAX]
-    assert pacing.pause_s(100, 0.007) == 0
+def test_a_relay_gathers_only_while_a_round_for_each_row_would_fill_a_core():
+    pacing, now_s, pause_s, pauses = Pacing(), 0.0, 0.0, []
+    for rate in (100, 5_000, 100):
+        for _ in range(50):
+            now_s += (interval_s := 0.01 + pause_s)
+            pause_s = pacing.pause_s(now_s, round(rate * interval_s), 0.004)
+        pauses.append(pause_s)
+    assert pauses == [0, PAUSE_S_MAX, 0]
+    assert pacing.pause_s(now_s + 0.01, 1, 0.5) == 0
