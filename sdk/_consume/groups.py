@@ -32,7 +32,7 @@ async def join_group(
     await _require_grants(engine, spec, deadline)
     if spec.ordered == "key" and spec.topic not in engine.routes.ordered_by_key:
         log.warning(
-            'Group %s asks for ordered="key", but topic %s was created without `--order key`. The messages of a key '
+            "Group %s cannot rely on key order: topic %s was created without `--order key`. The messages of a key "
             "are handled one at a time in this process, but a retry or another consumer can change their order",
             spec.group,
             spec.topic,

@@ -21,6 +21,8 @@ CHECK_S = 5
 """How long a check waits for a lock."""
 IDLE_S = 30
 """PostgreSQL ends the transaction of a sink that is frozen for so long, which frees its rows for the others."""
+_BASE_TYPE = "(SELECT typname FROM pg_type WHERE oid = COALESCE(NULLIF(t.typbasetype, 0), t.oid))"
+"""The name of PostgreSQL's type `t`, or for a domain that of its base type."""
 _FOUND_ROWS = 2
 """MySQL's client flag to count the rows that an UPDATE matched, and not only those that it changed."""
 _MULTI_STATEMENTS = 1 << 16
@@ -40,11 +42,11 @@ class Driver(Protocol):
     dialect: str
     source: Source
 
-    def columns(self, db: Any, table: str) -> list[str]:
-        """Return the names of a table's columns."""
+    def columns(self, db: Any, table: str) -> dict[str, str]:
+        """Return the names and types of a table's columns, in order."""
 
-    def check(self, db: Any, template: Template) -> None:
-        """Compile a statement without running it."""
+    def check(self, db: Any, template: Template) -> list[str]:
+        """Compile a statement without running it. Return the types of its parameters, if the database infers them."""
 
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         """Prepare a batch's transaction. With `is_exclusive`, keep it from deadlocking with others of this lock."""
@@ -83,21 +85,31 @@ class _PostgreSql:
         self._cursor: Any = RawCursor
         self.source = source_of(url.text)
 
-    def columns(self, db: Any, table: str) -> list[str]:
-        sql = "SELECT attname FROM pg_attribute WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped"
-        return [name for (name,) in db.execute(sql + " ORDER BY attnum", [table])]
+    def columns(self, db: Any, table: str) -> dict[str, str]:
+        sql = (
+            f"SELECT attname, {_BASE_TYPE} FROM pg_attribute JOIN pg_type t ON t.oid = atttypid "  # noqa: S608 - a constant
+            "WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
+        )
+        return dict(db.execute(sql, [table]).fetchall())
 
-    def check(self, db: Any, template: Template) -> None:
+    def check(self, db: Any, template: Template) -> list[str]:
         from psycopg import DataError, IntegrityError
         from psycopg.errors import error_from_result
 
+        types: list[str] = []
         # Unlike preparing, EXPLAIN checks the rights too. A domain or a function may refuse its NULLs.
         with contextlib.suppress(DataError, IntegrityError), db.transaction(force_rollback=True):
             db.execute(f"SET LOCAL lock_timeout = '{CHECK_S}s'")
             if (prepared := db.pgconn.prepare(b"", template.sql.encode())).error_message:
                 raise error_from_result(prepared)
+            described = db.pgconn.describe_prepared(b"")
+            oids = [described.param_type(each) for each in range(described.nparams)]
+            sql = f"SELECT t.oid, {_BASE_TYPE} FROM pg_type t WHERE t.oid = ANY(%s::oid[])"  # noqa: S608 - a constant
+            names = dict(db.execute(sql, [oids]).fetchall())
+            types = [names[each] for each in oids]
             if "CALL" not in template.words[:1]:
                 self._cursor(db).execute(f"EXPLAIN {template.sql}", [None] * len(template.parameters))
+        return types
 
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         take = "pg_advisory_xact_lock" if is_exclusive else "pg_advisory_xact_lock_shared"
@@ -117,12 +129,12 @@ class _MySql:
         settings = "SET sql_mode = CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_ALL_TABLES')"
         self.source = mysql_source(url, client_flag=_FOUND_ROWS | _MULTI_STATEMENTS, init_command=settings)
 
-    def columns(self, db: Any, table: str) -> list[str]:
+    def columns(self, db: Any, table: str) -> dict[str, str]:
         with db.cursor() as cursor:
             cursor.execute(f"SHOW COLUMNS FROM {table}")
-            return [text(row[0]) for row in cursor.fetchall()]
+            return {text(row[0]): text(row[1]) for row in cursor.fetchall()}
 
-    def check(self, db: Any, template: Template) -> None:
+    def check(self, db: Any, template: Template) -> list[str]:
         with db.cursor() as cursor:
             cursor.execute(f"SET SESSION lock_wait_timeout = {CHECK_S}")
             cursor.execute("PREPARE tallymq_sink FROM %s", ["?".join(template.parts)])
@@ -134,6 +146,7 @@ class _MySql:
             if target and cursor.execute(sql, target.groups()):
                 message = f"Table {target[2]} cannot roll back, so a message could be applied twice."
                 raise ConfigurationError(message, hint="Convert it to InnoDB.")
+        return []
 
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         """Do nothing: InnoDB finds a deadlock at once."""
@@ -169,11 +182,14 @@ class _Sqlite:
 
         self.source = Source(connect)
 
-    def columns(self, db: Any, table: str) -> list[str]:
-        return [each[0] for each in db.execute(f"SELECT * FROM {table} LIMIT 0").description]  # noqa: S608 - a checked name
+    def columns(self, db: Any, table: str) -> dict[str, str]:
+        db.execute(f"SELECT 1 FROM {table} LIMIT 0")  # noqa: S608 - a checked name; the pragma ignores a missing table
+        name = re.sub(r"(?i)^\W?main\W?\.", "", table)
+        return {row[1]: row[2] for row in db.execute(f"PRAGMA table_info({name})")}
 
-    def check(self, db: Any, template: Template) -> None:
+    def check(self, db: Any, template: Template) -> list[str]:
         db.execute(f"EXPLAIN {template.sql}", [None] * len(template.parameters)).fetchall()
+        return []
 
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         """Do nothing: SQLite has one writer."""

@@ -57,13 +57,13 @@ class Field:
         return cls(text.removesuffix("?"), path, not text.startswith("@"), text.endswith("?"))
 
     def read(self, message: Message, document: object) -> object:
-        """Return the value, or None for an optional one that is missing. Raises Reject."""
+        """Return the value, or None for an optional one that is missing or null. Raises Reject."""
         value = self._in_body(document) if self.is_in_body else self._property(message)
-        if value is not _MISSING:
+        if value is not _MISSING and value is not None:
             return value
         if self.is_optional:
             return None
-        raise Reject(f"missing field {self.name}")
+        raise Reject(f"field {self.name} is null" if value is None else f"missing field {self.name}")
 
     def _in_body(self, value: Any) -> object:  # noqa: ANN401 - any JSON value
         for name in self.path:

@@ -7,14 +7,16 @@ import contextlib
 import logging
 import socket
 import threading
+from collections.abc import Generator
 from dataclasses import replace
 from functools import partial
 
 from tallymq._base.metrics_server import MetricsServer
 from tallymq._base.tasks import stop_tasks
 from tallymq._db.reach import require_primary
-from tallymq._db.steps import Plain, Statement
+from tallymq._db.steps import Plain, Rows, Statement
 from tallymq._inbox.claim import probe_inbox
+from tallymq._inbox.sql.pruning import horizons_for_consumer
 from tallymq._runtime.signals import on_sigterm
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError, TallyError
@@ -25,6 +27,7 @@ from tallymq.sink.metrics import Metrics
 log = logging.getLogger("tallymq.sink")
 
 JOIN_PAUSE_S = 1.0
+DESCRIBE_S = 2.0
 _GRANTS = "Grant SELECT, INSERT, UPDATE and DELETE on tallymq_*."
 
 
@@ -70,7 +73,7 @@ def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.soc
         client._host.run(monitor)
         try:
             while not end.is_set():
-                if not metrics.has_joined and _join(client):
+                if not metrics.has_joined and _join(client, database):
                     metrics.has_joined = True
                     log.info("Applying %s as group %s", spec.topic, spec.group)
                 end.wait(JOIN_PAUSE_S)
@@ -78,7 +81,29 @@ def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.soc
             client._host.run(lambda _runtime: stack.aclose())
 
 
-def _join(client: Tally) -> bool:
+def warn_of_another_database(client: Tally, database: Database, group: str, topic: str) -> None:
+    """Warn if the group has finished messages, but none here. It may have skipped them all, so this cannot refuse."""
+
+    def knows_group(dialect: str) -> Generator[Statement, Rows, bool]:
+        found = yield Statement("SELECT 1 FROM tallymq_inbox WHERE consumer_group = ? LIMIT 1", [group])
+        return bool(found.rows or (yield from horizons_for_consumer(dialect, group, topic)))
+
+    # The group may be new, or the sink may lack the right to describe it.
+    with contextlib.suppress(TallyError):
+        queues = client.admin.describe_group(group, timeout_s=DESCRIBE_S).queues
+        has_finished = any(each.topic == topic and each.ack_offset > each.dead_letters for each in queues)
+        if has_finished and not database.ask(knows_group):
+            log.warning(
+                "Group %s has finished messages of %s, but none in this database. Unless it skipped them, another "
+                "database uses the group, and each gets only some messages. Give each database its own --group",
+                group,
+                topic,
+            )
+
+
+def _join(client: Tally, database: Database) -> bool:
+    (spec,) = client.consumers
+    warn_of_another_database(client, database, spec.group, spec.topic)
     try:
         client.start()
     except TallyError as error:

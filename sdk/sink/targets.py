@@ -11,7 +11,7 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.sink.drivers import Driver
 from tallymq.sink.fields import Field, document_of
 from tallymq.sink.templates import Template, parse
-from tallymq.sink.values import Parameter
+from tallymq.sink.values import Parameter, kind_of
 from tallymq.types import Message, Reject
 
 SHAPES_MAX = 256
@@ -35,13 +35,18 @@ class Statements:
 
     def __init__(self, driver: Driver, statements: Sequence[str]) -> None:
         self._driver = driver
+        self._statements = statements
         self._templates = [parse(driver.dialect, sql) for sql in statements]
         self._reads_body = any(each.reads_body for each in self._templates)
 
     def check(self, db: Any) -> None:
-        """Have the database compile the statements."""
-        for template in self._templates:
-            self._driver.check(db, template)
+        """Have the database compile the statements, and read the types of their parameters."""
+        typed = []
+        for sql, template in zip(self._statements, self._templates, strict=True):
+            types = self._driver.check(db, template)
+            columns = self._driver.columns(db, template.table) if template.table else {}
+            typed.append(parse(self._driver.dialect, sql, columns, types))
+        self._templates = typed
 
     def bind(self, message: Message, _db: Any) -> list[Bound]:
         """Return all statements."""
@@ -58,10 +63,10 @@ class Table:
         self._driver = driver
         self._name = name
         self._chosen = [_assignment(each) for each in columns.split(",")] if columns else []
-        self._columns: Sequence[str] = ()
+        self._columns: dict[str, str] = {}
         self._fixed: Template | None = None
         self._insert_fields = functools.lru_cache(SHAPES_MAX)(
-            lambda names: self._insert([(name, Field(name, (name,))) for name in names])
+            lambda names: self._insert([(name, Field(name, (name,), is_optional=True)) for name in names])
         )
 
     def check(self, db: Any) -> None:
@@ -97,18 +102,20 @@ class Table:
 
     def _insert(self, assignments: Sequence[tuple[str, Field]]) -> Template:
         dialect = self._driver.dialect
-        columns = [self._quoted(name) for name, _field in assignments]
-        if len(set(columns)) < len(columns):
+        fields = {self._column(name): field for name, field in assignments}
+        quote = "`" if dialect == "mysql" else '"'
+        columns = [quote + name.replace(quote, quote * 2) + quote for name in fields]
+        if len(fields) < len(assignments):
             raise Reject("two fields are for the same column")
         parts = [f"INSERT INTO {self._name} ({', '.join(columns)}) VALUES (", *[", "] * (len(columns) - 1), ")"]  # noqa: S608 - checked names
-        return Template(dialect, parts, [Parameter(dialect, field) for _name, field in assignments])
+        parameters = [Parameter(dialect, field, kind=kind_of(self._columns[name])) for name, field in fields.items()]
+        return Template(dialect, parts, parameters)
 
-    def _quoted(self, name: str) -> str:
+    def _column(self, name: str) -> str:
         found = [name] if name in self._columns else [each for each in self._columns if each.lower() == name.lower()]
         if len(found) != 1:
             raise Reject(f"{self._name} has no column {name[:64]!r}")
-        quote = "`" if self._driver.dialect == "mysql" else '"'
-        return quote + found[0].replace(quote, quote * 2) + quote
+        return found[0]
 
 
 def _assignment(text: str) -> tuple[str, Field]:

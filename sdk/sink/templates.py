@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from tallymq.exceptions import ConfigurationError
+from tallymq.sink import places
 from tallymq.sink.fields import FIELD, Field
-from tallymq.sink.values import Parameter
+from tallymq.sink.values import Parameter, kind_of
 from tallymq.types import Message
 
 _VERBS = {
@@ -26,19 +27,23 @@ _SYNTAX = {
 }
 """The comments, quoted texts and positional parameters of each dialect."""
 _ARITHMETIC, _COMPARISONS = {"+", "-", "*", "/", "%"}, {"<", ">", "<=", ">=", "BETWEEN"}
-_WRAPPERS = {"ABS", "CAST", "COALESCE", "IFNULL", "ROUND"}
-_CAST = re.compile(r"(?:::|AS) (?:NUMERIC|DECIMAL|REAL|FLOAT\d?|(?:BIG)?INT(?:EGER)?|SIGNED)\b(?: \([\d, ]+\))?")
-_CLOSING = re.compile(r"(?:, [\d. ]+)?\)")
-"""These two match tokens that are joined by spaces."""
 
 
 class Template:
-    """A statement. `parts` is the text around its parameters, and `words` has its tokens in upper case."""
+    """A statement. `parts` is the text around its parameters, and `words` has its tokens in upper case.
+
+    `table` is the one that it changes, if that is known.
+    """
 
     def __init__(
-        self, dialect: str, parts: Sequence[str], parameters: Sequence[Parameter], words: Sequence[str] = ()
+        self,
+        dialect: str,
+        parts: Sequence[str],
+        parameters: Sequence[Parameter],
+        words: Sequence[str] = (),
+        table: str = "",
     ) -> None:
-        self.parts, self.parameters, self.words = parts, parameters, words
+        self.parts, self.parameters, self.words, self.table = parts, parameters, words, table
         self.reads_body = any(each.field.is_in_body for each in parameters)
         if dialect == "postgresql":
             self.sql = parts[0] + "".join(f"${number}{part}" for number, part in enumerate(parts[1:], 1))
@@ -52,8 +57,11 @@ class Template:
         return [each.value(message, document) for each in self.parameters]
 
 
-def parse(dialect: str, sql: str) -> Template:
-    """Return the template of one statement. Raises ConfigurationError."""
+def parse(dialect: str, sql: str, columns: Mapping[str, str] | None = None, types: Sequence[str] = ()) -> Template:
+    """Return the template of one statement. Raises ConfigurationError.
+
+    `columns` has the types of its table's columns, and `types` those of its parameters if the database infers them.
+    """
     comment, quoted, positional = _SYNTAX[dialect]
     pattern = (
         rf"(?P<comment>{comment})|{quoted}|(?<!\w):(?P<field>{FIELD})|(?P<positional>{positional})"
@@ -67,43 +75,39 @@ def parse(dialect: str, sql: str) -> Template:
         raise ConfigurationError("--sql takes one statement.", hint="Repeat --sql for each.")
     if not words or words[0] not in _VERBS[dialect]:
         raise ConfigurationError(f"On this database, --sql begins with one of {', '.join(_VERBS[dialect])}.")
+    declared, inferred = {name.upper(): each for name, each in (columns or {}).items()}, iter(types)
+    inserted = places.inserted(dialect, words, list(declared)) if declared else {}
     parts, parameters, end = [], [], 0
     for place, token in enumerate(tokens):
         if token["positional"]:
             raise ConfigurationError(f"{token[0]} names no field.", hint="Write parameters like :amount or :@key.")
-        if re.fullmatch(f"':{FIELD}'", token[0]):
+        if re.fullmatch(f"['\"]:{FIELD}['\"]", token[0]):
             raise ConfigurationError(f"{token[0]} is a constant text.", hint="Write a parameter without quotes.")
         if token["field"]:
-            parameters.append(_parameter(dialect, Field.parse(token["field"]), words, place))
+            span = places.wrapped(words, place, place + 1)
+            parameter = _parameter(dialect, Field.parse(token["field"]), words, place, inserted.get(span))
+            column = inserted.get(span) or places.equated(words, *span)
+            parameters.append(replace(parameter, kind=kind_of(next(inferred, declared.get(column, "")))))
             parts.append(sql[end : token.start()])
             end = token.end()
     # On SQLite, the text '-5' would pass `:amount > 0`, and then be added as a number.
-    numbers = {each.field.name for each in parameters if each.is_operand}
+    numbers = {each.field.name for each in parameters if each.is_number}
     parameters = [
         replace(each, is_operand=True) if each.is_compared and each.field.name in numbers else each
         for each in parameters
     ]
-    return Template(dialect, [*parts, sql[end:]], parameters, words)
+    table = "".join(each[0] for each in tokens[slice(*places.table(dialect, words))])
+    return Template(dialect, [*parts, sql[end:]], parameters, words, table)
 
 
-def _parameter(dialect: str, field: Field, words: Sequence[str], place: int) -> Parameter:
-    beside = _beside(words, place, place + 1)
+def _parameter(dialect: str, field: Field, words: Sequence[str], place: int, inserted_as: str | None) -> Parameter:
+    uses = [(place, place + 1), *(places.upserted(words, inserted_as) if inserted_as else ())]
+    operands = [span[0] for span in uses if places.beside(words, span) & _ARITHMETIC]
+    may_be_null = field.is_optional and not places.has_default(words, place)
+    if may_be_null and not all(places.has_default(words, each) for each in operands):
+        message = f":{field.name}? may be NULL, which would make the result of its arithmetic NULL."
+        raise ConfigurationError(message, hint=f"Write :{field.name} or COALESCE(:{field.name}?, 0).")
     is_matched = "WHERE" in words[:place] and any(
         re.fullmatch(r"= [\w`].*", " ".join(words[place + step :: step][:2])) for step in (-1, 1)
     )
-    return Parameter(dialect, field, bool(beside & _ARITHMETIC), bool(beside & _COMPARISONS), is_matched)
-
-
-def _beside(words: Sequence[str], start: int, end: int) -> set[str]:
-    """Return the tokens around a value and what wraps it as a number, except an operator that adds an interval."""
-    rest = " ".join(words[end:])
-    if cast := _CAST.match(rest):
-        return _beside(words, start, end + len(cast[0].split()))
-    if words[start - 1] == "(" and (closing := _CLOSING.match(rest)):
-        end += len(closing[0].split())
-        if words[start - 2] in _WRAPPERS:
-            return _beside(words, start - 2, end)
-        # Any other function may take text.
-        return set() if words[start - 2].isidentifier() else _beside(words, start - 1, end)
-    following = words[end : end + 2]
-    return {words[start - 1], *(() if "INTERVAL" in following else following[:1])}
+    return Parameter(dialect, field, bool(operands), bool(places.beside(words, uses[0]) & _COMPARISONS), is_matched)

@@ -18,6 +18,17 @@ EXPONENT_MAX = 308
 _NUMBER = re.compile(r"[-+]?\d+(?:\.\d+)?(?:[eE][-+]?\d{1,9})?", re.ASCII)
 _NOT_FINITE = re.compile(r"\s*[-+]?(?:nan|inf|infinity)\s*", re.IGNORECASE)
 _encode = msgspec.json.Encoder(decimal_format="number").encode
+_KINDS = {
+    # TINYINT(1) is MySQL's BOOLEAN.
+    "integer": r"(?!tinyint\(1\))(?:unsigned )?(?:tiny|small|medium|big ?)?int(?:eger|\d+)?",
+    "number": r"numeric|number|decimal|real|double|float\d?",
+    "text": r"\w*(?:char|character|text|clob)",
+}
+
+
+def kind_of(sql_type: str) -> str:
+    """Return "integer", "number" or "text" for the name of such a type, or else an empty string."""
+    return next((kind for kind, names in _KINDS.items() if re.match(rf"(?:{names})(?:$|[ (])", sql_type.lower())), "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,12 +43,19 @@ class Parameter:
     """Whether it stands beside < or >."""
     is_matched: bool = False
     """Whether a WHERE clause tests it for equality with a column."""
+    kind: str = ""
+    """What `kind_of` returns for the type of its place."""
+
+    @property
+    def is_number(self) -> bool:
+        """Whether it takes only numbers."""
+        return self.is_operand or self.kind in ("integer", "number")
 
     def value(self, message: Message, document: object) -> object:
         """Return what to bind. Raises Reject."""
         value = self.field.read(message, document)
-        if self.is_operand and type(value) is not int:
-            value = self._operand(value)
+        if type(value) is not int and self.is_number:
+            value = self._number(value)
         if value is None or isinstance(value, (str, bytes)):
             return value
         if isinstance(value, int):
@@ -56,21 +74,25 @@ class Parameter:
             )
         return _encode(value).decode()
 
-    def _operand(self, value: object) -> object:
+    def _number(self, value: object) -> object:
         """In a sum, NULL or NaN would erase a balance, MySQL takes text for a float, and SQLite takes "abc" for 0."""
-        if isinstance(value, (Decimal, datetime)) or (value is None and self.field.is_optional):
+        if isinstance(value, (Decimal, datetime)) or value is None:
             return value
         if isinstance(value, str):
+            if _NUMBER.fullmatch(value) and (self.dialect != "postgresql" or self.kind == "integer"):
+                return Decimal(value)
             # PostgreSQL checks the type itself, which may be a date or an interval.
             if self.dialect == "postgresql" and not _NOT_FINITE.fullmatch(value):
                 return value
-            if _NUMBER.fullmatch(value):
-                return Decimal(value)
         raise Reject(f"field {self.field.name} is not a number")
 
     def _decimal(self, value: Decimal) -> object:
         if abs(value.adjusted()) >= EXPONENT_MAX:
             raise Reject(f"field {self.field.name} is out of range")
+        if self.kind == "text":
+            return f"{value:f}"
+        if self.kind == "integer" and value == int(value):
+            value = Decimal(int(value))
         if self.dialect == "mysql":
             return value
         if self.dialect == "sqlite":

@@ -16,9 +16,11 @@ from tallymq import Reject, Tally
 from tallymq._consume.inbox_outage import NotReady
 from tallymq._inbox.inbox import Inbox
 from tallymq.cli.exits import Exit
+from tallymq.relay.database import Database
 from tallymq.sink.drivers import driver_of
 from tallymq.sink.handler import NotApplied, Sink
 from tallymq.sink.metrics import METRICS
+from tallymq.sink.running import warn_of_another_database
 from tallymq.sink.targets import Statements, Table
 from tests.sdk.adapters import delivered
 from tests.sdk.relay.conftest import every_dialect
@@ -56,7 +58,11 @@ def test_into_stores_text_and_decimals_unchanged_and_drops_no_field(shop):
     apply({"n": 1, "Note": text, "paid": True}, f'{{"n": 2, "price": {LARGE}}}', {"n": 3, "note": {"a": [1]}})
     rows = [(note, price and str(price), paid) for _, note, price, paid in shop.ask("SELECT * FROM item ORDER BY n")]
     assert rows == [(text, None, True), ("none", LARGE, None), ('{"a":[1]}', None, None)]
-    for body, reason in [({"n": 4, "more": 1}, "no column 'more'"), ({"n": 1}, "failed"), ({"n": "x"}, "failed")]:
+    for body, reason in [
+        ({"n": 4, "more": 1}, "no column 'more'"),
+        ({"n": 1}, "failed"),
+        ({"n": "x"}, "failed|number"),
+    ]:
         with pytest.raises(Reject, match=reason):
             apply(body)
     shop.do("ALTER TABLE item ADD more INTEGER")
@@ -121,6 +127,52 @@ def test_an_amount_in_quotes_is_a_number_in_a_function_and_in_a_condition(shop):
     apply = sink_of(shop, "UPDATE wallet SET balance = balance + COALESCE(:amount?, 0.0) WHERE :amount > 0.0")
     apply({"amount": large}, {"amount": "-5"})
     assert balances(shop) == [Decimal(large)] * 2
+
+
+@every_dialect
+def test_only_a_number_reaches_a_balance(shop):
+    upsert = "INSERT INTO wallet VALUES (:to, :amount) ON " + (
+        "DUPLICATE KEY UPDATE balance = balance + VALUES(balance)"
+        if shop.dialect == "mysql"
+        else "CONFLICT (id) DO UPDATE SET balance = wallet.balance + excluded.balance"
+    )
+    for sql in ("UPDATE wallet SET balance = :amount WHERE id = :to", upsert):
+        apply = sink_of(shop, sql)
+        apply({"to": "a", "amount": "2.5"})
+        for amount in (None, "NaN", "1,000", True, "abc"):
+            with pytest.raises(Reject):
+                apply({"to": "a", "amount": amount})
+    sink_of(shop, upsert.replace(":amount", "COALESCE(:amount?, 0)"))({"to": "a"})
+    assert balances(shop) == [5, 0]
+    driver = driver_of(shop.url)
+    assert "may be NULL" in Sink(driver, Statements(driver, [upsert.replace(":amount", ":amount?")]), "g").problem()
+
+
+@every_dialect
+def test_a_decimal_fits_an_integer_column_and_keeps_its_digits_as_text(shop):
+    sink_of(shop)('{"n": 1.0, "note": 0.10, "price": null}')
+    sink_of(shop, "INSERT INTO item (note, n) VALUES (:note, :n)")('{"n": "2.00", "note": 0.20}')
+    sink_of(shop, "UPDATE item SET n = n + :n WHERE note = :note")('{"n": 5.0, "note": 0.20}')
+    assert sorted(shop.ask("SELECT n, note FROM item")) == [(1, "0.10"), (7, "0.20")]
+
+
+@pytest.mark.long
+def test_a_sink_warns_if_its_group_finished_messages_only_elsewhere(shop, start, cluster, topic, tmp_path, caplog):
+    with Tally(cluster.url) as tally:
+        tally.publish(topic, {"n": 1})
+        start(topic, "--into", "item")
+        wait_for("the message", lambda: shop.count("item") and not tally.admin.describe_group(topic).lag)
+        warn_of_another_database(tally, Database(shop.url), topic, topic)
+        shop.do(
+            "INSERT INTO tallymq_pruned SELECT consumer_group, topic, queue, 1, 1 FROM tallymq_inbox",
+            "DELETE FROM tallymq_inbox",
+        )
+        warn_of_another_database(tally, Database(shop.url), topic, topic)
+    log = caplog.text + (tmp_path / "log").read_text()
+    assert [each in log for each in ("--order key", "ordered=", "its own --group")] == [True, False, False]
+    shop.do("DELETE FROM tallymq_pruned")
+    start(topic, "--into", "item")
+    wait_for("the warning", lambda: "its own --group" in (tmp_path / "log").read_text())
 
 
 def test_sqlite_enforces_foreign_keys(shop):

@@ -29,7 +29,19 @@ def test_quoted_text_comments_and_casts_have_no_parameters(dialect, sql, expecte
 
 
 @pytest.mark.parametrize(
-    "sql", ["", "COMMIT", "CALL p()", "UPDATE a; UPDATE b", "UPDATE ?", "UPDATE ':a'", "UPDATE :@b"]
+    "sql",
+    [
+        "",
+        "COMMIT",
+        "CALL p()",
+        "UPDATE a; UPDATE b",
+        "UPDATE ?",
+        "UPDATE ':a'",
+        "UPDATE :@b",
+        'UPDATE ":a"',
+        "UPDATE x + :a?",
+        "UPDATE COALESCE(x, 0) - ABS(:a?)",
+    ],
 )
 def test_a_mistaken_statement_is_refused(sql):
     with pytest.raises(ConfigurationError):
@@ -42,6 +54,30 @@ def test_an_operand_is_found_inside_parentheses_and_numeric_casts():
             values(sql, b'{"a": "NaN"}')
     for sql in ["x + length(:a) + 1", ":a::jsonb - 'k'", "COALESCE(:a, '{}') - 'k'", "VALUES (:a)"]:
         assert values(sql, b'{"a": {}}') == ["{}"]
+
+
+def test_null_needs_a_question_mark():
+    assert values(":a?, COALESCE(x + :a?, x)", b'{"a": null}') == [None, None]
+    with pytest.raises(Reject, match="field a is null"):
+        values("t SET x = :a", b'{"a": null}')
+
+
+@pytest.mark.parametrize(
+    ("sql", "table", "kinds"),
+    [
+        (
+            'INSERT OR IGNORE INTO main.t AS x ("s", n) VALUES (:a, 1), (f(1, :a), ABS(:a))',
+            "main.t",
+            ["text", "", "integer"],
+        ),
+        ("WITH x AS (SELECT (replace(1, 2, 3))) INSERT INTO t SELECT :a, :a", "t", ["integer", "text"]),
+        ("UPDATE [t] SET n = COALESCE(:a?, n), n = :a IS TRUE WHERE s = :a", "[t]", ["integer", "", "text"]),
+        ("DELETE FROM t WHERE n IN (SELECT 1 FROM other WHERE n = :a)", "t", [""]),
+    ],
+)
+def test_a_parameter_has_the_type_of_its_column(sql, table, kinds):
+    template = parse("sqlite", sql, {"n": "BIGINT", "s": "VARCHAR(8)"})
+    assert (template.table, [each.kind for each in template.parameters]) == (table, kinds)
 
 
 def test_values_come_from_the_body_and_the_properties():
