@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import secrets
 import time
 from functools import partial
@@ -18,8 +19,10 @@ from tallymq._pruning.access import END, Call, Database
 from tallymq.databases.schema import IDS_MAX
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.headers import inbox_id
+from tallymq.proto.headers import INBOX_PRUNED, inbox_id
 from tallymq.sagas import pruning as sagas
+
+log = logging.getLogger("tallymq")
 
 KEPT_MAX = 100_000
 """The most dead letters and redriven messages whose rows a pass can keep."""
@@ -92,7 +95,7 @@ class Pruner:
         await self._database.run(lambda dialect: pruning.advance(dialect, *arguments))
 
     async def _plan(self) -> None:
-        """Find the horizons: `keep_ms` before both clocks, and before the topic's first unfinished message.
+        """Find the horizons: `keep_ms` before both clocks, and before the topic's first unfinished or dead message.
 
         That message may be a second copy, whose row was written earlier and on any queue. A message goes from
         unfinished to dead to redriven, so they are read in this order.
@@ -100,9 +103,11 @@ class Pruner:
         topic = (await self._call(pb.GetTopicRequest(name=self._topic), pb.GetTopicReply)).topic
         database_ms = await self._database.run(pruning.clock_ms)
         queues = [await self._scan(queue, END) for queue in range(len(topic.queue_shards))]
-        finished_ms = min(min(each.floor_time_ms, each.time_ms) for each in queues)
-        before_ms = max(1, min(finished_ms, database_ms) - self._keep_ms)
-        await self._keep_dead_letters()
+        first_dead = await self._keep_dead_letters([each.first_offset for each in queues])
+        # A reset may have made dead letters unfinished meanwhile.
+        again = [await self._scan(queue, END) for queue in range(len(queues))]
+        finished_ms = min(min(each.floor_time_ms, each.time_ms) for each in queues + again)
+        before_ms = max(1, await self._hold_back(min(finished_ms, database_ms), first_dead) - self._keep_ms)
         for queue, earlier in enumerate(queues):
             now = await self._scan(queue, 0, before_ms)
             self.bounds[queue] = Bound(before_ms, min(now.start_offset, earlier.floor_offset), now.end_offset)
@@ -114,17 +119,40 @@ class Pruner:
         )
         return await self._call(request, pb.ScanGroupReply)
 
-    async def _keep_dead_letters(self) -> None:
-        """A dead letter has a row if only its acknowledgements were lost. A redrive gives it a new time."""
+    async def _keep_dead_letters(self, first_offsets: list[int]) -> dict[int, int]:
+        """Keep their rows, and return each queue's first one that a reset could deliver to the handler again.
+
+        A dead letter has a row if only its acknowledgements were lost. A redrive gives it a new time.
+        """
+        first: dict[int, int] = {}
         request = pb.BrowseDeadLettersRequest(group=self._group, topic=self._topic, limit=1_000)
         while True:
             page = await self._call(request, pb.BrowseDeadLettersReply)
             self._keep([each.message_id.hex() for each in page.dead_letters])
             # In a replay epoch, the row has another key.
             self._kept_places.update((each.queue, each.offset) for each in page.dead_letters)
+            for each in page.dead_letters:
+                is_retained = each.queue >= len(first_offsets) or each.offset >= first_offsets[each.queue]
+                if is_retained and not each.reason.startswith(INBOX_PRUNED):
+                    first.setdefault(each.queue, each.offset)
             if not page.next:
-                return
+                return first
             request.after = page.next
+
+    async def _hold_back(self, time_ms: int, first_dead: dict[int, int]) -> int:
+        """Limit a time to that of the oldest dead letter. Replayed from before the horizon, it would seem applied."""
+        held_ms = time_ms
+        for queue, offset in first_dead.items():
+            if found := (await self._scan(queue, offset)).messages:
+                held_ms = min(held_ms, found[0].visible_time_ms)
+        if held_ms < time_ms - self._keep_ms:
+            log.warning(
+                "Dead letters hold back the pruning of the inbox until they are redriven or deleted. See "
+                "`tallymq dead-letter list %s %s`",
+                self._group,
+                self._topic,
+            )
+        return held_ms
 
     async def _keep_redriven(self, queue: int, offset: int, until: int) -> None:
         while offset < until:

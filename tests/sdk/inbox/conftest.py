@@ -11,6 +11,7 @@ from tallymq._base import settings
 from tallymq._inbox import horizon
 from tallymq._inbox.sql import pruning
 from tallymq.memory import Broker
+from tallymq.txn.model.commands import TrimQueue
 from tests.sdk.conftest import ask
 from tests.support.waiting import wait_for
 
@@ -87,6 +88,11 @@ class Receiver:
             return self.rows() == set(rows)
 
         wait_for("the old rows to go", is_pruned, timeout_s=10, pause_s=0.01)
+
+    def expire(self):
+        """Do what retention does on a server."""
+        with self.broker._core.locked():
+            self.broker._core.state.require(TrimQueue(self.name, 1, 0, 100, 100))
 
     def reset(self, to="earliest", **options):
         self.admin.reset_group(self.name, self.name, to=to, **options)

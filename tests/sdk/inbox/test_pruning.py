@@ -77,6 +77,24 @@ def test_a_redrive_of_all_dead_letters_passes_over_those_that_may_have_been_appl
     assert receiver.admin.delete_dead_letters(receiver.name, receiver.name) == 1
 
 
+@on_both
+def test_a_dead_letter_holds_the_horizon_back_so_that_a_reset_applies_it(receiver, caplog):
+    receiver.rejected = {2}
+    receiver.create(2).send(1)
+    receiver.consume()
+    let_time_pass(0.005)
+    _, later = receiver.send(2, 3)
+    receiver.consume()
+    let_time_pass(0.005)
+    receiver.admin.prune_inbox(receiver.inbox, keep="1ms")
+    assert (receiver.rows(), "Dead letters hold back" in caplog.text) == ({later}, True)
+    receiver.rejected = set()
+    receiver.reset()
+    receiver.consume()
+    assert (receiver.effects(), dead(receiver)) == ([1, 2, 3], {1: REASON})
+    receiver.prune_until([])
+
+
 def send_from_an_outbox(receiver):
     number = "0" * 16 + content_hash(receiver.name, Record(key=b"k1", body=b"1"))
     return receiver.send(1, headers={RELAYED_HEADER: number})
@@ -170,6 +188,7 @@ def test_the_row_of_a_dead_letter_is_kept_for_its_redrive(receiver, is_redriven_
         message.reject("its acknowledgements were lost") if message.id == applied else message.ack()
     receiver.wait()
     if not is_redriven_first:
+        receiver.expire()
         receiver.prune_until([applied])
     receiver.admin.redrive_dead_letters(receiver.name, receiver.name)
     receiver.prune_until([applied])
