@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
 from typing import NamedTuple
 
-from tallymq._trace.search import Search
+from tallymq._trace.search import LIMIT_MAX, Query, Search
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import INBOX_PRUNED
 
@@ -35,20 +37,44 @@ def trace_step(reason: str, key: str, *options: object) -> Step:
     return step(reason, "message trace", *((*options, "--", key) if key.startswith("-") else (key, *options)))
 
 
-def steps_for(search: Search, inboxes: Inboxes) -> list[Step]:
-    """Return the steps for all messages, each once."""
+def repeat_step(reason: str, query: Query, *more: object) -> Step:
+    """Return the step that runs a query, with further options."""
+    options = {
+        "--topic": query.topic,
+        "--group": query.group,
+        "--since": query.since_ms and _moment(query.since_ms),
+        "--until": query.until_ms and _moment(query.until_ms),
+        "--limit": query.limit != Query.limit and query.limit,
+    }
+    return trace_step(reason, query.key, *(word for pair in options.items() if pair[1] for word in pair), *more)
+
+
+def _moment(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
+
+
+def steps_for(search: Search, inboxes: Inboxes, databases: Sequence[str] = ()) -> list[Step]:
+    """Return the steps for all messages, each once. `databases` has the options that named any."""
     found, key = list[Step](), search.query.key
     for message in search.messages:
         found += _for_message(message, search)
         for each in message.groups:
             found += _for_group(message, each, inboxes.get((message.message_id, each.group), ""), key)
     if search.is_truncated:
-        found.append(trace_step("More messages match. Name a period, or raise the limit.", key, "--since", "1h"))
+        found.append(_for_more(search.query, databases))
     if not search.messages and _OFFSET_ID.fullmatch(key):
         found.append(
             trace_step("This looks like RocketMQ's offsetMsgId. Use the msgId that is logged with it.", "MSG_ID")
         )
     return list(dict.fromkeys(found))
+
+
+def _for_more(query: Query, databases: Sequence[str]) -> Step:
+    if query.limit < LIMIT_MAX:
+        larger = replace(query, limit=min(10 * query.limit, LIMIT_MAX))
+        return repeat_step("More messages match. Raise the limit, or name a shorter period.", larger, *databases)
+    options = "--since", "TIME", "--until", "TIME", *databases
+    return repeat_step("More messages match. Name a shorter period.", replace(query, since_ms=0, until_ms=0), *options)
 
 
 def _for_message(message: pb.TracedMessage, search: Search) -> Iterator[Step]:
@@ -82,6 +108,8 @@ def _for_group(message: pb.TracedMessage, delivery: pb.TracedDelivery, inbox: st
         yield _for_unfinished(message, delivery, key)
     elif inbox.startswith("applied"):
         return
+    elif state == pb.DELIVERY_STATE_IN_FLIGHT:
+        yield step(f"A consumer of {group} holds it. If that lasts, read the consumer's log.", "group show", group)
     elif state == pb.DELIVERY_STATE_FILTERED:
         yield step(f"If {group} should have got it, check its filter.", "group show", group)
     elif state == pb.DELIVERY_STATE_SKIPPED or (state == pb.DELIVERY_STATE_PASSED and inbox == "missing"):

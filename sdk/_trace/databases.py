@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Generator, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal
 
@@ -23,7 +24,7 @@ from tallymq._trace.advice import Step, step
 from tallymq._trace.search import Search
 from tallymq.databases import schema
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.headers import inbox_id, outbox_id
+from tallymq.proto.headers import INBOX_PRUNED, inbox_id, outbox_id
 from tallymq.proto.messaging_pb2 import Record
 
 OUTBOX, MESSAGES, REJECTED, MARKERS = "tallymq_outbox", "tallymq_messages", "tallymq_rejected", "tallymq_txn"
@@ -54,6 +55,15 @@ class Tables:
         self._search, self._query = search, search.query
         self.rows: dict[Row, Step | None] = {}
         self.inboxes: dict[tuple[bytes, str], str] = {}
+        self._has_unsent = False
+        self._unmarked: list[Step] = []
+
+    @property
+    def steps(self) -> list[Step]:
+        """What would help, each once."""
+        if self._has_unsent and not self.rows and not self._search.messages:
+            return [_OTHERS_UNSENT]
+        return list(dict.fromkeys(filter(None, (*self.rows.values(), *self._unmarked))))
 
     def read_unsent(self, dialect: str) -> Plain:
         """Find the rows that wait or were rejected. Run it before the search."""
@@ -68,24 +78,28 @@ class Tables:
                 if (yield from may_have_rows(dialect, table)):
                     is_known = True
                     yield from read(dialect)
+                    if table in (MESSAGES, REJECTED, OUTBOX):
+                        self._has_unsent |= bool((yield Statement(f"SELECT 1 FROM {table} LIMIT 1")).rows)
             except Unreadable as error:
                 self._search.note(table, error.message)
         if not is_known:
             self._search.note("the sender's database", "It has no outbox that this role can read.")
 
     def read_markers(self, dialect: str) -> Plain:
-        """Find the transactions that the database has committed and the service has not."""
+        """Find out whether the database has committed the transactions that the service has not."""
         for each in self._search.messages:
             if identity := each.transaction_id.hex():
                 yield from require_unfiltered(dialect, MARKERS)
                 sql = f"SELECT 1 FROM {MARKERS} WHERE txn_id = ? AND state = {schema.COMMITTED}"
                 if (yield Statement(sql, [identity])).rows:
                     self.rows[Row(MARKERS, identity, "committed", each.topic, each.producer_group)] = _for_marker(each)
+                elif each.state == pb.MESSAGE_STATE_IN_DOUBT:
+                    self._unmarked.append(step(_NO_MARKER, "transaction show", identity))
 
     def read_inbox(self, dialect: str) -> Plain:
         """Look up each message for the groups that use this inbox. Run it after the search."""
         yield from require_unfiltered(dialect, INBOX)
-        groups = [self._query.group] if self._query.group else (yield from pruning.groups())
+        groups = [self._query.group] if self._query.group else (yield from _groups(dialect))
         for message in self._search.messages:
             for each in message.groups:
                 if each.group in groups:
@@ -158,6 +172,11 @@ class Tables:
 
 
 _WAITING = step("A row waits, or was only just sent. Check that its relay runs.", "relay status DATABASE_URL")
+_OTHERS_UNSENT = step("Other rows wait or were rejected. It may be among them.", "relay status DATABASE_URL")
+_NO_MARKER = (
+    "The sender's database has not committed it: there is no marker. (A producer with @check or pg_xact_status may "
+    "commit without one.)"
+)
 
 
 def _retry(*options: object) -> Step:
@@ -181,11 +200,26 @@ def _keys_of(topic: str, stored: object) -> Iterator[bytes]:
     yield from (each.encode() for each in (*record.keys, outbox_id(topic, record)))
 
 
+def _groups(dialect: str) -> Generator[Statement, Rows, list[str]]:
+    """Return the groups that have inbox rows, or had some before they were pruned."""
+    found = yield from pruning.groups()
+    # A missing grant is reported when a horizon is needed.
+    with suppress(Unreadable):
+        if (yield from may_have_rows(dialect, "tallymq_pruned")):
+            pruned = yield Statement("SELECT DISTINCT consumer_group FROM tallymq_pruned")
+            found += [text(group) for (group,) in pruned.rows]
+    return found
+
+
 def _in_inbox(dialect: str, message: pb.TracedMessage, delivery: pb.TracedDelivery) -> Generator[Statement, Rows, str]:
     ids = [each.hex() for each in (message.message_id, message.outbox_id) if each]
     for epoch in dict.fromkeys((delivery.replay_epoch, 0)):
         if (yield Statement(*schema.select_inbox(delivery.group, [inbox_id(each, epoch) for each in ids]))).rows:
             return "applied" if epoch == delivery.replay_epoch else "applied_before_replay"
+    is_first_death = delivery.state == pb.DELIVERY_STATE_DEAD and not delivery.redriven
+    if is_first_death and not delivery.error.startswith((INBOX_PRUNED, "lease ended")):
+        # Its consumer checked the horizon, and pruning keeps the rows of dead letters.
+        return "missing"
     horizons = yield from pruning.horizons(dialect, delivery.group, message.topic)
     # A redrive may have changed its queue, and hides when it first became visible.
     horizon_ms = max(horizons.values(), default=0) if delivery.redriven else horizons.get(message.queue, 0)

@@ -11,6 +11,7 @@ from typing import Any
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
 
+LIMIT_MAX = 1_000
 TOPICS_PAGE = 1_000
 NAMES_SHOWN_MAX = 8
 
@@ -87,6 +88,7 @@ class Search:
             else:
                 self._advance(len(topic.queue_shards))
         if not self._found and not self.query.pending_only:
+            self.note("message bodies", "Only whole keys, search keys and ids are searched.", is_stored=False)
             reason = "A rollback is forgotten after an hour. A cancelled message is found only by its id, for a day."
             self.note("discarded messages", reason, is_stored=False)
 

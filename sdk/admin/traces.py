@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from tallymq._trace.databases import Tables
     from tallymq._trace.search import Search
 
-LIMIT_MAX = 1_000
-
 
 @result
 class TracedDelivery:
@@ -190,7 +188,7 @@ class TraceOperations(Caller):
         """
         from tallymq._pruning.access import own_source
         from tallymq._trace.databases import Tables
-        from tallymq._trace.search import Query, Search
+        from tallymq._trace.search import LIMIT_MAX, Query, Search
 
         check_count("limit", limit, 1, LIMIT_MAX)
         names = (check_name(topic, "Topic") if topic else "", check_name(group, "Consumer group") if group else "")
@@ -207,15 +205,17 @@ class TraceOperations(Caller):
             search.note("the service", error.message)
         await _read(search, "the sender's database", sender if has_sender else None, tables.read_markers)
         await _read(search, "the inbox's database", receiver, tables.read_inbox)
-        return _report(search, tables, has_sender=sender is not None)
+        return _report(search, tables, has_sender=sender is not None, has_inbox=receiver is not None)
 
 
-def _report(search: Search, tables: Tables, *, has_sender: bool) -> MessageTrace:
-    from tallymq._trace.advice import steps_for, trace_step
+def _report(search: Search, tables: Tables, *, has_sender: bool, has_inbox: bool) -> MessageTrace:
+    from tallymq._trace.advice import repeat_step, steps_for
 
-    steps = [*steps_for(search, tables.inboxes), *filter(None, dict.fromkeys(tables.rows.values()))]
+    databases = ("--from", "DATABASE_URL") * has_sender + ("--inbox", "DATABASE_URL") * has_inbox
+    steps = [*steps_for(search, tables.inboxes, databases), *tables.steps]
     if not (search.messages or tables.rows or has_sender):
-        steps.append(trace_step("It may wait in the sender's outbox.", search.query.key, "--from", "DATABASE_URL"))
+        reason = "It may wait in the sender's outbox."
+        steps.append(repeat_step(reason, search.query, "--from", "DATABASE_URL", *databases))
     return MessageTrace(
         messages=tuple(_message(each, tables.inboxes) for each in search.messages),
         rows=tuple(TracedRow(**vars(each)) for each in tables.rows),

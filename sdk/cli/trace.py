@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 
+from tallymq._trace.search import LIMIT_MAX
 from tallymq.admin import MessageTrace
-from tallymq.admin.traces import LIMIT_MAX
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import usage_errors

@@ -2,7 +2,7 @@
 
 import asyncio
 import shlex
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 import pytest
 
@@ -42,6 +42,10 @@ def delivery(receiver, key, **options):
     (message,) = receiver.admin.trace_message(key, group=receiver.name, **options).messages
     (found,) = message.groups
     return found
+
+
+def commands(receiver, key, **options):
+    return [each.command.removeprefix("tallymq ") for each in receiver.admin.trace_message(key, **options).advice]
 
 
 def stages(receiver, *keys):
@@ -84,6 +88,7 @@ def test_a_retried_message_keeps_its_last_error_and_blocks_its_key(receiver):
         receiver.broker.advance(61)
         again, found = next(messages), delivery(receiver, first)
         assert (found.state, found.attempts, found.error) == ("in_flight", 2, "x" * 200)
+        assert commands(receiver, first, inbox=receiver.inbox) == [f"group show {receiver.name}"]
         again.ack()
 
 
@@ -172,6 +177,38 @@ def test_the_period_and_the_limit_select_messages(receiver):
             receiver.admin.trace_message(key, **options)
 
 
+def test_the_advice_for_too_many_matches_keeps_the_options(receiver, monkeypatch):
+    receiver.create().send(1, 1)
+    since = "2020-01-02T03:04:05.678+00:00"
+    options = {"topic": receiver.name, "since": datetime.fromisoformat(since), "limit": 1, "inbox": receiver.inbox}
+    form = f"message trace k1 --topic {receiver.name} {{}} --inbox DATABASE_URL"
+    assert commands(receiver, "k1", **options) == [form.format(f"--since {since} --limit 10")]
+    monkeypatch.setattr("tallymq._trace.advice.LIMIT_MAX", 1)
+    assert commands(receiver, "k1", **options) == [form.format("--limit 1 --since TIME --until TIME")]
+
+
+def test_without_a_match_it_points_to_bodies_and_to_other_unsent_rows(receiver):
+    found = receiver.create().admin.trace_message("k1", sent_from=receiver.inbox)
+    assert (found.unchecked[0].split(":")[0], found.is_complete, found.advice) == ("message bodies", True, ())
+    receiver.execute("INSERT INTO tallymq_messages (topic) VALUES ('t')")
+    assert commands(receiver, "k1", sent_from=receiver.inbox) == ["relay status DATABASE_URL"]
+
+
+def test_a_transaction_without_a_marker_is_reported_as_not_committed(receiver, shop):
+    doubt = shop.prepare(receiver.create().name, 1, key="k1")
+    assert "has not committed it" in receiver.admin.trace_message("k1", sent_from=receiver.inbox).advice[-1].reason
+    doubt.rollback()
+
+
+def test_a_rejected_message_is_missing_also_before_the_horizon(receiver, no_waiting):
+    receiver.rejected = {1}
+    receiver.create().send(1, 2)
+    receiver.consume()
+    receiver.expire()
+    receiver.prune_until([])
+    assert delivery(receiver, "k1", inbox=receiver.inbox).inbox == "missing"
+
+
 def test_a_row_is_missing_only_from_the_groups_own_unpruned_inbox(receiver, bank, no_waiting):
     lost, _ = receiver.create().send(1, 2)
     receiver.consume()
@@ -181,7 +218,7 @@ def test_a_row_is_missing_only_from_the_groups_own_unpruned_inbox(receiver, bank
     found = receiver.admin.trace_message("k1", inbox=f"sqlite:///{bank('other')}")
     assert (found.messages[0].groups[0].inbox, len(found.unchecked)) == (None, 1)
     receiver.prune_until([])
-    assert delivery(receiver, "k2", inbox=receiver.inbox).inbox == "pruned"
+    assert receiver.admin.trace_message("k2", inbox=receiver.inbox).messages[0].groups[0].inbox == "pruned"
     receiver.execute("DROP TABLE tallymq_inbox")
     assert "lacks a table" in receiver.admin.trace_message("k1", inbox=receiver.inbox).unchecked[0]
 
