@@ -98,7 +98,9 @@ def begin(dialect: str) -> Generator[Statement, Rows, None]:
         found = yield Statement("SELECT @@GLOBAL.read_only")
         if text(found.rows[0][0]) not in {"0", "OFF"}:
             yield Statement("ROLLBACK")
-            raise ReadOnlyServer(MYSQL_READ_ONLY, "The server has read_only on; checker= must reach the primary")
+            raise ReadOnlyServer(
+                MYSQL_READ_ONLY, "The server has read_only on; database= (or checker=) must reach the primary"
+            )
 
 
 def is_readable(dialect: str, table: str) -> Generator[Statement, Rows, bool]:
@@ -252,7 +254,7 @@ def probe_fence(dialect: str) -> Plain:
     except Exception as error:
         if not is_refusal(error):
             raise
-        log.warning("Markers stay in tallymq_txn for ever because the role of checker= may not delete them: %s", error)
+        log.warning("Markers stay in tallymq_txn for ever because the client's role may not delete them: %s", error)
     yield Statement("ROLLBACK")
 
 

@@ -190,7 +190,7 @@ class Binding:
                 f"The session has done nothing in {own!r}, which its messages commit with, but has changed "
                 f"{others[0]}, which commits by itself.",
                 hint="Publish with a session of the one database that the messages are about, and give that as "
-                "checker=.",
+                "database= (or checker=).",
             )
         if others and not self._has_warned:
             self._has_warned = True

@@ -247,7 +247,7 @@ class Registry(ABC):
         if is_producer and self.checker is None and not self.functions:
             raise ConfigurationError(
                 f"The client is of producer group {self.settings.group!r} and can answer no check.",
-                hint="Give it checker= or an @check; leave group= out where it only publishes or consumes.",
+                hint="Give it database=, checker= or an @check; leave group= out where it only publishes or consumes.",
             )
 
     def _warn_of_idle_consumers(self) -> None:
@@ -502,5 +502,5 @@ def _by_status(check_by: str, checker: object) -> bool:
     if check_by not in {"marker", PG_XACT_STATUS}:
         raise ConfigurationError(f'check_by is "marker" or "{PG_XACT_STATUS}", not {check_by!r}.')
     if check_by == PG_XACT_STATUS and checker is None:
-        raise ConfigurationError(f'check_by="{PG_XACT_STATUS}" needs checker=, the database to ask.')
+        raise ConfigurationError(f'check_by="{PG_XACT_STATUS}" needs checker= or database=, the database to ask.')
     return check_by == PG_XACT_STATUS

@@ -260,9 +260,9 @@ def _require_relay(work: Work, expected: Expected, group: str, database: Identit
     yield EngineCall(lambda runtime: runtime.admit(database, work.timeout_s))
     if expected.is_unreachable:
         raise Unavailable(
-            f"checker= cannot be reached, and no relay of group {group} has used this transaction's database. Its "
-            "messages might never be sent, so it cannot commit.",
-            hint="Check that checker= leads to this database, and try again.",
+            f"database= (or checker=) cannot be reached, and no relay of group {group} has used this transaction's "
+            "database. Its messages might never be sent, so it cannot commit.",
+            hint="Check that it leads to this database, and try again.",
         )
 
 

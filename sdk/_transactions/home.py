@@ -31,8 +31,8 @@ WAIT_S_MAX = 2.0
 RETRY_S = 10.0
 FORMER_MAX = 64
 _HINT = (
-    "Publish from the database and schema of checker=, and keep the tallymq_ tables out of tenants' schemas. Another "
-    "database needs a client of its own, with its own checker= and group=."
+    "Publish from the database and schema of database= (or checker=), and keep the tallymq_ tables out of tenants' "
+    "schemas. Another database needs a client of its own, with its own service= (or group=)."
 )
 
 
@@ -104,14 +104,14 @@ class Home:
             home = self._identity
             if home is not None and (is_current or self._tables(own) != self._tables(home)):
                 raise ConfigurationError(
-                    f"The transaction runs in another database or schema than checker=: {self._difference(own)}. No "
-                    "check or relay would find its messages, so it cannot commit.",
+                    "The transaction runs in another database or schema than database= (or checker=): "
+                    f"{self._difference(own)}. No check or relay would find its messages, so it cannot commit.",
                     hint=_HINT,
                 )
             if home is None and needs_answer:
                 raise Unavailable(
-                    "Several schemas have an outbox, and checker= has not answered yet which one the relay reads. The "
-                    "transaction cannot commit. Try it again."
+                    "Several schemas have an outbox, and database= (or checker=) has not answered yet which one the "
+                    "relay reads. The transaction cannot commit. Try it again."
                 )
             self._unverified = own
         self._expected.identity = own
@@ -167,7 +167,7 @@ class Home:
         try:
             found = await self._identify()
         except Exception as error:  # noqa: BLE001 - any driver error is retried
-            log.info("The database of checker= cannot be identified now: %s: %s", type(error).__name__, error)
+            log.info("The client's database cannot be identified now: %s: %s", type(error).__name__, error)
             self._expected.is_unreachable = self._identity is None
             return False
         self._expected.is_unreachable = False
@@ -177,8 +177,8 @@ class Home:
         own, self._unverified = self._unverified, None
         if own is not None and not self._is_home(own):
             log.error(
-                "While checker= did not answer, transactions ran in %s. Unless the database has restarted or failed "
-                "over since, their messages may wait there. %s",
+                "While database= (or checker=) did not answer, transactions ran in %s. Unless the database has "
+                "restarted or failed over since, their messages may wait there. %s",
                 self._difference(own),
                 _HINT,
             )
@@ -197,8 +197,8 @@ class Home:
             if not self._has_warned:
                 self._has_warned = True
                 log.warning(
-                    "checker= cannot write tallymq_relay, so transactions that a restart or failover of the database "
-                    "aborts may stay in doubt. Run `tallymq doctor`: %s",
+                    "database= (or checker=) cannot write tallymq_relay, so transactions that a restart or failover "
+                    "of the database aborts may stay in doubt. Run `tallymq doctor`: %s",
                     error,
                 )
         return await self._checker.run_in_time(lineage.identify_primary)

@@ -144,7 +144,7 @@ def test_a_handler_cannot_publish_from_a_database_that_no_check_looks_at(place, 
     other = adapters.sqlite_bank(tmp_path / "other.db")
     other.prepare()
     sent, (reason,) = handled_once(place, checker=other.url(), inbox=f"sqlite:///{path}")
-    assert "another database or schema than checker=" in reason
+    assert "another database or schema than database= (or checker=)" in reason
     assert (sent, balance(path)) == ([], 1_000)
 
 

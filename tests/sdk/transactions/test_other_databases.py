@@ -37,7 +37,7 @@ SERVERS = [
     pytest.param("postgres", marks=pytest.mark.needs_postgres),
     pytest.param("mariadb", marks=pytest.mark.needs_mariadb),
 ]
-ELSEWHERE = "another database or schema than checker="
+ELSEWHERE = r"another database or schema than database= \(or checker=\)"
 on_postgres = pytest.mark.parametrize("books", SERVERS[:1], indirect=True)
 
 
