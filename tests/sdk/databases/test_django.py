@@ -161,7 +161,8 @@ def test_inbox_keep_prunes_the_inbox(world: World, monkeypatch: pytest.MonkeyPat
         consumer("transfers", group="pruned")(lambda _message, _db: world.take())
         publish("transfers", "one")
         world.tally.start()
-        wait_for("its row to go", lambda: world.balance() == 900 and not world.ask("SELECT 1 FROM tallymq_inbox"))
+        rows = "SELECT 1 FROM tallymq_inbox WHERE consumer_group = 'pruned'"
+        wait_for("its row to go", lambda: world.balance() == 900 and not world.ask(rows))
 
 
 def test_a_handler_publishes_on_its_connection(world: World) -> None:

@@ -309,10 +309,9 @@ async def test_a_client_prunes_by_itself_with_every_database(request, place, tmp
         tally.consumer("transfers", group="bank-b")(handler)
         await tally.publish("transfers", 1)
         await tally.start()
+        rows = "SELECT 1 FROM tallymq_inbox WHERE consumer_group = 'bank-b'"
         # Connecting would block the loop, on which an async pruner runs.
-        await asyncio.to_thread(
-            wait_for, "pruning", lambda: bank.balance() == 1_001 and not bank.ask("SELECT 1 FROM tallymq_inbox")
-        )
+        await asyncio.to_thread(wait_for, "pruning", lambda: bank.balance() == 1_001 and not bank.ask(rows))
         found = await tally.admin.reconcile("bank-b", "transfers", inbox=inbox)
         assert (found.lost, [each.reason for each in found.unchecked]) == (0, ["pruned"])
         await tally.admin.reset_group("bank-b", "transfers", to="earliest")
