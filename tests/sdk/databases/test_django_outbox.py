@@ -108,7 +108,7 @@ def test_an_unacknowledged_half_message_is_not_committed_by_the_users_check(
     wait_for("the outbox empty", lambda: world.ask(TOPICS) == [])
     world.place.advance(10)
     assert world.bodies() == ["once"]
-    assert (sorted(state for state, _by in world.settled()), asked) == (["committed", "rolled back"], [])
+    assert ([state for state, _by in world.settled()], asked) == (["rolled back"], [])
 
 
 def test_the_databases_error_is_raised_though_the_client_is_closed(

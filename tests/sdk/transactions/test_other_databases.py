@@ -59,6 +59,11 @@ def sql(*statements):
         yield steps.Statement(each)
 
 
+def stored(cluster, topic):
+    with Tally(cluster.url) as tally:
+        return tally.admin.describe_topic(topic).messages
+
+
 def transfer(tally, books, topic, first=SUBTRACT):
     with contextlib.closing(books.connect()) as db, tally.transaction(db) as tx:
         db.cursor().execute(first)
@@ -257,7 +262,7 @@ def test_a_block_in_a_tenants_tables_is_refused(cluster, topic, books, mode):
         assert books.ask("SELECT txn_id FROM acme.tallymq_txn UNION SELECT txn_id FROM acme.tallymq_outbox") == []
         run(books, sql("DROP TABLE acme.tallymq_txn, acme.tallymq_outbox"))
         transfer(tally, books, topic, SUBTRACT if books.dialect == "mysql" else switch)
-    assert [each.state for each in transactions(cluster, topic)].count(COMMITTED) == 1
+    assert stored(cluster, topic) == 1
 
 
 @pytest.fixture(scope="module")
@@ -314,7 +319,8 @@ def test_senders_and_relays_go_on_after_a_restart(cluster, topic, books, postgre
         received(cluster, topic, 2)
         ownership = half._host.runtime()._sessions._checks._ownership
         assert half._host.run(lambda _runtime: ownership.decidable(old, steps.now_ms(), ["late"])) == ["late"]
-    assert sorted(each.state for each in transactions(cluster, topic)) == sorted([COMMITTED] * 4 + [ROLLED_BACK] * 2)
+    assert sorted(each.state for each in transactions(cluster, topic)) == sorted([COMMITTED] * 2 + [ROLLED_BACK])
+    assert stored(cluster, topic) == 4
 
 
 @on_postgres

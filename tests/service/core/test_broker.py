@@ -19,7 +19,7 @@ from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.node import now_ms
 from tallymq.service.server.wiring import Parts
-from tallymq.txn.model.commands import Decision, LeasedRange
+from tallymq.txn.model.commands import Decision, FenceSource, LeasedRange
 from tests.service.running import SECONDS
 from tests.support.instant_host import InstantHost
 from tests.support.operations import BY_NAME, ByName, admin_of
@@ -113,6 +113,9 @@ CALLS = {
     "hold_rollback": (Action.DECIDE, PRODUCERS, ["shop", Handle(1, 1, 0, 0, 1, 1)], {}),
     "submit_decisions": (Action.DECIDE, PRODUCERS, ["shop", [(1, Decision(1, 0, 1, 1, 1, 0))]], {}),
     "decide_batches": (Action.DECIDE, PRODUCERS, ["shop", [(1, Decision(1, 0, 1, 1, 1, 0))]], {}),
+    "enable_shipments": (Action.DISCOVER, Resource("cluster"), [], {}),
+    "locate_shipments": (Action.PUBLISH, TOPIC, ["orders"], {}),
+    "fence_source": (Action.PUBLISH, TOPIC, [1, FenceSource("orders", 1, 0, bytes(16), 1)], {}),
     "watch": (Action.CONSUME, TOPIC, ["readers", "orders", [1], 0], {}),
     "check_consumer": (Action.CONSUME, TOPIC, ["readers", "orders"], {}),
     "check_producer": (Action.PUBLISH, Resource("topic", "?"), [], {}),

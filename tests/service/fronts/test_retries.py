@@ -25,7 +25,7 @@ from tests.service.fronts.rocketmq import support as rocketmq
 from tests.service.running import SECONDS, batch, bodies, error_info
 from tests.support.tables import for_each
 
-READS = ("Get", "List", "Browse", "Find", "Scan", "Read", "Route", "Checks")
+READS = ("Get", "List", "Browse", "Find", "Scan", "Read", "Route", "Checks", "Trace")
 HARMLESS = """
     Ack Acknowledge AddGrants AddUserKey BeginBackup Cancel CancelMessage CancelOperation CheckTransaction ClaimFilter
     Commit ConfirmBackup CreateMirror CreateTenant CreateTopic CreateUser CreateWebhook DecideTransaction DeleteGroup
@@ -33,7 +33,7 @@ HARMLESS = """
     JoinGroup Nack NegativeAcknowledge PutGroup Release RemoveGrants RemoveNode ResizeCluster RollBack Rollback
     SetAuthMode TransferShard UndrainNode UpdateGroup UpdateTenant UpdateTopic UpdateUserQuotas UpdateWebhook
     ResumeUser SuspendUser UpdateDefaultQuotas
-    DeleteMqttSession DeleteRetainedMessage
+    DeleteMqttSession DeleteRetainedMessage EnableShipments FenceSource
 """
 """The changes whose repeat has no further effect."""
 
