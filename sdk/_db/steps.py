@@ -7,13 +7,12 @@ UNKNOWN. The isolation level matters on MySQL, where REPEATABLE READ sees an old
 
 from __future__ import annotations
 
+import json
 import logging
 import secrets
 import time
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
-
-import msgspec
 
 from tallymq._db.tables import MYSQL_READ_ONLY, is_refusal
 from tallymq.databases import schema
@@ -269,7 +268,7 @@ def insert_as_json(table: str, columns: str, rows: Sequence[Sequence[object]], e
     """Return PostgreSQL's INSERT of many rows, in order. One parameter costs the driver far less than thousands."""
     names = columns.split(", ")
     given = f"json_populate_recordset(CAST(NULL AS {table}), CAST(CAST(? AS text) AS json))"
-    values = msgspec.json.encode([dict(zip(names, row, strict=True)) for row in rows]).decode()
+    values = json.dumps([dict(zip(names, row, strict=True)) for row in rows])
     return Statement(f"INSERT INTO {table} ({columns}) SELECT {columns} FROM {given}{ending}", [values])  # noqa: S608 - constants
 
 
