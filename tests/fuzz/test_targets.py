@@ -23,6 +23,8 @@ WITHOUT = {
     "tallymq.proto.broker_logic.reconciliation.Scanner._records",
     "tallymq.proto.broker_logic.scanning.Batches.matching",
     "tallymq.proto.broker_logic.search._matches",
+    "tallymq.proto.broker_logic.trace.Tracer._match",
+    "tallymq.service.core.admin.transactions.handlers._matches",
     "tallymq.service.core.admin.transactions.key_search._matches",
     "tallymq.service.core.simple.records.received_messages",
     "tallymq.service.core.simple.transactions.TransactionReader._whole",
@@ -31,6 +33,9 @@ WITHOUT = {
     "tallymq.service.fronts.http.deliveries.listed",
     # This reads only records that its caller has just encoded.
     "tallymq.service.core.simple.produce._request",
+    # These read only replies that a node has encoded.
+    "tallymq.service.fronts.admin.handlers.Admin.trace_queue",
+    "tallymq.service.fronts.admin.handlers.Admin.trace_transactions",
     # PyJWT does the decoding.
     "tallymq.service.core.identity.tokens.Tokens._decode",
 }

@@ -33,8 +33,8 @@ def test_there_are_modules_to_look_at() -> None:
 @pytest.mark.long
 @for_each(MODULES)
 def test_no_module_has_another_logger_or_prints(path: Path) -> None:
-    # `tallymq relay` shows the INFO lines of its own package, which therefore has a child logger.
-    logger = "tallymq.relay" if path.parent.name == "relay" else "tallymq"
+    # `tallymq relay` and `sink` show the INFO lines of their own packages, which therefore have child loggers.
+    logger = f"tallymq.{path.parent.name}" if path.parent.name in {"relay", "sink"} else "tallymq"
     for call in calls_of(path):
         name = ast.unparse(call.func)
         text = f"line {call.lineno}: {name}"

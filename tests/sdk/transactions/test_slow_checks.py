@@ -31,7 +31,6 @@ UNKNOWN = "0" * 32
 def leave(cluster: Cluster, topic: str, group: str, count: int) -> None:
     """Prepare halves and leave them undecided."""
     with Tally(cluster.url, group=group, shutdown_timeout_s=0) as gone:
-        gone.check(topic)(lambda half: Decision.UNKNOWN)
         for number in range(count):
             gone.prepare(topic, str(number))
 
