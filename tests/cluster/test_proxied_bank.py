@@ -25,6 +25,7 @@ def expect_exact_books(folder, transfers, parts, seed, mode="half"):
         assert calls[gateway, "Messaging/Acknowledge"], "the SDK bypassed the proxy"
 
 
+@pytest.mark.soak
 def test_the_books_are_exact_when_gateways_and_nodes_die(tmp_path):
     """One bank sends half messages. The other uses the outbox mode and group commit."""
     expect_exact_books(tmp_path, 600, (*GATEWAYS[:2], *NODES), seed=28, mode="outbox")

@@ -34,6 +34,7 @@ def test_empty_pages_say_what_to_do(console):
     console.fails(400, "choose one of 5, 15, 60")
 
 
+@pytest.mark.soak
 def test_the_map_shows_flows_and_failures_and_its_switches_work(console, cluster):
     cluster.create_topic("orders")
     with Tally(cluster.url, timeout_s=60) as tally:

@@ -250,6 +250,7 @@ BAD_VALUES = ("<i id=injected>\"'\0\n", "9" * 19, "9" * 5_000, "ff" * 16, "-1")
 
 
 @pytest.mark.long
+@pytest.mark.soak
 async def test_no_argument_causes_an_internal_error_or_becomes_markup(tab, monkeypatch):
     """Each argument that a route reads gets each bad value, while the others are good."""
     [message_id] = await send(tab.http, [{"body": "x"}])

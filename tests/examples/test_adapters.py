@@ -94,6 +94,7 @@ def ran(*command: str, folder: Path, environment: dict[str, str] | None = None) 
         for name, driver in DRIVERS.items()
     ],
 )
+@pytest.mark.sample(6)
 def test_a_transfer_arrives(
     request: pytest.FixtureRequest, cluster: Cluster, tmp_path: Path, name: str, driver: str
 ) -> None:

@@ -45,6 +45,7 @@ with transaction.atomic():
 """
 
 
+@pytest.mark.soak
 def test_a_task_takes_effect_once_although_the_web_process_and_the_worker_are_killed(tmp_path: Path) -> None:
     project = Path(shutil.copytree(ROOT / "examples" / "tasks", tmp_path / "project"))
     (project / "shop" / "faults.py").write_text(FAULTS)

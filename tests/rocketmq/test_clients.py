@@ -253,6 +253,7 @@ def test_push_consumers_filter_keep_the_order_retry_and_leave_dead_letters(world
     assert not world.tally.admin.list_dead_letters(world.full("ordered"), world.full("fifo"))
 
 
+@pytest.mark.sample(3)
 def test_another_producer_decides_for_one_that_was_killed(world):
     topic = world.name("orphans")
     world.tally.admin.create_topic(world.full("orphans"))
@@ -268,6 +269,7 @@ def test_another_producer_decides_for_one_that_was_killed(world):
 
 
 @pytest.mark.parametrize("language", [pytest.param(each, marks=MARKS[each]) for each in MARKS])
+@pytest.mark.sample(1)
 def test_a_wrong_secret_and_another_namespace_are_rejected(signed_deployment, tmp_path, language):
     own = signed_deployment.configurations[language]
     with Tally(signed_deployment.cluster.url, **signed_deployment.credential) as tally:

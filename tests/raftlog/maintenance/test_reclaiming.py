@@ -17,6 +17,7 @@ def _short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("seed", range(60))
+@pytest.mark.sample(25)
 def test_live_data_survives_power_cuts_during_reclamation(seed: int) -> None:
     machine = ReclaimMachine(seed)
     for _ in range(6):

@@ -44,6 +44,7 @@ async def killed(cluster: Cluster, name: str) -> Path:
 
 @pytest.mark.parametrize("kind", [Kind.ENTRY, Kind.HARD_STATE])
 @pytest.mark.long
+@pytest.mark.sample(1)
 async def test_a_damaged_replica_is_rebuilt_automatically_and_votes_again(tmp_path: Path, kind: Kind) -> None:
     async with a_cluster(tmp_path, **LASTING) as cluster:
         await filled(cluster)

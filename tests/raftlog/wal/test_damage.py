@@ -54,6 +54,7 @@ def interesting(content: bytes) -> list[int]:
 
 @pytest.mark.parametrize("flushed", [False, True], ids=["read from the start", "read from a mark"])
 @pytest.mark.long
+@pytest.mark.sample(1)
 def test_no_flipped_byte_of_a_synced_log_is_ever_served(flushed: bool) -> None:
     store = MemoryStore()
     disk, expected = sealed_log(store, flushed=flushed)

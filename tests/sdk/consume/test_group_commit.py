@@ -16,6 +16,7 @@ from tests.support.traces import recorded
 ONCE = Retry(1, "1s")
 
 
+@pytest.mark.sample(7)
 async def test_a_group_commits_once_and_a_failing_message_fails_alone(kit, place):  # noqa: F811 - a fixture
     place.create_topic("transfers", 1, order="key")
     tally = kit.client(place.url, group="bank-b", checker=kit.where, inbox=kit.sessions or kit.where)

@@ -114,6 +114,7 @@ def kill_own_connection(dialect: str) -> str:
 
 
 @pytest.mark.parametrize("name", NAMES[len(adapters.SQLITE) :])
+@pytest.mark.sample(8)
 async def test_a_lost_connection_uses_no_attempt_unless_the_message_always_causes_it(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:

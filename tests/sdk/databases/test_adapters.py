@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import Message, Retry, StaleAttempt
+from tallymq._base.threads import DaemonThreads
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._db.checker import Checker
 from tallymq._db.sources import source_of
@@ -134,6 +135,7 @@ async def test_an_effect_happens_once_and_rolls_back_on_a_handler_error(kit: Kit
     assert kit.bank.ask("SELECT consumer_group, count(*) FROM tallymq_inbox GROUP BY consumer_group") == [("bank-b", 1)]
 
 
+@pytest.mark.sample(8)
 async def test_batches_are_handled_once_and_a_poison_message_fails_no_other(kit: Kit, place: Broker) -> None:
     sizes: list[int] = []
 
@@ -230,6 +232,7 @@ class Turns:
         )
 
 
+@pytest.mark.sample(8)
 async def test_a_delivery_with_a_stale_fencing_token_changes_nothing(kit: Kit) -> None:
     """A consumer was paused with message 1. Meanwhile that was dead-lettered and message 2 was handled."""
     given = Turns(kit)
@@ -249,6 +252,7 @@ async def test_a_delivery_with_a_stale_fencing_token_changes_nothing(kit: Kit) -
     await given.worker.close(wait=True)
 
 
+@pytest.mark.sample(8)
 async def test_only_the_stale_delivery_of_a_batch_is_rejected(kit: Kit) -> None:
     given = Turns(kit, batch=10)
     assert await given.handle(delivered(2, token=9))
@@ -266,6 +270,7 @@ async def test_only_the_stale_delivery_of_a_batch_is_rejected(kit: Kit) -> None:
     await given.worker.close(wait=True)
 
 
+@pytest.mark.sample(8)
 async def test_a_stale_delivery_is_detected_after_its_key_lock_is_deleted(kit: Kit) -> None:
     given = Turns(kit)
     for amount, token, key in ((2, 9, 7), (4, 6, 8), (8, 12, 9)):
@@ -345,7 +350,7 @@ async def test_a_pool_gets_its_connections_back_as_they_were(mariadb: MariaDb, t
     bank.prepare()
     kit = await adapters.make("aiomysql-pool", bank)
     try:
-        checker = Checker(source_of(kit.where), None)
+        checker = Checker(source_of(kit.where), DaemonThreads(1, "checks"))
         ask = "SELECT @@autocommit, @@innodb_lock_wait_timeout, @@lock_wait_timeout"
         async with kit.connect() as before, before.cursor() as cursor:
             await cursor.execute(ask)

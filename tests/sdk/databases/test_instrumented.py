@@ -31,6 +31,7 @@ def instrumented(library, options):
 
 @pytest.mark.parametrize("options", [pytest.param({}, marks=pytest.mark.soak), OPTIONS], ids=["plain", "options"])
 @pytest.mark.parametrize("name", ALL)
+@pytest.mark.sample(14)
 async def test_blocks_and_handlers_work_and_stay_traced(name, options, request, tmp_path, place):
     bank = bank_of(request, tmp_path, MORE.get(name, name))
 

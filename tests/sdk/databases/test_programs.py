@@ -111,6 +111,7 @@ def check_books(place, ask):
 
 @pytest.mark.parametrize("seeds", SIZES)
 @pytest.mark.parametrize("mode", ["half", "outbox"])
+@pytest.mark.sample(30)
 async def test_senders(kit, place, mode, seeds):  # noqa: F811 - a fixture
     async with Running(kit.client(place.url, group="bank", checker=kit.where, mode=mode), kit) as tally:
         for seed in seeds:
@@ -132,6 +133,7 @@ async def test_senders(kit, place, mode, seeds):  # noqa: F811 - a fixture
 
 @pytest.mark.parametrize("seeds", SIZES)
 @pytest.mark.parametrize(("mode", "group_commit"), [("half", 0), ("outbox", 3)])
+@pytest.mark.sample(24)
 async def test_handlers(kit, place, mode, group_commit, seeds):  # noqa: F811 - a fixture
     tally = kit.client(place.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where, mode=mode)
 

@@ -135,6 +135,7 @@ async def test_a_handler_that_catches_a_deadlock_is_not_acknowledged(mariadb: Ma
     ],
 )
 @pytest.mark.parametrize("with_sessions", [False, True])
+@pytest.mark.sample(5)
 async def test_an_inbox_that_cannot_roll_back_is_refused_before_anything_is_claimed(
     request: pytest.FixtureRequest, driver: str, options: dict[str, object], with_sessions: bool
 ) -> None:

@@ -115,6 +115,7 @@ async def go_on_async(kit: Kit, tally: Any, undo: Undo) -> None:
         tx.publish("transfers", 100)
 
 
+@pytest.mark.sample(3)
 async def test_work_that_the_database_rolled_back_sends_nothing(kit: Kit, place: Broker) -> None:  # noqa: F811 - fixtures
     async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:
         with undoing(kit.bank) as undo, pytest.raises(ConfigurationError, match="the database undid it"):

@@ -64,6 +64,7 @@ def database(name, request, tmp_path):
 
 
 @pytest.mark.parametrize("name", cases(refused=False))
+@pytest.mark.sample(16)
 def test_connections_are_used_as_configured_and_returned_unchanged(name, database, observe):
     seen = observe(name, database)
     assert [bytes.fromhex(body) for body in seen["bodies"]] == [b"answer", b"committed", b"database_commit", BINARY]

@@ -62,6 +62,7 @@ async def test_each_group_ships_only_the_oldest_rows_of_a_key(database: Database
 
 
 @pytest.mark.parametrize("page", [2, 4])
+@pytest.mark.sample(10)
 async def test_a_page_behind_another_group_does_not_hide_what_comes_after_it(
     database: Database,  # noqa: F811 - fixtures
     checker: Checker,  # noqa: F811 - fixtures

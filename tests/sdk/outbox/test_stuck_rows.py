@@ -142,6 +142,7 @@ def test_all_rows_of_a_topic_that_is_gone_are_set_aside_at_once(
     assert len(turns) < 10
 
 
+@pytest.mark.sample(6)
 async def test_what_waits_in_a_table_of_an_earlier_build_is_found(database: Database, checker: Checker) -> None:  # noqa: F811 - fixtures
     """In that table `txn_id` has no default, and is NULL for waiting rows."""
     own_adapter, connection = begin(database)

@@ -32,6 +32,7 @@ def protocol_of(channel: NodeChannel) -> Any:
     return channel._channel._protocol
 
 
+@pytest.mark.long
 async def test_a_connection_that_runs_out_of_stream_ids_is_replaced(cluster: Cluster, topic: str) -> None:
     """This happens after 2^30 acknowledgements. All users of the connection, including consumers, move to a new one."""
     got: list[str] = []

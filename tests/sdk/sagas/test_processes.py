@@ -165,6 +165,7 @@ def test_a_callback_that_only_the_timeline_notes_can_be_forgotten(declining, bar
 @pytest.mark.parametrize(
     "kind", [pytest.param(each, marks=getattr(pytest.mark, f"needs_{each}")) for each in ("postgres", "mariadb")]
 )
+@pytest.mark.sample(3)
 def test_a_starter_with_few_rights_on_the_barrier_table_refunds_once(request, declining, kind, rights):
     server, role = request.getfixturevalue(kind), f"r{secrets.token_hex(4)}"
     (bank := getattr(adapters, f"{kind}_bank")(server)).prepare()

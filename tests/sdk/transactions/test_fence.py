@@ -139,6 +139,7 @@ async def test_a_fence_that_was_first_stops_the_late_transaction(database: Datab
     connection.close()
 
 
+@pytest.mark.sample(5)
 async def test_while_the_transaction_runs_the_answer_is_not_known(database: Database, checker: Checker) -> None:
     own_adapter, connection = begin(database)
     drive(own_adapter, connection, steps.write_markers([ID]))

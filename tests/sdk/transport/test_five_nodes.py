@@ -44,6 +44,7 @@ def held(cluster: Cluster) -> dict[str, set[int]]:
 
 
 @pytest.mark.long
+@pytest.mark.soak
 def test_all_queues_are_used_through_any_one_node_whichever_other_is_gone(five: Cluster, bank: Bank) -> None:
     assert {name: len(shards) for name, shards in held(five).items()} == dict.fromkeys(held(five), 4)
     only, lilei = five.nodes[0], bank("lilei")

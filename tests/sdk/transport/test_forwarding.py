@@ -75,6 +75,7 @@ class Collector:
 
 
 @pytest.mark.parametrize("advertised", ["refusing", "silent", "another cluster", "a namesake", "the balancer"])
+@pytest.mark.sample(2)
 async def test_one_address_is_enough(
     hidden: Hidden,
     topic: str,

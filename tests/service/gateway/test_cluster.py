@@ -120,6 +120,7 @@ def test_a_local_cluster_takes_a_gateway_without_certificates(tmp_path):
 
 
 @pytest.mark.needs_release
+@pytest.mark.soak
 def test_it_says_that_a_released_node_is_too_old_and_serves_once_that_is_upgraded(tmp_path):
     with Cluster.create(tmp_path, 1, SMALL) as cluster, Cluster([gateway := create_gateway(cluster)]):
         (node,) = cluster.nodes

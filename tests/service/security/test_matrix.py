@@ -37,6 +37,7 @@ def expected(row, caller):
 
 
 @pytest.mark.parametrize("path", PATHS)
+@pytest.mark.sample(1)
 def test_each_caller_gets_what_its_grants_allow(world, path):
     wrong = []
     for row in ROWS:
@@ -50,6 +51,7 @@ def test_each_caller_gets_what_its_grants_allow(world, path):
 
 
 @pytest.mark.parametrize("path", PATHS)
+@pytest.mark.sample(1)
 def test_another_tenant_cannot_tell_what_exists(world, path):
     real, tokens = world.names, Tokens("tests")
     renamed = {"topic": "acme/ghost1", "group": "acme/ghost2", "producers": "acme/ghost3", "user": "acme/ghost4"}

@@ -273,6 +273,7 @@ def test_a_port_in_use_is_a_clear_error(tmp_path: Path) -> None:
     assert not (tmp_path / "tallymq-data").exists()
 
 
+@pytest.mark.soak
 def test_a_data_directory_in_use_or_of_another_node_is_a_clear_error(tmp_path: Path) -> None:
     free = ("--listen", "127.0.0.1:0", "--listen-metrics", "127.0.0.1:0", "--set", "free_bytes_min=0")
     with program(tmp_path) as running:
