@@ -4,7 +4,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq.exceptions import UpgradeUnfinished
-from tests.compatibility.releases import export
+from tests.compatibility.releases import export, soak_unless
 from tests.compatibility.test_rolling_upgrade import SETTINGS
 from tests.conftest import LATEST_RELEASE
 from tests.sdk.conftest import balance, bank, path  # noqa: F401 - fixtures
@@ -15,7 +15,8 @@ from tests.support.waiting import wait_for
 pytestmark = pytest.mark.needs_release
 
 
-@pytest.mark.parametrize("size", [pytest.param(1, marks=pytest.mark.long), pytest.param(3, marks=pytest.mark.soak)])
+@pytest.mark.long
+@pytest.mark.parametrize("size", [pytest.param(each, marks=soak_unless(each == 1)) for each in (1, 3)])
 def test_a_repair_beside_a_released_node(tmp_path, path, size):  # noqa: F811 - a fixture
     url = f"sqlite:///{path}"
     with Cluster.create(tmp_path, size, SETTINGS) as cluster:
