@@ -1,6 +1,7 @@
 """Every getter and property that RocketMQ's Java client shows is as on a RocketMQ broker, or is listed here."""
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -61,7 +62,8 @@ def test_senders_checkers_and_consumers_see_what_they_see_on_rocketmq(tmp_path):
     compile_maven(HERE / "server")
     # RocketMQ listens on every interface, so it gets a network of its own.
     isolated = ["unshare", "--net", sys.executable, "-m", "tests.rocketmq.observed", str(tmp_path / "rocketmq")]
-    theirs = json.loads(subprocess.run(isolated, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout)
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    theirs = json.loads(subprocess.run(isolated, env=environment, stdout=subprocess.PIPE, check=True).stdout)
     with remoting_cluster(tmp_path / "tallymq", 1, rocketmq_create_topics=True) as (_, address):
         ours = observed_at(address, tmp_path)
     assert {"dead failing", "checked unknown", "consumed timed", "consumed forwarded"} <= theirs.keys()

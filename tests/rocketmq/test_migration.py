@@ -1,5 +1,6 @@
 """The guide's steps for moving a running system from RocketMQ. As a program, it needs a network of its own."""
 
+import os
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -62,7 +63,7 @@ def test_a_move_loses_no_backlog_retry_delayed_message_or_transaction_in_doubt(t
     compile_maven(HERE / "server")
     command_of("java5")
     command = ["unshare", "--net", sys.executable, "-m", "tests.rocketmq.test_migration", str(tmp_path)]
-    assert subprocess.run(command, cwd=ROOT, check=False).returncode == 0
+    assert subprocess.run(command, env={**os.environ, "PYTHONPATH": str(ROOT)}, check=False).returncode == 0
 
 
 if __name__ == "__main__":
