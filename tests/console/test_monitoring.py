@@ -1,4 +1,4 @@
-"""The overview and the dependency map, in Chromium against three nodes. The tests build on each other."""
+"""The overview and the dependency map, in Chromium against three nodes. The last test kills one."""
 
 import re
 
@@ -68,9 +68,16 @@ def test_the_map_shows_flows_and_failures_and_its_switches_work(console, cluster
 
 
 def test_the_overview_charts_the_traffic_and_reports_a_lost_node_without_a_reload(console, cluster):
-    reload_until(
-        console, "/?minutes=60", console.main.get_by_role("img", name=re.compile(r"60 minutes: stored up to (?!0,)"))
-    )
+    cluster.create_topic("charted")
+    chart = console.main.get_by_role("img", name=re.compile(r"60 minutes: stored up to (?!0,)"))
+    with Tally(cluster.url, timeout_s=60) as tally:
+
+        def is_charted():
+            tally.publish("charted", b"traffic")
+            console.open("/?minutes=60")
+            return chart.count()
+
+        wait_for("traffic in the chart", is_charted, 120, pause_s=1)
     cluster.nodes[2].kill()
     expect(console.row("node-3")).to_contain_text("down", timeout=120_000)
     console.shows("node-3 does not answer: node-2 has no connection to it", "Start it, or see its log")
