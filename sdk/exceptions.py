@@ -105,7 +105,7 @@ class OutcomeUnknown(TallyError):
 
 @_row(CLIENT_BY_NAME["STALE_ATTEMPT"])
 class StaleAttempt(TallyError):
-    """A delivery reached its handler after one of the same key with a higher attempt token was handled.
+    """A delivery reached its handler after one of the same key with a higher fencing token was handled.
 
     The consumer was paused or delayed past its lease. The database was not changed. Handlers never see this error: it
     is the reason recorded when the message is returned, if its lease turns out to be still valid.

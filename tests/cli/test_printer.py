@@ -91,10 +91,12 @@ def test_what_cannot_be_undone_is_asked_at_a_terminal(
 
 def test_the_document_names_every_command_and_exit_code() -> None:
     text = DOCUMENT.read_text(encoding="utf-8")
+    index = text.partition("\n## ")[0].splitlines()
     for noun, command in root.commands.items():
+        rows = "".join(line for line in index if f"`{noun} " in line or f"`{noun}`" in line)
+        assert rows, noun
         for verb in getattr(command, "commands", {}):
-            assert f"`{noun} {verb}" in text or verb == "rollback", f"{noun} {verb}"
-        assert noun in text
+            assert f"`{noun} {verb}`" in rows or f"`{verb}`" in rows, f"{noun} {verb}"
     for code in Exit:
         assert f"| {int(code)} | {MEANINGS[code].partition(':')[0]}" in text
 
