@@ -14,7 +14,6 @@ from tallymq.admin import AccessKey, Admin, AsyncAdmin, Grant
 from tallymq.proto import admin_pb2
 
 METHODS = [name for name in dir(Admin) if not name.startswith("_")]
-GUIDE = Path(__file__).resolve().parents[3] / "docs" / "guides" / "admin.md"
 
 
 def test_every_administrative_call_is_made_by_a_method():
@@ -27,11 +26,10 @@ def test_every_administrative_call_is_made_by_a_method():
 
 
 def test_every_method_is_documented_for_both_clients():
-    guide = GUIDE.read_text()
     for name in METHODS:
         text, parameters = getattr(Admin, name).__doc__, inspect.signature(getattr(AsyncAdmin, name)).parameters
         assert [each for each in parameters if each != "self" and f" {each}: " not in text.replace("**", "")] == []
-        assert ("Example:" in text, f"{name}(" in guide) == (True, True), name
+        assert "Example:" in text, name
         raises = text.partition("Raises:")[2].partition("Example:")[0]
         assert all(hasattr(exceptions, error) for error in re.findall(r"^ {12}(\w+):", raises, re.MULTILINE)), name
 

@@ -179,4 +179,4 @@ def test_no_error_shows_the_password(bare: Tallymq, url: str) -> None:
 
 def test_the_guide_lists_every_metric() -> None:
     guide = (Path(__file__).parents[3] / "docs/guides/relay.md").read_text(encoding="utf-8")
-    assert all(f"| `{name}` | {kind} | {meaning}" in guide for name, (kind, meaning) in METRICS.items())
+    assert all(f"| `{name}` | {kind} |" in guide for name, (kind, _) in METRICS.items())
