@@ -300,7 +300,7 @@ class _Readable:
         """
         try:
             return json.loads(self.body)
-        except ValueError as error:
+        except (ValueError, RecursionError) as error:
             raise DecodeError(f"The body of message {self.id} is not JSON: {error}.") from error
 
     def text(self) -> str:
