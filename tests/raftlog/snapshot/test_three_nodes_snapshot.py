@@ -14,7 +14,7 @@ from tallymq.raftlog.wal.records import HEADER_BYTES
 from tallymq.txn.model.types import MetadataChanged, Reference
 from tallymq.txn.queries import lookup
 from tests.raftlog.node.test_three_nodes import NAMES, Cluster, a_cluster
-from tests.raftlog.node.traffic import TOPIC, digest, stored
+from tests.raftlog.node.traffic import TOPIC, body_of, digest, stored
 from tests.support.waiting import until
 
 
@@ -129,20 +129,27 @@ async def test_damaged_bodies_on_every_node_are_repaired_and_stop_nothing(tmp_pa
 
 
 @pytest.mark.long
-async def test_messages_that_arrive_during_a_snapshot_are_not_lost(tmp_path: Path) -> None:
-    async with a_cluster(tmp_path) as cluster:
-        await filled(cluster, 30)
-        for number in range(500_000, 500_010):
-            await cluster.publish(0, number)
-        host = next(host for host in cluster.hosts.values() if host.shards[0].is_leader)
-        await host._upkeep.flush()
-        applied, sender = host._opened.log.flushed(0), host.snapshots.shards[0].sender
-        assert applied > 5
-        sender.retain_after = lambda is_short: 5  # type: ignore[method-assign]
-        host.reclaiming._drop_prefix(0, applied)
-        assert host._opened.log.shard_state(0).base_index == 5
-        sender.retain_after = lambda is_short: 0  # type: ignore[method-assign]
-        host.reclaiming._drop_prefix(0, applied)
-        assert host._opened.log.shard_state(0).base_index == applied
-        host.wake()
+async def test_messages_that_arrive_during_a_snapshot_are_not_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader keeps them in its log, so the follower needs no second snapshot."""
+    async with a_cluster(tmp_path, ("n1", "n2"), election_ms_min=20_000, election_ms_max=40_000) as cluster:
+        await cluster.campaign_early()
+        await filled(cluster, 10)
+        for host in cluster.hosts.values():
+            await forget(host)
+        leader = cluster.hosts[cluster.name_of(await cluster.led(0))]
+        log, sender = leader._opened.log, leader.snapshots.shards[0].sender
+        with monkeypatch.context() as paused:
+            paused.setattr(sender, "_has_window", lambda _: not sender.sent_bytes)
+            await cluster.start("n3")
+            await until(lambda: sender.sent_bytes, "the first chunk")
+            snapshot_index = sender._sending.source.index
+            late = {await cluster.publish(0, number): body_of(number) for number in range(500_000, 500_010)}
+            await leader._upkeep.flush()
+            leader.reclaiming._drop_prefix(0, log.flushed(0))
+            assert log.shard_state(0).base_index == snapshot_index < log.flushed(0)
         await cluster.agree()
+        rebuilt = cluster.hosts["n3"]
+        assert late.items() <= stored(rebuilt.shards[0]).items()
+        await until(lambda: rebuilt.snapshots.installed == 4, "one snapshot of each shard")
