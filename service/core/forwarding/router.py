@@ -77,9 +77,9 @@ class Router:
         left_s = time_left_s()
         until = loop.time() + (RETRYING_S_DEFAULT if left_s is None else min(left_s - MARGIN_S, RETRYING_S_MAX))
         pause_s, answer_s = PAUSE_S_MIN, ANSWER_S_MIN if operation.retry else ANSWER_S_MAX
-        redirect, is_uncertain, linked = "", False, loop.time()
+        redirect, silent, is_uncertain, linked = "", "", False, loop.time()
         while True:
-            node = redirect or self._first_choice(shard)
+            node = redirect or self._first_choice(shard, silent)
             started = loop.time()
             try:
                 return await self.call_node(node, operation, positional, named, answer_s)
@@ -96,7 +96,7 @@ class Router:
                 # Never two redirects in a row: during an election, nodes may point at each other.
                 redirect = "" if redirect else error.leader
             if loop.time() - started >= answer_s:
-                answer_s *= 2
+                silent, answer_s = silent or node, 2 * answer_s
             if not redirect:
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
@@ -124,13 +124,14 @@ class Router:
         except TimeoutError:
             raise Refused(Error.OUTCOME_UNKNOWN, f"{node} did not answer within {answer_s:g} s") from None
 
-    def _first_choice(self, shard: int | None) -> str:
+    def _first_choice(self, shard: int | None, silent: str) -> str:
+        """Return the leader, or a node that may know it. That is not the first that has left this call unanswered."""
         leader = "" if shard is None else self._directory.leader(shard)
         if leader:
             return leader
         if self._local is not None:
             return self._local.node
-        peers = self._rpc.peers()
+        peers = [peer for peer in self._rpc.peers() if peer != silent] or self._rpc.peers()
         return peers[next(self.rotation) % len(peers)] if peers else "any node"
 
 

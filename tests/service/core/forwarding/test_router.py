@@ -53,6 +53,13 @@ async def test_an_idempotent_call_is_repeated_when_a_leader_is_silent_or_lost(mo
     assert (await call, len(asked)) == ("done", 4)
 
 
+@pytest.mark.parametrize(("peers", "expected"), [("ab", "abb"), ("a", "aaa")])
+async def test_a_gateway_looks_for_the_leader_at_other_nodes_than_a_silent_one(monkeypatch, peers, expected):
+    monkeypatch.setattr("tallymq.service.core.forwarding.router.ANSWER_S_MIN", 0.01)
+    asked, call = route(IDEMPOTENT, None, Refused(Error.NOT_LEADER), "done", shard=2, peers=peers)
+    assert (await call, "".join(asked)) == ("done", expected)
+
+
 @pytest.mark.parametrize(
     ("method", "errors", "reported"),
     [
