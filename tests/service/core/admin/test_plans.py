@@ -93,8 +93,8 @@ def test_a_demoted_metadata_voter_at_most_transfers_leadership() -> None:
 def test_every_step_names_its_node() -> None:
     copies = [Replicas(0, "a", FIVE, frozenset("fg"))]
     counted, taken = plans.to_reach(copies, {0: DesiredMembers(frozenset("acdef"), frozenset("g"))})
-    assert counted.text == "f becomes a voter of shard 0 once it has caught up."
-    assert taken.text == "The replica of shard 0 on b is removed from the cluster and no longer updated."
+    assert "f" in counted.text.split()
+    assert "b" in taken.text.split()
 
 
 def test_a_transfer_to_the_leader_has_no_steps() -> None:

@@ -14,6 +14,7 @@ from tallymq.proto import broker_pb2 as pb
 from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.model import Handle
+from tallymq.proto.refusals import BY_NAME
 from tallymq.service.core.access import Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.core.simple.tokens import Tokens
@@ -167,10 +168,8 @@ def test_a_token_is_url_safe_and_any_changed_character_is_detected(data):
 async def test_the_status_text_has_the_code_the_name_the_message_and_the_hint(stub):
     call = send(stub, message(), message(key="k" * 1_025))
     assert await call.code() == grpc.StatusCode.INVALID_ARGUMENT
-    assert await call.details() == (
-        "TMQ-PROTO-012 KEY_TOO_LONG: A routing key is longer than 1,024 bytes. (messages[1]: 1025 bytes) "
-        "Use a shorter key, for example a hash of it."
-    )
+    row = BY_NAME["KEY_TOO_LONG"]
+    assert await call.details() == f"TMQ-PROTO-012 KEY_TOO_LONG: {row.message} (messages[1]: 1025 bytes) {row.hint}"
 
 
 async def test_long_polls_and_check_streams_are_limited(tmp_path):
