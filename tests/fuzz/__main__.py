@@ -21,7 +21,7 @@ FOUND = ROOT / "build" / "fuzz"
 RSS_MIB_MAX = 768
 """The memory limit of a fuzzing process. It catches a decoder whose input controls its allocations."""
 EXECUTION_S_MAX = 10
-INSTRUMENTED = ["tallymq.raftlog", "tallymq.txn", "tallymq.service"]
+INSTRUMENTED = ["tallymq"]
 
 
 def fuzz_here(name: str, corpus: Path, executions: int) -> None:

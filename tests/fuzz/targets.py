@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tests.fuzz import clients, copies, disk, joining, mqtt, remoting, services, wire
+from tests.fuzz import clients, copies, disk, filters, joining, mqtt, remoting, sdk, services, wire
 
 
 class Target(NamedTuple):
@@ -34,6 +34,12 @@ TARGETS: dict[str, Target] = {
     "request": Target(clients.read_request, clients.request_seeds),
     "receipt": Target(clients.read_tokens, clients.token_seeds, 600),
     "batches": Target(clients.read_batches, clients.batch_seeds),
+    "filter": Target(filters.read_filter, filters.filter_seeds),
+    "sdk-record": Target(sdk.read_record, sdk.record_seeds),
+    "sdk-body": Target(sdk.read_body, sdk.body_seeds),
+    "celery-task": Target(sdk.read_task, sdk.task_seeds),
+    "manifest": Target(sdk.read_manifest, sdk.manifest_seeds, 1024),
+    "database-url": Target(sdk.read_url, sdk.url_seeds, 512),
     "mqtt": Target(mqtt.read_packets, mqtt.packet_seeds, 512),
     "remoting": Target(remoting.read_frames, remoting.frame_seeds, 512),
     "backup-chunk": Target(copies.read_chunk, copies.chunk_seeds, 256),
