@@ -182,7 +182,7 @@ def draw_shape(seed: int) -> Shape:
 
 def _draw_cpu_contention(seed: int, shape: Shape) -> Shape:
     """Make one run in three defer followers, using a separate random stream. Entries are rare, so delays are long."""
-    chance = Random(f"crowded {seed}")  # The label seeds the stream: another would change every recorded seed's run.
+    chance = Random(f"CPU contention {seed}")
     if chance.random() >= 1 / 3:
         return shape
     heartbeat_ms = shape.consensus.heartbeat_ms
