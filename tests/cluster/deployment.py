@@ -123,5 +123,8 @@ def deployed(folder: Path, node_count: int, control: str, clocks: bool) -> Itera
     (folder / "secrets.key").touch(0o600)
     (folder / "secrets.key").write_text(secrets.token_hex(32))
     settings = {**FRONTS, "secrets_key": folder / "secrets.key", "webhook_ca": folder / "cluster/certs/ca.pem"}
+    if control:
+        # An unsynced flush would corrupt the store, and a node that does not start shows nothing about the checks.
+        settings["flush_interval_ms"] = 3_600_000
     with Field(folder, node_count, IMAGE_BYTES, control, clocks, settings) as field, ExitStack() as resources:
         yield Deployment(field, resources)

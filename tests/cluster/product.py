@@ -17,7 +17,7 @@ from tests.support.waiting import wait_for
 from tests.workloads.bodies import now_us
 from tests.workloads.product.bank import Bank
 from tests.workloads.product.http_api import Http
-from tests.workloads.product.ledger import Ledger, Outcome
+from tests.workloads.product.ledger import Ledger, Outcome, check_kept
 from tests.workloads.product.mirror import Mirror
 from tests.workloads.product.mqtt import Mqtt
 from tests.workloads.product.ordered import Ordered
@@ -79,20 +79,31 @@ class ProductRound:
             backup = Backup(deployment)
             try:
                 with ExitStack() as resources:
-                    found = self._disturb_and_check(deployment, backup, resources)
+                    self._disturb(deployment, backup, resources)
+                    # Clients may never come to rest after a loss, so look for one first.
+                    lost = self._lost()
+                    found = lost or self._settle_and_check(deployment, backup)
             finally:
                 self._write_histories()
             deployment.field.kill_all()
-            found += backup.check(self._workloads)
+            if not lost:
+                found += backup.check(self._workloads)
         for log in sorted((options.out / "cluster").rglob("log.txt")):
             found += check_log(str(log.relative_to(options.out)), log.read_bytes())
-        ledgers = [ledger for workload in self._workloads for ledger in workload.ledgers]
-        spans = [[(send.ended_us, send.began_us) for send in each.having(Outcome.ACKNOWLEDGED)] for each in ledgers]
+        spans = {
+            ledger.topic: [(send.ended_us, send.began_us) for send in ledger.having(Outcome.ACKNOWLEDGED)]
+            for workload in self._workloads
+            for ledger in workload.ledgers
+        }
         self._print_table()
-        write_results(options.out, [*found, f"{len(found)} violations"], measured(self._schedule.faults, spans))
+        faults = self._schedule.faults
+        for topic, written in spans.items():
+            gaps = "".join(f"{fault.silence_s:5.1f}" for fault in measured(faults, [written]))
+            say(f"{topic:26} gap in each fault, s: {gaps}")
+        write_results(options.out, [*found, f"{len(found)} violations"], measured(faults, spans.values()))
         return not found
 
-    def _disturb_and_check(self, deployment: Deployment, backup: Backup, resources: ExitStack) -> list[str]:
+    def _disturb(self, deployment: Deployment, backup: Backup, resources: ExitStack) -> None:
         self._workloads = [kind(deployment, resources, self._options.rate / len(WORKLOADS)) for kind in WORKLOADS]
         for workload in self._workloads:
             workload.start()
@@ -104,6 +115,13 @@ class ProductRound:
         self._schedule.run(deployment.field, self._wait_for_load, lambda: time.monotonic() > halfway and backup.start())
         backup.start()
         deployment.field.wait_whole()
+
+    def _lost(self) -> list[str]:
+        until_us = now_us()
+        topics = [(ledger, each.read(ledger)) for each in self._workloads for ledger in each.ledgers]
+        return [line for ledger, stored in topics for line in check_kept(ledger, until_us, stored)]
+
+    def _settle_and_check(self, deployment: Deployment, backup: Backup) -> list[str]:
         self._wait_for_load()
         backup.wait()
         resting = time.monotonic()

@@ -97,6 +97,18 @@ def test_disks_that_ignore_syncs_are_detected(tmp_path: Path, control: str) -> N
     assert MISSED.search(said), "it failed, but not because anything was missing"
 
 
+@pytest.mark.needs_eatmydata
+@pytest.mark.needs_java
+@pytest.mark.needs_mariadb
+@pytest.mark.needs_postgres
+@pytest.mark.soak
+def test_with_everything_on_the_history_shows_what_ignored_syncs_lose(tmp_path: Path) -> None:
+    control = ("--control", "no-sync", "--nemesis", "power-all", "--hold-s", HOLD_S)
+    code, said = chaos(tmp_path, "--profile", "product", "--minutes", "0", *control)
+    assert code == 1
+    assert ": lost: " in said
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
 def test_an_interrupted_run_leaves_no_process_and_no_disk_in_use(tmp_path: Path, ending: int) -> None:

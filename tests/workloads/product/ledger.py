@@ -97,6 +97,12 @@ def check(ledger: Ledger) -> list[str]:
     return [f"{ledger.topic}: {line}" for line in found]
 
 
+def check_kept(ledger: Ledger, until_us: int, stored: Sequence[str]) -> list[str]:
+    """Return one line for each message that was delivered before this time and is no longer stored."""
+    delivered = [each.body for each in ledger.deliveries if each.at_us < until_us]
+    return [f"{ledger.topic}: lost: {body}" for body in _missing(delivered, stored)]
+
+
 def check_restored(ledger: Ledger, began_us: int, visible: Sequence[str], committed: Sequence[str]) -> list[str]:
     """Return the violations in a topic as restored from a backup that began at `began_us`.
 

@@ -12,7 +12,7 @@ from tests.cluster.product import check_log, check_progress, has_resumed
 from tests.cluster.recovery import Fault
 from tests.support.waiting import wait_for
 from tests.workloads.bank_books import ACCOUNTS, START_YUAN
-from tests.workloads.product.ledger import Delivery, Ledger, Outcome, Send, check, check_restored
+from tests.workloads.product.ledger import Delivery, Ledger, Outcome, Send, check, check_kept, check_restored
 from tests.workloads.product.mirror import Mirror
 from tests.workloads.product.sdk_clients import database, transact
 from tests.workloads.two_banks import Run
@@ -67,6 +67,10 @@ def test_the_history_of_a_topic_is_checked(ledger, found):
 def test_a_backup_must_hold_what_was_acknowledged_before_it_began(visible, committed, found):
     lines = check_restored(history(delivered="a1"), 45, visible.split(), committed.split())
     assert lines == [f"t in the backup: {line}" for line in found]
+
+
+def test_what_was_delivered_must_stay_stored():
+    assert check_kept(history(), 30, ["a1"]) == ["t: lost: a2"]
 
 
 def test_a_backup_must_hold_the_positions_of_groups():
