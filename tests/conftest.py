@@ -158,7 +158,11 @@ def pytest_pycollect_makemodule(module_path: Path) -> None:
     """Seed the property tests, and keep a busy machine from failing them. Other files skip the slow import."""
     if b"hypothesis" in module_path.read_bytes():
         from hypothesis import HealthCheck, settings
+        from hypothesis.internal.conjecture import providers
 
+        # Hypothesis would parse every imported module for constants. That takes seconds in each worker, and makes the
+        # examples depend on which tests ran before.
+        providers.is_local_module_file = lambda _path: False
         settings.register_profile(
             "tallymq", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
         )

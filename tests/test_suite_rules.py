@@ -52,14 +52,17 @@ QUESTIONS = frozenset(
 )  # fmt: skip
 QUESTION_ENDINGS = frozenset(question.rpartition(".")[2] for question in QUESTIONS)
 MODULES = frozenset({"os", "signal", "socket", "sys", "select", "asyncio"})
+QUESTION_WORDS = QUESTIONS | {"platform.", "hasattr", "getattr", "ImportError", "ModuleNotFoundError"}
+FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
-def own(node: ast.AST) -> Iterator[ast.AST]:
-    """Yield a function's own nodes, without those of nested functions and classes."""
-    for child in ast.iter_child_nodes(node):
-        if not isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda | ast.ClassDef):
-            yield child
-            yield from own(child)
+def statements(node: ast.AST, without: tuple[type, ...] = ()) -> Iterator[ast.AST]:
+    """Yield the statements within a node, at any depth, except those of and within the given types."""
+    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for child in getattr(node, field, ()):
+            if not isinstance(child, without):
+                yield child
+                yield from statements(child, without)
 
 
 def ways_out(module: ast.Module) -> Iterator[str]:
@@ -99,11 +102,21 @@ def questions(module: ast.Module) -> Iterator[str]:
 
 def early_ends(module: ast.Module) -> Iterator[str]:
     """Yield the tests that can return early and so skip their later assertions."""
-    for function in ast.walk(module):
-        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef) and function.name.startswith("test_"):
-            yield from (
-                f"{function.name}, line {node.lineno}" for node in own(function) if isinstance(node, ast.Return)
-            )
+    for function in statements(module):
+        if isinstance(function, FUNCTIONS) and function.name.startswith("test_"):
+            own = statements(function, without=FUNCTIONS)
+            yield from (f"{function.name}, line {node.lineno}" for node in own if isinstance(node, ast.Return))
+
+
+def skips(text: str, *, may_ask: bool = False) -> list[str]:
+    """Return all such places in a formatted file. Walking a tree is slow, so its text selects the rules to apply."""
+    rules = [ways_out] if any(word in text for word in WAYS_OUT) else []
+    if "def test_" in text and "return" in text:
+        rules.append(early_ends)
+    if not may_ask and any(word in text for word in QUESTION_WORDS):
+        rules.append(questions)
+    module = ast.parse(text if rules else "")
+    return [place for rule in rules for place in rule(module)]
 
 
 def run(
@@ -205,15 +218,10 @@ def test_the_marks_are_those_that_are_registered() -> None:
 @pytest.mark.long
 @for_each(sorted(HERE.rglob("*.py")))
 def test_no_test_file_skips_by_other_means(path: Path) -> None:
-    module = ast.parse(path.read_text(encoding="utf-8"))
-    found = list(ways_out(module))
-    # Only conftest.py turns a mark into a skip.
-    assert len(found) == (1 if path == HERE / "conftest.py" else 0), found
-    assert not list(early_ends(module))
-    # The other files are programs and helpers, which may probe their environment.
-    if path.name.startswith("test_") or path.name == "conftest.py":
-        asked = list(questions(module)) if path != HERE / "conftest.py" else []
-        assert not asked, f"a mark needs_... has to ask this: {asked}"
+    # Only the top conftest.py turns a mark into a skip. It may probe the environment, and so may programs and helpers.
+    is_top = path == HERE / "conftest.py"
+    found = skips(path.read_text(encoding="utf-8"), may_ask=is_top or not path.name.startswith(("test_", "conftest.")))
+    assert len(found) == (1 if is_top else 0), found
 
 
 @pytest.mark.parametrize(
@@ -231,5 +239,4 @@ def test_no_test_file_skips_by_other_means(path: Path) -> None:
     ],
 )
 def test_the_skip_detector_finds_every_form_of_skipping(text: str) -> None:
-    module = ast.parse(text)
-    assert [*ways_out(module), *questions(module), *early_ends(module)]
+    assert skips(text)

@@ -5,16 +5,17 @@ import gc
 import json
 import re
 import subprocess
-import sys
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 from prometheus_client.parser import text_string_to_metric_families
 
 from tallymq import Decision, Reject, Tally, exceptions
 from tests.compatibility.cli import Cli, succeeds
 from tests.compatibility.comparison import bases
+from tests.support import forks
 from tests.support.nodes import Node
 from tests.support.ports import free_port, free_port_before
 from tests.support.waiting import wait_for
@@ -103,6 +104,12 @@ def observed(machine: Node) -> dict:
     return found | cli.found
 
 
+def _tallymqd(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
+    """Run it as a fork, which saves its imports. Every release has this module."""
+    with mock.patch.object(forks, "enabled", True):
+        return forks.run(("tallymq.service.__main__",), ["-m", "tallymq.service", *words], folder, 300)
+
+
 def _offline(cli: NotingCli, folder: Path) -> dict:
     for line in ("explain TMQ-TXN-003", "explain NO_SUCH_CODE", "migrate sqlite", "migrate postgresql --alembic"):
         cli.note(line)
@@ -115,12 +122,12 @@ def _offline(cli: NotingCli, folder: Path) -> dict:
         found[f"error {error['code']}"] = f"{error['name']}: {facts}"
         if kind := getattr(exceptions, error["name"].title().replace("_", ""), None):
             found[f"python tallymq.exceptions.{kind.__name__} bases"] = {"at_least": bases(kind)}
-    server = [sys.executable, "-m", "tallymq.service"]
     for command in ((), ("recover",), ("restore",)):
-        usage = subprocess.run([*server, *command, "--help"], capture_output=True, text=True, check=True).stdout
-        for flag, value in re.findall(r"(?<![\w-])(--[a-z-]+)( [A-Z]+)?", usage.partition("\n\n")[0]):
+        shown = _tallymqd(folder, *command, "--help")
+        shown.check_returncode()
+        for flag, value in re.findall(r"(?<![\w-])(--[a-z-]+)( [A-Z]+)?", shown.stdout.partition("\n\n")[0]):
             found[" ".join(("tallymqd", *command, flag))] = "a value" if value else "no value"
-    wrong = subprocess.run([*server, "--set=no_such_setting=1"], cwd=folder, capture_output=True, check=False)
+    wrong = _tallymqd(folder, "--set=no_such_setting=1")
     return found | {"tallymqd exit code for wrong settings": wrong.returncode}
 
 

@@ -55,7 +55,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     with tempfile.TemporaryDirectory(prefix="mutants-") as folder:
         sites = [Site(Path(folder, str(number))) for number in range(min(options.jobs, len(mutants)))]
         print(f"{len(mutants)} mutants, {len(sites)} at a time", flush=True)
-        verdicts = _spread(sites, mutants, lambda site, mutant: _try(site, mutant, options.minutes))
+        verdicts = _spread(sites, mutants, lambda site, mutant: _try(site, mutant, options.minutes, not options.sample))
         tests = sorted({test for verdict in verdicts for test in verdict.tests})
         batches = [tests[first : first + TESTS_PER_BATCH] for first in range(0, len(tests), TESTS_PER_BATCH)]
         is_sound = all(_spread(sites, batches, _passes_unmodified))
@@ -122,12 +122,12 @@ def _passes_unmodified(site: Site, tests: Sequence[str]) -> bool:
     return code == 0
 
 
-def _try(site: Site, mutant: Mutant, minutes: float) -> Verdict:
-    """Run the mutant's tests, and if they pass, `minutes` of seeds."""
+def _try(site: Site, mutant: Mutant, minutes: float, repeats: bool = True) -> Verdict:
+    """Run the mutant's tests, and if they pass, `minutes` of seeds. A sample does not repeat a missed deadline."""
     aimed = ("--exitfirst", *mutant.aimed)
     with site.mutated(mutant):
         code, output, seconds = site.run_tests(aimed, AIMED_SECONDS)
-        if code is None or MAY_BE_LOAD.search(output):
+        if code is None or (repeats and MAY_BE_LOAD.search(output)):
             code, output, seconds = site.run_tests(aimed, AIMED_SECONDS)
         seeds = site.run_seeds(minutes) if code == 0 and minutes else ""
     if code == 0:

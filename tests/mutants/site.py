@@ -11,10 +11,12 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+import tallymq
 from tests.mutants.catalogue import ROOT, Mutant
 
 PACKAGES = ("proto", "raftlog", "service", "txn")
 COPIED = (*PACKAGES, "benchmarks", "docs", "examples", "sdk", "tests", "pyproject.toml")
+NOT_COPIED = shutil.ignore_patterns("node_modules", "target", "*.pyc.*")
 # Without the other plugins and pytest's own tracebacks, which cost more than most of the tests.
 PYTEST = ("pytest", "-q", "--tb=native", "--disable-plugin-autoload", "-p", "asyncio", "-p", "no:cacheprovider")
 
@@ -36,7 +38,7 @@ class Site:
             source, target = ROOT / name, self.root / name
             if source.is_dir():
                 # With its cached bytecode, which stays valid because the copies keep their mtimes.
-                shutil.copytree(source, target, ignore=shutil.ignore_patterns("node_modules", "target", "*.pyc.*"))
+                shutil.copytree(source, target, ignore=NOT_COPIED)
             else:
                 target.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(source, target)
@@ -47,6 +49,10 @@ class Site:
             (package / entry.name).symlink_to(entry)
         for name in PACKAGES:
             (package / name).symlink_to(self.root / name)
+        # The bytecode of the packages is cached beside the links of the development install.
+        installed = Path(tallymq.__file__).parent
+        for cache in installed.rglob("__pycache__"):
+            shutil.copytree(cache, package / cache.relative_to(installed), ignore=NOT_COPIED, dirs_exist_ok=True)
 
     @contextlib.contextmanager
     def mutated(self, mutant: Mutant) -> Iterator[None]:

@@ -129,17 +129,18 @@ def start(
 
 def run_cli(*words: object, timeout_s: float = 120.0) -> subprocess.CompletedProcess[str]:
     """Run `tallymq` to its end, without input."""
-    return _run(CLI, ["-m", "tallymq.cli", *map(str, words)], None, timeout_s)
+    return run(CLI, ["-m", "tallymq.cli", *map(str, words)], None, timeout_s)
 
 
 def run_server(*words: object, folder: Path | None = None, timeout_s: float = 300.0) -> subprocess.CompletedProcess:
     """Run `tallymqd` to its end, without input."""
-    return _run(SERVER, ["-m", "tallymq.service.entry", *map(str, words)], folder, timeout_s)
+    return run(SERVER, ["-m", "tallymq.service.entry", *map(str, words)], folder, timeout_s)
 
 
-def _run(
+def run(
     modules: tuple[str, ...], arguments: list[str], folder: Path | None, timeout_s: float
 ) -> subprocess.CompletedProcess[str]:
+    """Like `start`, but run the program to its end, without input."""
     with contextlib.ExitStack() as stack:
         streams = [stack.enter_context(tempfile.TemporaryFile()) for _ in range(3)]
         process = start(modules, arguments, streams, os.environ, folder)
