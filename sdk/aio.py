@@ -277,9 +277,9 @@ class AsyncTally(Registry):
                 tally.publish(session, "transfers", {"amount": 100})
         """
         self._require_checker("bind()")
-        from tallymq._runtime.binding import bind_async
+        from tallymq._sqlalchemy.binding import Binding, class_of_async
 
-        self._bound.append(bind_async(self, target, self._drive_in_listener))
+        Binding(class_of_async(target), self._transactions, self.settings.group, self._drive_in_listener).listen()
 
     def saga(
         self, name: str, steps: Sequence[Step], *, stuck_after: Duration = "1h", **options: Unpack[SagaOptions]

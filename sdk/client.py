@@ -316,9 +316,9 @@ class Tally(Registry):
                 tally.publish(session, "transfers", {"amount": 100})
         """
         self._require_checker("bind()")
-        from tallymq._runtime.binding import bind_blocking
+        from tallymq._sqlalchemy.binding import Binding, class_of_blocking
 
-        self._bound.append(bind_blocking(self, target, self._drive))
+        Binding(class_of_blocking(target), self._transactions, self.settings.group, self._drive).listen()
 
     def saga(
         self, name: str, steps: Sequence[Step], *, stuck_after: Duration = "1h", **options: Unpack[SagaOptions]

@@ -31,7 +31,7 @@ _MODULES = {
     "MySQLdb": "_db.drivers.mysqlclient",
     "aiomysql": "_db.drivers.aiomysql",
     "asyncpg": "_db.drivers.asyncpg",
-    "sqlalchemy": "_db.drivers.sqlalchemy",
+    "sqlalchemy": "_sqlalchemy.adapter",
     "django": "django.adapter",
 }
 

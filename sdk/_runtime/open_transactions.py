@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
+from typing import Protocol
 
 from tallymq._base.flows import Flow
+from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
 from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Guard
@@ -17,6 +19,25 @@ from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.sending import Work
 from tallymq._transactions.home import Expected
 from tallymq.exceptions import ClosedError
+from tallymq.types import DeliveryPath
+
+
+class BoundSessions(Protocol):
+    """A class of an ORM's sessions that send messages with their own commit."""
+
+    session_class: type
+
+    def covers(self, session: object, /) -> bool:
+        """Return whether this is such a session."""
+
+    def pending_of(self, session: object, /) -> object:
+        """Return what waits for its commit."""
+
+    def add(self, session: object, outgoing: Outgoing, timeout_s: float, /) -> None:
+        """Queue a message for its commit."""
+
+    def delivery_path_of(self, session: object, /) -> DeliveryPath | None:
+        """Return the delivery path of its last transaction."""
 
 
 class OpenTransactions:
@@ -39,6 +60,11 @@ class OpenTransactions:
         self._by_status = by_status
         self._by_connection: dict[int, Work] = {}
         """Keyed by id(), because not every connection can be hashed. The value keeps the connection alive."""
+        self.bindings: list[BoundSessions] = []
+
+    def binding_of(self, session: object) -> BoundSessions | None:
+        """Return the first binding that covers a session."""
+        return next((each for each in self.bindings if each.covers(session)), None)
 
     def new(self, adapter: Adapter, connection: object, timeout_s: float | None = None) -> Work:
         """Return a transaction that has not begun."""

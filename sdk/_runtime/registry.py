@@ -76,7 +76,6 @@ class Registry(ABC):
         self._topics: dict[str, CreateTopicRequest] = {}
         self._asked_to_start = 0
         """The length of `consumers` at the last start()."""
-        self._bound: list[type[Any]] = []
         self._expected = Expected()
         self._transactions = OpenTransactions(
             settings, self.by_status, self._drive_in_listener, self._expected, self.functions
@@ -181,12 +180,9 @@ class Registry(ABC):
     def _publish_with(self, connection: object, message: Outgoing, timeout_s: float | None) -> None:
         """Queue a message for the commit of a bound session, a block or a handler's transaction."""
         work = self._transactions.of(connection)
-        if _is_session(connection):
-            from tallymq._runtime import binding
-
-            if work is None or binding.is_bound(self, connection):
-                binding.add(self, connection, message, self._timeout(timeout_s))
-                return
+        if binding := self._transactions.binding_of(connection):
+            binding.add(connection, message, self._timeout(timeout_s))
+            return
         if work is None:
             raise _no_transaction(connection, "publish()")
         self._require_checker("publish() in a handler's transaction")
@@ -203,10 +199,8 @@ class Registry(ABC):
     def _expect_await(self, connection: object) -> Callable[[], None]:
         """Keep the connection's transaction from committing until the returned function is called."""
         work: Any = self._transactions.of(connection)
-        if work is None and _is_session(connection):
-            from tallymq._runtime import binding
-
-            work = binding.pending_of(self, connection)
+        if work is None and (binding := self._transactions.binding_of(connection)):
+            work = binding.pending_of(connection)
         if work is None:
             raise _no_transaction(connection, "start()")
 
@@ -270,9 +264,9 @@ class Registry(ABC):
         Raises:
             ConfigurationError: The session is not bound to this client.
         """
-        from tallymq._runtime.binding import delivery_path_of
-
-        return delivery_path_of(self, session)
+        if (binding := self._transactions.binding_of(session)) is None:
+            raise _not_bound(session)
+        return binding.delivery_path_of(session)
 
     way = delivery_path
     """The earlier name of `delivery_path`."""
@@ -443,11 +437,16 @@ class Registry(ABC):
         return source
 
 
-def _is_session(connection: object) -> bool:
-    return hasattr(connection, "flush") and "sqlalchemy" in packages_of(connection)
+def _not_bound(session: object) -> ConfigurationError:
+    return ConfigurationError(
+        f"Sessions of {type(session).__name__} are not bound to this client.",
+        hint="Call bind() with the session class or session maker once, at start.",
+    )
 
 
 def _no_transaction(connection: object, method: str) -> ConfigurationError:
+    if "sqlalchemy" in packages_of(connection) and hasattr(connection, "flush"):
+        return _not_bound(connection)
     return ConfigurationError(
         f"This client has no transaction open on the {type(connection).__name__} that {method} was given.",
         hint="Give it the db of one of this client's handlers while that runs, the connection of an open "

@@ -7,7 +7,7 @@ Modules:
     broker, topics, background: What a process's connections share, and publishing.
     subscriptions, window: Consuming a queue of tasks, within Celery's prefetch count.
     mailboxes: Receiving broadcasts: commands, replies, events and results.
-    django, sqlalchemy, writes, inbox: Sending with a database's commit, and applying a task once.
+    django, sqlalchemy, inbox: Sending with a database's commit, and applying a task once.
 
 Example:
     app = Celery("shop", broker="tally://localhost:7070", broker_transport_options={"transactional": "django"})

@@ -31,11 +31,11 @@ from sqlalchemy.orm import (
     sessionmaker,
 )
 
-from tallymq._db.drivers.asyncio_kinds import async_scoped_session, async_sessionmaker
-from tallymq._db.drivers.sqlalchemy_events import listen, release_quietly
+from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session, async_sessionmaker
+from tallymq._sqlalchemy.events import listen, release_quietly
+from tallymq._sqlalchemy.writes import Writes
 from tallymq.celery.notices import warn_once
 from tallymq.celery.options import Start
-from tallymq.celery.writes import Writes
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions

@@ -1,3 +1,3 @@
-"""The released import path of `tallymq._runtime.binding`."""
+"""The released import path of `tallymq._sqlalchemy.binding`."""
 
-from tallymq._runtime.binding import *  # noqa: F403
+from tallymq._sqlalchemy.binding import *  # noqa: F403

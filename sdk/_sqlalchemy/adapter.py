@@ -12,12 +12,12 @@ from sqlalchemy.util import await_only
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.drivers.asyncio_kinds import AsyncConnection, AsyncSession
-from tallymq._db.drivers.sqlalchemy_events import is_undone, listen, on_rollback_of_open_savepoint
-from tallymq._db.drivers.sqlalchemy_guard import Guarded
 from tallymq._db.drivers.sqlite_guard import autocommit_of
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement, with_style
+from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
+from tallymq._sqlalchemy.events import is_undone, listen, on_rollback_of_open_savepoint
+from tallymq._sqlalchemy.guard import Guarded
 from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
 

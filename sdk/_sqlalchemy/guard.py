@@ -15,10 +15,10 @@ from sqlalchemy.util import await_only, greenlet_spawn
 from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db.checkpoints import Checkpoints
-from tallymq._db.drivers.sqlalchemy_events import follow, is_undone, release_quietly, report_to
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.intercept import intercept
 from tallymq._db.savepoints import Stop
+from tallymq._sqlalchemy.events import follow, is_undone, release_quietly, report_to
 
 
 class Guarded:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine, RootTransaction
@@ -18,10 +18,14 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionm
 from tallymq._base import tracing
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
-from tallymq._base.settings import Settings
-from tallymq._db.drivers.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
-from tallymq._db.drivers.sqlalchemy import adapter_for, need_transactions
-from tallymq._db.drivers.sqlalchemy_events import (
+from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
+from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._runtime import sending
+from tallymq._runtime.open_transactions import OpenTransactions
+from tallymq._runtime.sending import Work
+from tallymq._sqlalchemy.adapter import adapter_for, need_transactions
+from tallymq._sqlalchemy.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
+from tallymq._sqlalchemy.events import (
     follow,
     has_changes,
     note_changes,
@@ -29,11 +33,6 @@ from tallymq._db.drivers.sqlalchemy_events import (
     note_message,
     too_late,
 )
-from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
-from tallymq._db.savepoints import Savepoints, Stop
-from tallymq._runtime import sending
-from tallymq._runtime.open_transactions import OpenTransactions
-from tallymq._runtime.sending import Work
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
 
@@ -81,44 +80,81 @@ class _Pending:
         self.savepoints = Savepoints.over(self.messages)
 
 
-class Owner(Protocol):
-    """The client that session classes are bound to."""
-
-    settings: Settings
-    _transactions: OpenTransactions
-    _bound: list[type[Any]]
-
-
 class Binding:
     """The listeners of one client on one session class."""
 
-    def __init__(self, owner: Owner, session_class: type[Session], drive: Drive) -> None:
-        self._owner = owner
-        self._session_class = session_class
+    def __init__(self, session_class: type[Session], transactions: OpenTransactions, group: str, drive: Drive) -> None:
+        self._transactions = transactions
+        self._group = group
+        self._key, self._delivery_path_key = ("tallymq", id(self)), ("tallymq delivery path", id(self))
+        """Keys of session.info."""
+        self.session_class: type = session_class
         self._drive = drive
         self._has_warned = False
 
     def listen(self) -> None:
         """Add the listeners, unless this class or one of its bases is already bound."""
-        if issubclass(self._session_class, tuple(self._owner._bound)):
+        if any(issubclass(self.session_class, each.session_class) for each in self._transactions.bindings):
             return
-        event.listen(self._session_class, "after_begin", self._once(self._after_begin))
-        event.listen(self._session_class, "before_commit", self._once(self._before_commit))
-        event.listen(self._session_class, "after_flush_postexec", self._once(self._after_flush))
-        event.listen(self._session_class, "after_commit", self._once(self._after_commit))
-        event.listen(self._session_class, "after_transaction_end", self._once(self._after_transaction_end))
+        event.listen(self.session_class, "after_begin", self._once(self._after_begin))
+        event.listen(self.session_class, "before_commit", self._once(self._before_commit))
+        event.listen(self.session_class, "after_flush_postexec", self._once(self._after_flush))
+        event.listen(self.session_class, "after_commit", self._once(self._after_commit))
+        event.listen(self.session_class, "after_transaction_end", self._once(self._after_transaction_end))
+        self._transactions.bindings.append(self)
+
+    def covers(self, session: object) -> bool:
+        """Return whether a session is of the bound class."""
+        return isinstance(_plain(session), self.session_class)
+
+    def pending_of(self, given: object) -> _Pending:
+        """Return what waits for a session's commit, and begin its transaction if needed. Raises ConfigurationError."""
+        session = _plain(given)
+        if session.get_transaction() is None:
+            session.begin()
+        if _AUTOCOMMIT in session.info:
+            raise session.info[_AUTOCOMMIT]
+        pending = self._pending(session)
+        if pending is None or pending.root is not session.get_transaction():
+            return self._new_pending(session)
+        return pending
+
+    def add(self, given: object, outgoing: Outgoing, timeout_s: float) -> None:
+        """Queue a message for a session's commit. Raises ConfigurationError if its engine uses autocommit."""
+        session = _plain(given)
+        pending = self.pending_of(session)
+        if pending.is_collected and _is_ending(pending.root) and not sqlalchemy_is_flushing(session):
+            raise ConfigurationError("The session is committing already; publish before commit().")
+        begun = [root.connection for root in session.info.get(_ENGINES, {}).values() if root is not None]
+        note_message([*begun, session.bind])
+        if not pending.stops:
+            own = [connection for connection in begun if _is_for_markers(session, connection)]
+            pending.stops.append(follow(pending.savepoints, session, *own))
+        pending.messages.append(_Published(tracing.created(outgoing), timeout_s))
+
+    def delivery_path_of(self, session: object) -> DeliveryPath | None:
+        """Return the delivery path of a session's last transaction."""
+        delivery_path: DeliveryPath | None = _plain(session).info.get(self._delivery_path_key)
+        return delivery_path
 
     def _once(self, listener: Callable[..., None]) -> Callable[..., None]:
         """Make a listener skip sessions that an earlier binding covers. Their messages would be sent twice."""
 
         def filtered(session: Session, *others: Any) -> None:  # noqa: ANN401 - each event has its own
-            if next((each for each in self._owner._bound if isinstance(session, each)), None) is self._session_class:
+            if self._transactions.binding_of(session) is self:
                 listener(session, *others)
 
         return filtered
 
     def _pending(self, session: Session) -> _Pending | None:
-        return session.info.get(_key(self._owner))
+        return session.info.get(self._key)
+
+    def _new_pending(self, session: Session) -> _Pending:
+        root = session.get_transaction()
+        assert root is not None
+        pending = session.info[self._key] = _Pending(root)
+        session.info[self._delivery_path_key] = None
+        return pending
 
     def _after_begin(self, session: Session, transaction: SessionTransaction, connection: Connection) -> None:
         session.info.setdefault(_ENGINES, {})[connection.engine] = connection.get_transaction()
@@ -139,7 +175,7 @@ class Binding:
     def _before_commit(self, session: Session) -> None:
         if not _is_outermost_commit(session):
             return
-        pending = self._pending(session) or _new_pending(self._owner, session)
+        pending = self._pending(session) or self._new_pending(session)
         sending.require_awaited(pending.unawaited_starts)
         pending.is_collected = False
         if pending.messages:
@@ -165,11 +201,11 @@ class Binding:
             return
         self._require_one_database(session)
         timeout_s = min(message.timeout_s for message in pending.messages)
-        work = self._owner._transactions.new(adapter_for(session), session, timeout_s)
+        work = self._transactions.new(adapter_for(session), session, timeout_s)
         work.outgoing.extend(message.outgoing for message in pending.messages)
         if pending.delivery_path is DeliveryPath.OUTBOX:
             # Earlier messages are in the outbox, uncommitted, so the per-key order check cannot see them. Follow them.
-            work.outbox_group = self._owner.settings.group
+            work.outbox_group = self._group
         self._drive(sending.store(work))
         note_markers(session.connection())
         pending.messages.clear()
@@ -221,12 +257,12 @@ class Binding:
         if transaction.parent is None:
             session.info.pop(_AUTOCOMMIT, None)
             session.info.pop(_ENGINES, None)
-            session.info[_delivery_path_key(self._owner)] = (
+            session.info[self._delivery_path_key] = (
                 pending.delivery_path if pending is not None and pending.has_committed else None
             )
         if pending is None or transaction is not pending.root:
             return
-        del session.info[_key(self._owner)]
+        del session.info[self._key]
         for stop in pending.stops:
             stop()
         if pending.crash is not None:
@@ -242,14 +278,6 @@ def _is_for_markers(session: Session, connection: Connection) -> bool:
         return session.get_bind().engine is connection.engine
     except Exception:  # noqa: BLE001 - a custom get_bind() may need arguments
         return False
-
-
-def _new_pending(owner: object, session: Session) -> _Pending:
-    root = session.get_transaction()
-    assert root is not None
-    pending = session.info[_key(owner)] = _Pending(root)
-    session.info[_delivery_path_key(owner)] = None
-    return pending
 
 
 def _flush_all(session: Session) -> None:
@@ -284,97 +312,25 @@ def _is_ending(transaction: SessionTransaction) -> bool:
     return sqlalchemy_is_busy(transaction) or not transaction.is_active
 
 
-def _key(owner: object) -> tuple[str, int]:
-    return ("tallymq", id(owner))
-
-
-def _delivery_path_key(owner: object) -> tuple[str, int]:
-    return ("tallymq delivery path", id(owner))
-
-
-def delivery_path_of(owner: Owner, session: Any) -> DeliveryPath | None:  # noqa: ANN401 - checked here
-    """Return the delivery path of the session's last transaction. Raises ConfigurationError if it is not bound."""
-    delivery_path: DeliveryPath | None = _bound_session(owner, session).info.get(_delivery_path_key(owner))
-    return delivery_path
-
-
-def is_bound(owner: Owner, session: object) -> bool:
-    """Return whether this is a session that sends the owner's messages with its commit."""
-    return isinstance(_plain(session), tuple(owner._bound))
-
-
 def _plain(session: Any) -> Any:  # noqa: ANN401 - whatever the caller gave
     if isinstance(session, scoped_session | async_scoped_session):
         session = session()
     return session.sync_session if isinstance(session, AsyncSession) else session
 
 
-def _bound_session(owner: Owner, session: Any) -> Session:  # noqa: ANN401 - checked here
-    session = _plain(session)
-    if not isinstance(session, Session) or not is_bound(owner, session):
-        raise ConfigurationError(
-            f"Sessions of {type(session).__name__} are not bound to this client.",
-            hint="Call bind() with the session class or session maker once, at start.",
-        )
-    return session
-
-
-def pending_of(owner: Owner, given: object) -> _Pending:
-    """Return what waits for a session's commit, and begin its transaction if needed. Raises ConfigurationError."""
-    session = _bound_session(owner, given)
-    if session.get_transaction() is None:
-        session.begin()
-    if _AUTOCOMMIT in session.info:
-        raise session.info[_AUTOCOMMIT]
-    pending: _Pending | None = session.info.get(_key(owner))
-    if pending is None or pending.root is not session.get_transaction():
-        return _new_pending(owner, session)
-    return pending
-
-
-def add(
-    owner: Owner,
-    session: Any,  # noqa: ANN401 - checked here
-    outgoing: Outgoing,
-    timeout_s: float,
-) -> None:
-    """Queue a message for this session's commit.
-
-    Raises ConfigurationError if the session's class is not bound, or its engine uses autocommit.
-    """
-    session = _bound_session(owner, session)
-    pending = pending_of(owner, session)
-    if pending.is_collected and _is_ending(pending.root) and not sqlalchemy_is_flushing(session):
-        raise ConfigurationError("The session is committing already; publish before commit().")
-    begun = [root.connection for root in session.info.get(_ENGINES, {}).values() if root is not None]
-    note_message([*begun, session.bind])
-    if not pending.stops:
-        own = [connection for connection in begun if _is_for_markers(session, connection)]
-        pending.stops.append(follow(pending.savepoints, session, *own))
-    pending.messages.append(_Published(tracing.created(outgoing), timeout_s))
-
-
-def bind_blocking(owner: Owner, target: object, drive: Drive) -> type[Session]:
-    """Listen on a Session class, sessionmaker or scoped_session; return the class."""
+def class_of_blocking(target: object) -> type[Session]:
+    """Return the class to bind for a Session class, sessionmaker or scoped_session. Raises ConfigurationError."""
     if isinstance(target, scoped_session):
         target = target.session_factory
     if isinstance(target, sessionmaker):
         target = target.class_
     if not (isinstance(target, type) and issubclass(target, Session)):
         raise ConfigurationError("Tally.bind() takes a Session class, a sessionmaker or a scoped_session.")
-    Binding(owner, target, drive).listen()
     return target
 
 
-def bind_async(owner: Owner, target: object, drive: Drive) -> type[Session]:
-    """Listen on the blocking class behind an AsyncSession class or async_sessionmaker; return it."""
-
-    session_class = _blocking_class(target)
-    Binding(owner, session_class, drive).listen()
-    return session_class
-
-
-def _blocking_class(target: object) -> type[Session]:
+def class_of_async(target: object) -> type[Session]:
+    """Return the blocking class behind an AsyncSession class or async_sessionmaker. Raises ConfigurationError."""
     if isinstance(target, async_scoped_session):
         target = target.session_factory
     if isinstance(target, async_sessionmaker):
