@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast
 
 from tallymq._base import flows
 from tallymq._base.flows import Flow
-from tallymq._db import undone
+from tallymq._db import errors, undone
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement
 from tallymq.exceptions import ConfigurationError
@@ -35,6 +35,8 @@ _MODULES = {
     "django": "django.adapter",
 }
 
+DRIVERS = _MODULES.keys() - {"sqlalchemy", "django"}
+
 _OF_CONNECTIONS = {"asyncpg": "is_in_transaction", "sqlalchemy": "in_transaction"}
 """An attribute that connections and sessions have, but engines, pools, session makers and cursors lack. For other
 packages it is `commit`.
@@ -53,6 +55,10 @@ class Adapter(ABC):
     def own(self, connection: Any) -> Any:
         """Set up one of the client's own connections for steps that send BEGIN and COMMIT as statements."""
 
+    def restore(self, connection: Any) -> Any:
+        """Undo `own`, if it was called, before a connection returns to the application's pool."""
+        return None
+
     @abstractmethod
     def execute(self, connection: Any, statement: Statement) -> Any:
         """Run one statement, in the open transaction if there is one."""
@@ -65,21 +71,21 @@ class Adapter(ABC):
     def begin(self, connection: Any) -> Any:
         """Begin a transaction for the application."""
 
-    @abstractmethod
     def commit(self, connection: Any) -> Any:
         """Commit it."""
+        return connection.commit()
 
-    @abstractmethod
     def rollback(self, connection: Any) -> Any:
         """Roll it back."""
+        return connection.rollback()
 
-    @abstractmethod
     def close(self, connection: Any) -> Any:
         """Close one of the client's own connections."""
+        return connection.close()
 
-    @abstractmethod
     def is_ambiguous(self, error: BaseException) -> bool:
         """Return whether a commit that raised this error may still have taken effect."""
+        return errors.is_ambiguous(self.dialect, error)
 
     @abstractmethod
     def hook(self, connection: Any, guard: Guard) -> Hooks:
@@ -96,6 +102,10 @@ class Adapter(ABC):
     def savepoint(self, connection: Any) -> Any:
         """Return the library's savepoint block, or None if its savepoints are statements."""
         return None
+
+    def may_be_nested(self, connection: Any) -> bool:
+        """Return False if the library knows that no savepoint block is open."""
+        return True
 
     def flush(self, connection: Any, *, expire: bool = False) -> Any:
         """Write an ORM's pending changes. With `expire`, it then reads its objects again, as a new session would."""

@@ -6,6 +6,9 @@ _CONFLICTS = {"40001", "40P01", 1020, 1213}
 """PostgreSQL's serialization failure and deadlock; MariaDB's snapshot conflict and MySQL's deadlock."""
 _MYSQL_NOT_COMMITTED = {1062, 1205, 1213}
 """Duplicate key, lock wait timeout and deadlock."""
+SQLITE_BUSY, SQLITE_READONLY = 5, 8
+_SQLITE_NOT_COMMITTED = {SQLITE_BUSY, 6, 13, 19}
+"""Also a locked table, a full disk and a violated constraint."""
 _TIMEOUTS = {"55P03", "57014", 1205, 1969, 3024}
 """Lock and statement timeouts."""
 _CAUSES_MAX = 8
@@ -19,6 +22,16 @@ def original(error: BaseException) -> BaseException:
 def sqlstate(error: BaseException) -> str | None:
     """Return the SQLSTATE of a driver's own error. psycopg2 calls it `pgcode`."""
     return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+
+
+def sqlite_code(error: BaseException) -> int:
+    """Return the primary result code of sqlite3's own error, or 0."""
+    return (getattr(error, "sqlite_errorcode", None) or 0) & 0xFF
+
+
+def first_line(error: BaseException) -> str:
+    """Describe an error. Later lines may quote rows that the reader must not see."""
+    return str(error).partition("\n")[0] or type(error).__name__
 
 
 def codes(error: BaseException) -> set[object]:
@@ -53,12 +66,11 @@ def is_conflict(error: BaseException) -> bool:
     return False
 
 
-def is_ambiguous_on_postgresql(error: BaseException) -> bool:
+def is_ambiguous(dialect: str, error: BaseException) -> bool:
     """Tell whether a failed COMMIT may have happened. Constraint violations and serialization failures rule it out."""
+    if dialect == "sqlite":
+        return sqlite_code(error) not in _SQLITE_NOT_COMMITTED
+    if dialect == "mysql":
+        return not error.args or error.args[0] not in _MYSQL_NOT_COMMITTED
     state = sqlstate(error)
-    return state is None or state == "40003" or state[:2] not in {"23", "40"}
-
-
-def is_ambiguous_on_mysql(error: BaseException) -> bool:
-    """Tell whether a failed COMMIT may have happened, as it may after a lost connection."""
-    return not error.args or error.args[0] not in _MYSQL_NOT_COMMITTED
+    return not isinstance(state, str) or state == "40003" or state[:2] not in {"23", "40"}

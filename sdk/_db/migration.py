@@ -9,7 +9,7 @@ from collections.abc import Generator, Iterable
 from tallymq._base.threads import DaemonThreads
 from tallymq._db import steps
 from tallymq._db.checker import Checker
-from tallymq._db.errors import codes, is_transient, original
+from tallymq._db.errors import SQLITE_BUSY, SQLITE_READONLY, codes, first_line, is_transient, original, sqlite_code
 from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_refusal
@@ -61,10 +61,10 @@ async def _retried(checker: Checker) -> list[str]:
         except TallyError:
             raise
         except Exception as error:
-            is_busy = _sqlite_name(error).startswith("SQLITE_BUSY")
+            is_busy = sqlite_code(original(error)) == SQLITE_BUSY
             if not (is_busy or is_transient(error) or codes(error) & _CREATED_MEANWHILE):
                 hint = "Is it running, and is the URL right? Repeating the migration is safe."
-                raise Unavailable(f"The database cannot be migrated: {_first_line(error)}", hint=hint) from error
+                raise Unavailable(f"The database cannot be migrated: {first_line(error)}", hint=hint) from error
         await asyncio.sleep(jitter(RETRY_S))
 
 
@@ -82,9 +82,9 @@ def _create_missing(dialect: str) -> Generator[Statement, Rows, list[str]]:
             yield Statement(sql)
         yield Statement("COMMIT")
     except Exception as error:
-        if is_refusal(error) or codes(error) & _NO_PLACE or _sqlite_name(error).startswith("SQLITE_READONLY"):
+        if is_refusal(error) or codes(error) & _NO_PLACE or sqlite_code(original(error)) == SQLITE_READONLY:
             raise ConfigurationError(
-                f"The database refuses to create {', '.join(_names(pending))}: {_first_line(error)}",
+                f"The database refuses to create {', '.join(_names(pending))}: {first_line(error)}",
                 hint="Run `tallymq migrate --apply DATABASE_URL` on the primary, as a role that may create tables. "
                 "Then grant this role SELECT, INSERT, UPDATE and DELETE on them.",
             ) from error
@@ -100,11 +100,3 @@ def _pending(dialect: str) -> Generator[Statement, Rows, list[str]]:
 
 def _names(statements: Iterable[str]) -> list[str]:
     return [found[1] for found in map(_CREATES.search, statements) if found]
-
-
-def _sqlite_name(error: Exception) -> str:
-    return getattr(original(error), "sqlite_errorname", "")
-
-
-def _first_line(error: Exception) -> str:
-    return str(error).partition("\n")[0] or type(error).__name__

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
+from tallymq._db.errors import sqlite_code
 from tallymq._db.steps import Plain, Statement
 from tallymq.exceptions import ConfigurationError
 
@@ -86,7 +87,7 @@ def has_undone(
     `is_open` returns whether SQLite still has a transaction open right after the error.
     """
     if dialect == "sqlite":
-        return getattr(error, "sqlite_errorcode", 0) & 0xFF in _SQLITE_MAY_GIVE_UP and not is_open()
+        return sqlite_code(error) in _SQLITE_MAY_GIVE_UP and not is_open()
     # MariaDB's own connector has the number in `errno`.
     code = getattr(error, "errno", None) or (error.args[0] if error.args else None)
     if dialect == "mysql" and code == _MYSQL_LOCK_TIMEOUT:

@@ -293,8 +293,7 @@ def finish(work: Work) -> Flow[None]:
 
 def commit_failed(work: Work, error: BaseException) -> Flow[None]:
     """Send the rollbacks, unless the database may have committed all the same."""
-    # A session can fail after the connection with the markers has committed, in another engine or a listener.
-    if hasattr(work.connection, "flush") or work.adapter.is_ambiguous(error):
+    if work.adapter.is_ambiguous(error):
         log.warning("The database's commit failed in doubt (%s); the check will find out", type(error).__name__)
         yield from leave_to_check(work)
     else:

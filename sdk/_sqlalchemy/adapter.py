@@ -10,7 +10,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
 from sqlalchemy.util import await_only
 
-from tallymq._db import patches
+from tallymq._db import errors, patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers.sqlite_guard import autocommit_of
 from tallymq._db.guard import Guard, Hooks
@@ -94,8 +94,9 @@ class SqlAlchemyAdapter(Adapter):
 
     is_async = False
 
-    def __init__(self, dialect: str) -> None:
-        self.dialect = dialect
+    def __init__(self, connection: Any) -> None:
+        self._is_session = isinstance(connection, Session | AsyncSession)
+        self.dialect = known_dialect((connection.get_bind() if self._is_session else connection).dialect.name)
         self._begun: object = None
         """The transaction that `begin` opened. After a manual rollback, SQLAlchemy begins another."""
         self._opened: Connection | None = None
@@ -137,6 +138,10 @@ class SqlAlchemyAdapter(Adapter):
         """Begin a nested transaction."""
         return connection.begin_nested()
 
+    def may_be_nested(self, connection: Connection | Session) -> bool:
+        """See `Adapter`."""
+        return connection.in_nested_transaction()
+
     def hook(self, connection: Any, guard: Guard) -> Hooks:
         """Guard a connection or a session, blocking or async."""
         return Guarded(connection, _blocking(connection), self._opened or connection.connection(), guard).hooks()
@@ -161,26 +166,20 @@ class SqlAlchemyAdapter(Adapter):
         """See `Adapter`."""
         return self._was_lost
 
-    def commit(self, connection: Connection | Session) -> None:
-        """Commit."""
-        connection.commit()
-
     def rollback(self, connection: Connection | Session) -> None:
         """Roll back. That makes an invalidated connection usable again, so remember it first."""
         self._was_lost |= self._opened is not None and self._opened.invalidated
         connection.rollback()
 
-    def close(self, connection: Connection | Session) -> None:
-        """Close, or return to the pool."""
-        connection.close()
-
     def is_ambiguous(self, error: BaseException) -> bool:
         """Constraint violations and serialization failures are definite; a lost connection is not."""
+        if self._is_session:
+            # A session can fail after the connection with the markers has committed, in another engine or a listener.
+            return True
         if isinstance(error, IntegrityError):
             return False
         original = error.orig if isinstance(error, DBAPIError) else error
-        state = getattr(original, "sqlstate", None) or getattr(original, "pgcode", None)
-        return state not in _SERIALIZATION
+        return original is None or errors.sqlstate(original) not in _SERIALIZATION
 
 
 def _blocking(connection: Connection | Session | AsyncConnection | AsyncSession) -> Connection | Session:
@@ -196,13 +195,19 @@ class AsyncSqlAlchemyAdapter(Adapter):
     """An AsyncConnection or AsyncSession. It runs the blocking adapter in SQLAlchemy's greenlet."""
 
     is_async = True
-    is_ambiguous = SqlAlchemyAdapter.is_ambiguous
     is_joined = SqlAlchemyAdapter.is_joined
     on_outer_rollback = SqlAlchemyAdapter.on_outer_rollback
+    in_transaction = SqlAlchemyAdapter.in_transaction
+    savepoint = SqlAlchemyAdapter.savepoint
+    may_be_nested = SqlAlchemyAdapter.may_be_nested
 
-    def __init__(self, dialect: str) -> None:
-        self.dialect = dialect
-        self._blocking = SqlAlchemyAdapter(dialect)
+    def __init__(self, connection: AsyncConnection | AsyncSession) -> None:
+        self._blocking = SqlAlchemyAdapter(connection)
+        self.dialect = self._blocking.dialect
+
+    def is_ambiguous(self, error: BaseException) -> bool:
+        """See `Adapter`."""
+        return self._blocking.is_ambiguous(error)
 
     async def own(self, connection: AsyncConnection) -> None:
         """Leave BEGIN and COMMIT to the steps."""
@@ -213,10 +218,6 @@ class AsyncSqlAlchemyAdapter(Adapter):
         """Run one statement."""
         return await connection.run_sync(self._blocking.execute, statement)
 
-    def in_transaction(self, connection: AsyncConnection | AsyncSession) -> bool:
-        """Return whether a transaction is already open."""
-        return connection.in_transaction()
-
     async def begin(self, connection: AsyncConnection | AsyncSession) -> None:
         """Begin a transaction. Raises ConfigurationError in autocommit mode."""
         await connection.run_sync(self._blocking.begin)
@@ -224,10 +225,6 @@ class AsyncSqlAlchemyAdapter(Adapter):
     async def is_undone(self, connection: AsyncConnection | AsyncSession) -> bool:
         """See `Adapter`."""
         return await connection.run_sync(self._blocking.is_undone)
-
-    def savepoint(self, connection: AsyncConnection | AsyncSession) -> object:
-        """Begin a nested transaction."""
-        return connection.begin_nested()
 
     def hook(self, connection: AsyncConnection | AsyncSession, guard: Guard) -> Hooks:
         """See `Adapter`."""
@@ -241,27 +238,13 @@ class AsyncSqlAlchemyAdapter(Adapter):
         """See `Adapter`."""
         return self._blocking.was_lost(connection)
 
-    async def commit(self, connection: AsyncConnection | AsyncSession) -> None:
-        """Commit."""
-        await connection.commit()
-
     async def rollback(self, connection: AsyncConnection | AsyncSession) -> None:
         """Roll back."""
         await connection.run_sync(self._blocking.rollback)
-
-    async def close(self, connection: AsyncConnection | AsyncSession) -> None:
-        """Close, or return to the pool."""
-        await connection.close()
-
-
-def _dialect_of(connection: Any) -> str:
-    if isinstance(connection, Session | AsyncSession):
-        return known_dialect(connection.get_bind().dialect.name)
-    return known_dialect(connection.dialect.name)
 
 
 def adapter_for(connection: object) -> Adapter:
     """Return the adapter for this connection or session."""
     if isinstance(connection, AsyncConnection | AsyncSession):
-        return AsyncSqlAlchemyAdapter(_dialect_of(connection))
-    return SqlAlchemyAdapter(_dialect_of(connection))
+        return AsyncSqlAlchemyAdapter(connection)
+    return SqlAlchemyAdapter(connection)

@@ -140,7 +140,7 @@ class Binding:
     def _once(self, listener: Callable[..., None]) -> Callable[..., None]:
         """Make a listener skip sessions that an earlier binding covers. Their messages would be sent twice."""
 
-        def filtered(session: Session, *others: Any) -> None:  # noqa: ANN401 - each event has its own
+        def filtered(session: Session, *others: Any) -> None:
             if self._transactions.binding_of(session) is self:
                 listener(session, *others)
 
@@ -312,7 +312,7 @@ def _is_ending(transaction: SessionTransaction) -> bool:
     return sqlalchemy_is_busy(transaction) or not transaction.is_active
 
 
-def _plain(session: Any) -> Any:  # noqa: ANN401 - whatever the caller gave
+def _plain(session: Any) -> Any:
     if isinstance(session, scoped_session | async_scoped_session):
         session = session()
     return session.sync_session if isinstance(session, AsyncSession) else session

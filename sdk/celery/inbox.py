@@ -126,9 +126,8 @@ class InboxTask(Task):  # type: ignore[misc]
             return _outcome_of(call), None
         # A session's savepoints fire the application's after_commit listeners, so only a task that needs one gets it.
         # Inside the caller's transaction, a real rollback would take the caller's work too.
-        is_nested = getattr(db, "in_nested_transaction", None)
-        expects_rollbacks = self._rolls_back or is_nested is None or is_nested()
-        guard = Guard(adapter_of(db), db, [], expects_rollbacks=expects_rollbacks)
+        adapter = adapter_of(db)
+        guard = Guard(adapter, db, [], expects_rollbacks=self._rolls_back or adapter.may_be_nested(db))
         try:
             outcome = flows.run(guard.call(partial(_outcome_of, call)))
         finally:

@@ -10,6 +10,7 @@ from django.db.transaction import TransactionManagementError
 from django.db.utils import IntegrityError
 
 from tallymq._base.flows import Flow
+from tallymq._db import errors
 from tallymq._db.adapter import Adapter
 from tallymq._db.checkpoints import Checkpoints
 from tallymq._db.guard import Guard, Hooks
@@ -96,10 +97,6 @@ class DjangoAdapter(Adapter):
         """See `Adapter`."""
         return is_undone(connection)
 
-    def close(self, connection: BaseDatabaseWrapper) -> None:
-        """Close."""
-        connection.close()
-
     def is_ambiguous(self, error: BaseException) -> bool:
         """Constraint violations and serialization failures are definite; a lost connection is not.
 
@@ -109,9 +106,8 @@ class DjangoAdapter(Adapter):
             return True
         if isinstance(error, IntegrityError | TransactionManagementError):
             return False
-        cause = error.__cause__ or error
-        state = getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
-        return not (isinstance(state, str) and state[:2] in {"23", "40"} and state != "40003")
+        # By SQLSTATE, whatever the backend.
+        return errors.is_ambiguous("postgresql", error.__cause__ or error)
 
 
 class _Checkpoints(Checkpoints):

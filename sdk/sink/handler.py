@@ -44,7 +44,7 @@ class Sink:
         except ConfigurationError as error:
             return f"{error.message} {error.hint}"
         except Exception as error:  # noqa: BLE001 - each driver has its own errors
-            return _first_line(error)
+            return errors.first_line(error)
         return ""
 
     def apply(self, messages: list[Message], db: Any) -> None:
@@ -58,7 +58,7 @@ class Sink:
                 # Batches that share rows would deadlock again, and PostgreSQL takes a second to notice.
                 self._serial_until = time.monotonic() + SERIAL_S
                 raise
-            reason = f"statement failed: {_first_line(error)}"
+            reason = f"statement failed: {errors.first_line(error)}"
             if is_bad_data(error):
                 raise self._refusal(reason) from None
             if problem := self.problem():
@@ -75,8 +75,3 @@ class Sink:
             rows = [values for _template, values in same]
             counts.update(self._driver.run(db, template, rows, counts=self._expected_rows is not None))
         return counts
-
-
-def _first_line(error: Exception) -> str:
-    """Later lines may quote rows that the message's readers must not see."""
-    return str(error).partition("\n")[0] or type(error).__name__

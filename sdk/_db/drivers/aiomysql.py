@@ -11,7 +11,6 @@ from pymysql.converters import escape_item
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers import mysql
-from tallymq._db.drivers.pymysql import PyMySqlAdapter
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement, with_style
 
@@ -42,7 +41,6 @@ class AiomysqlAdapter(Adapter):
     dialect = "mysql"
     is_async = True
     needs_mark = True
-    is_ambiguous = PyMySqlAdapter.is_ambiguous
 
     async def own(self, connection: Any) -> None:
         """Leave START TRANSACTION and COMMIT to the steps."""
@@ -65,14 +63,6 @@ class AiomysqlAdapter(Adapter):
     def hook(self, connection: Any, guard: Guard) -> Hooks:
         """Leave close() alone: aiomysql calls it when a statement is cancelled."""
         return mysql.hook(connection, guard, close="ensure_closed")
-
-    async def commit(self, connection: Any) -> None:
-        """Commit."""
-        await connection.commit()
-
-    async def rollback(self, connection: Any) -> None:
-        """Roll back."""
-        await connection.rollback()
 
     async def close(self, connection: Any) -> None:
         """Close."""

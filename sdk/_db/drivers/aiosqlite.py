@@ -29,7 +29,6 @@ class AiosqliteAdapter(Adapter):
     dialect = "sqlite"
     is_async = True
     needs_mark = True
-    is_ambiguous = SqliteAdapter.is_ambiguous
 
     async def own(self, connection: aiosqlite.Connection) -> None:
         """Leave BEGIN and COMMIT to the steps."""
@@ -74,10 +73,6 @@ class AiosqliteAdapter(Adapter):
     async def rollback(self, connection: aiosqlite.Connection) -> None:
         """Roll back, including what a cancelled statement that is still queued for the thread begins."""
         await on_thread(connection, _SQLITE.rollback)
-
-    async def close(self, connection: aiosqlite.Connection) -> None:
-        """Close."""
-        await connection.close()
 
 
 def _without_commit(connection: sqlite3.Connection, run_script: Callable[[str], object], script: str) -> object:

@@ -7,7 +7,7 @@ from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
-from tallymq._db import errors, patches
+from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.intercept import intercept
@@ -93,7 +93,7 @@ class AsyncpgAdapter(Adapter):
 
     def is_ambiguous(self, error: BaseException) -> bool:
         """Decide by SQLSTATE. A lost connection is always ambiguous."""
-        return not isinstance(error, asyncpg.PostgresError) or errors.is_ambiguous_on_postgresql(error)
+        return not isinstance(error, asyncpg.PostgresError) or super().is_ambiguous(error)
 
 
 _ADAPTER = AsyncpgAdapter()

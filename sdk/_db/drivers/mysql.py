@@ -63,19 +63,3 @@ class BlockingMySqlAdapter(Adapter):
     def hook(self, connection: Any, guard: Guard) -> Hooks:
         """Guard the connection."""
         return hook(connection, guard)
-
-    def commit(self, connection: Any) -> None:
-        """Commit."""
-        connection.commit()
-
-    def rollback(self, connection: Any) -> None:
-        """Roll back."""
-        connection.rollback()
-
-    def close(self, connection: Any) -> None:
-        """Close."""
-        connection.close()
-
-    def is_ambiguous(self, error: BaseException) -> bool:
-        """Decide by the error number."""
-        return errors.is_ambiguous_on_mysql(error)

@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from tallymq._db import errors, patches
+from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.intercept import intercept, unwrapped
@@ -53,7 +53,7 @@ class PsycopgAdapter(Adapter):
             cursor.execute(_query(statement), tuple(statement.parameters) or None)
             return Rows(cursor.rowcount, cursor.fetchall() if _has_rows(cursor, statement) else ())
 
-    def in_transaction(self, connection: Blocking) -> bool:
+    def in_transaction(self, connection: Blocking | Async) -> bool:
         """Return whether a transaction is already open. Without autocommit, even a SELECT opens one."""
         return connection.pgconn.transaction_status not in _NOT_OPEN
 
@@ -79,14 +79,6 @@ class PsycopgAdapter(Adapter):
         """Return a nested transaction block."""
         return connection.transaction()
 
-    def commit(self, connection: Blocking) -> None:
-        """Commit."""
-        connection.commit()
-
-    def rollback(self, connection: Blocking) -> None:
-        """Roll back."""
-        connection.rollback()
-
     def close(self, connection: Blocking) -> None:
         """Close. A pool with `close_returns=True` takes the connection back instead, so restore it first."""
         try:
@@ -94,17 +86,13 @@ class PsycopgAdapter(Adapter):
         finally:
             connection.close()
 
-    def is_ambiguous(self, error: BaseException) -> bool:
-        """Decide by SQLSTATE."""
-        return errors.is_ambiguous_on_postgresql(error)
-
 
 class AsyncPsycopgAdapter(Adapter):
     """An async connection."""
 
     dialect = "postgresql"
     is_async = True
-    is_ambiguous = PsycopgAdapter.is_ambiguous
+    in_transaction = PsycopgAdapter.in_transaction
     savepoint = PsycopgAdapter.savepoint
     is_intact = PsycopgAdapter.is_intact
     hook = PsycopgAdapter.hook
@@ -128,10 +116,6 @@ class AsyncPsycopgAdapter(Adapter):
             await cursor.execute(_query(statement), tuple(statement.parameters) or None)
             return Rows(cursor.rowcount, await cursor.fetchall() if _has_rows(cursor, statement) else ())
 
-    def in_transaction(self, connection: Async) -> bool:
-        """Return whether a transaction is already open."""
-        return connection.pgconn.transaction_status not in _NOT_OPEN
-
     async def begin(self, connection: Async) -> None:
         """Begin now, like the blocking adapter."""
         async with (
@@ -139,14 +123,6 @@ class AsyncPsycopgAdapter(Adapter):
             connection.lock,
         ):
             await patches.psycopg_command(connection, _begin_statement(connection))
-
-    async def commit(self, connection: Async) -> None:
-        """Commit."""
-        await connection.commit()
-
-    async def rollback(self, connection: Async) -> None:
-        """Roll back."""
-        await connection.rollback()
 
     async def close(self, connection: Async) -> None:
         """Close, like the blocking adapter."""

@@ -15,7 +15,7 @@ from psycopg2 import extensions
 from psycopg2.extensions import connection as Connection  # noqa: N812 - it is a class
 from psycopg2.sql import Composable
 
-from tallymq._db import errors, patches
+from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.control import early_end
 from tallymq._db.guard import Guard, Hooks, guard_of
@@ -137,14 +137,6 @@ class Psycopg2Adapter(Adapter):
         if connection in self._had_autocommit:
             self._had_autocommit.discard(connection)
             connection.autocommit = True
-
-    def close(self, connection: Connection) -> None:
-        """Close."""
-        connection.close()
-
-    def is_ambiguous(self, error: BaseException) -> bool:
-        """Tell by the SQLSTATE."""
-        return errors.is_ambiguous_on_postgresql(error)
 
 
 _ADAPTER = Psycopg2Adapter()

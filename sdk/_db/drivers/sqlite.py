@@ -9,8 +9,6 @@ from tallymq._db.drivers.sqlite_guard import Authorizer, autocommit_of
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement
 
-_NOT_DONE = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_FULL}
-
 
 class SqliteAdapter(Adapter):
     """A blocking connection of the standard library."""
@@ -62,15 +60,6 @@ class SqliteAdapter(Adapter):
             connection.execute(sql)
         if autocommit_of(connection) is False:
             connection.execute("BEGIN")
-
-    def close(self, connection: sqlite3.Connection) -> None:
-        """Close."""
-        connection.close()
-
-    def is_ambiguous(self, error: BaseException) -> bool:
-        """Only a lock timeout, a constraint violation or a full disk means that it certainly did not commit."""
-        code = getattr(error, "sqlite_errorcode", None)
-        return not (isinstance(code, int) and code & 0xFF in _NOT_DONE)
 
 
 _ADAPTER = SqliteAdapter()
