@@ -9,7 +9,8 @@ from dataclasses import replace
 from typing import Any, Protocol
 
 from tallymq._db import errors, urls
-from tallymq._db.sources import Source, mysql_source, source_of
+from tallymq._db.sources import Source, source_of
+from tallymq._db.sources.by_url import mysql_source
 from tallymq._db.steps import text
 from tallymq._optional import load
 from tallymq.exceptions import ConfigurationError

@@ -22,9 +22,8 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from tallymq import ConfigurationError, Tally
 from tallymq._base.threads import DaemonThreads
-from tallymq._db import sources
 from tallymq._db.checker import Checker
-from tallymq._db.sources import source_of
+from tallymq._db.sources import pools, source_of
 from tests.conftest import PYTHON314
 from tests.sdk import adapters
 from tests.sdk.adapters import SUBTRACT, on_cursor
@@ -239,7 +238,7 @@ async def test_a_psycopg2_pool_gets_its_connection_back_idle_after_a_failed_fenc
         assert await outcomes(pool) == {}
     connection = pool.getconn()
     assert (connection.autocommit, connection.info.transaction_status) == (False, 0)
-    monkeypatch.setattr(sources, "POOL_WAIT_S", 0.02)
+    monkeypatch.setattr(pools, "POOL_WAIT_S", 0.02)
     with pytest.raises(psycopg2.pool.PoolError, match="exhausted"):
         source_of(pool).open()
     pool.closeall()

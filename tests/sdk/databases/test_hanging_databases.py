@@ -14,6 +14,7 @@ import pytest
 from tallymq import Tally
 from tallymq._db import checker, sources, steps
 from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.sources import by_url
 from tallymq.databases import schema
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import Seen, client, put, spend
@@ -98,7 +99,7 @@ def test_the_outbox_resumes_after_many_hung_connections_once_the_database_is_bac
 async def test_postgresql_connections_detect_silence_without_limiting_handlers_sends(
     postgres: Postgres,
 ) -> None:
-    for told, of_own, of_handlers in (("", sources.SILENT_S * 1_000, 0), ("&tcp_user_timeout=7000", 7_000, 7_000)):
+    for told, of_own, of_handlers in (("", by_url.SILENT_S * 1_000, 0), ("&tcp_user_timeout=7000", 7_000, 7_000)):
         source = sources.source_of(postgres.url + told)
         assert source.open_for_async is not None
         with contextlib.closing(source.open_own()) as own, contextlib.closing(source.open()) as blocking:
@@ -106,7 +107,7 @@ async def test_postgresql_connections_detect_silence_without_limiting_handlers_s
                 found = [option(each, socket.TCP_USER_TIMEOUT) for each in (own, blocking, not_blocking)]
                 assert found == [of_own, of_handlers, of_handlers]
                 for each in (own, blocking, not_blocking):
-                    assert option(each, socket.TCP_KEEPIDLE) == sources.SILENT_S
+                    assert option(each, socket.TCP_KEEPIDLE) == by_url.SILENT_S
 
 
 @pytest.mark.needs_mariadb
@@ -114,7 +115,7 @@ def test_a_transaction_of_the_clients_own_does_not_wait_for_a_backup_of_mysql_to
     mariadb: MariaDb, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Without a timeout for such locks the call would hang, and be abandoned with a different error.
-    monkeypatch.setattr(sources, "SILENT_S", 10)
+    monkeypatch.setattr(by_url, "SILENT_S", 10)
     with contextlib.closing(mariadb.connect()) as backup, backup.cursor() as cursor:
         for statement in schema.statements("mysql"):
             cursor.execute(statement)
@@ -125,7 +126,7 @@ def test_a_transaction_of_the_clients_own_does_not_wait_for_a_backup_of_mysql_to
 
 
 def test_a_check_does_not_wait_for_a_mysql_that_says_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sources, "SILENT_S", 0.1)
+    monkeypatch.setattr(by_url, "SILENT_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         source = sources.source_of(f"mysql://root@127.0.0.1:{silent.getsockname()[1]}/bank")
         with pytest.raises(pymysql.OperationalError, match="timed out"):

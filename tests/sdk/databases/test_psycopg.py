@@ -13,6 +13,7 @@ import pytest
 
 from tallymq import AsyncTally, Message, Tally
 from tallymq._db import sources
+from tallymq._db.sources import by_url
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk import adapters
 from tests.sdk.databases.test_adapters import WAIT_S, place  # noqa: F401 - fixtures
@@ -156,7 +157,7 @@ async def test_handler_connections_use_named_statements_except_behind_pgbouncer(
     assert source.open_for_async is not None
     async with await source.open_for_async() as connection:
         assert [await (await connection.execute(PREPARED)).fetchone() for _again in range(8)][-1] == (prepares,)
-    monkeypatch.setattr(sources, "_installed", lambda module: module == "asyncpg")
+    monkeypatch.setattr(by_url, "_installed", lambda module: module == "asyncpg")
     source = sources.source_of(url)
     for connect, expected in ((source.open, prepares), (source.open_own, False)):
         connection = await connect()

@@ -7,6 +7,7 @@ import pytest
 
 from tallymq import ConfigurationError
 from tallymq._db import sources, urls
+from tallymq._db.sources import by_url
 from tallymq._db.steps import Statement
 from tallymq.relay.database import Database
 from tests.sdk.databases.test_drivers import run_program
@@ -22,7 +23,7 @@ def answer(url, sql):
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
 def test_postgresql_urls_reach_their_schema(postgres, monkeypatch, driver):
-    monkeypatch.setattr(sources, "_installed", lambda module: module in {driver, "sqlalchemy", "greenlet"})
+    monkeypatch.setattr(by_url, "_installed", lambda module: module in {driver, "sqlalchemy", "greenlet"})
     place = f"127.0.0.1:{postgres.port}/postgres"
     for url, path in {
         f"jdbc:postgresql://{place}?user=bank&currentSchema=a,b&ssl=false&targetServerType=primary": "a,b",

@@ -23,7 +23,7 @@ from sqlalchemy import QueuePool, create_engine, event
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from tallymq import AsyncTally, DeliveryPath
-from tallymq._db import sources, steps
+from tallymq._db import steps
 from tallymq._db.adapter import Adapter, adapter_of
 from tallymq._db.checker import Checker
 from tallymq._db.sources import Source, source_of
@@ -205,7 +205,7 @@ async def test_a_connection_beside_an_engine_is_kept_and_has_the_listeners_of_th
     bank: Bank, monkeypatch: pytest.MonkeyPatch, is_known: bool
 ) -> None:
     if not is_known:
-        monkeypatch.setattr(sources, "DRIVERS", set())
+        monkeypatch.setattr("tallymq._sqlalchemy.sources.DRIVERS", set())
     engine = create_engine(f"sqlite:///{bank('lilei')}", pool_size=1, max_overflow=0, poolclass=QueuePool)
     source = source_of(engine)
     connected: list[object] = []
@@ -220,7 +220,7 @@ async def test_a_connection_beside_an_engine_is_kept_and_has_the_listeners_of_th
 
 
 async def test_a_connection_beside_an_async_engine_over_any_driver(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sources, "DRIVERS", set())
+    monkeypatch.setattr("tallymq._sqlalchemy.sources.DRIVERS", set())
     engine = create_async_engine(f"sqlite+aiosqlite:///{bank('lilei')}", pool_size=1, max_overflow=0)
     async with engine.connect():
         with ThreadPoolExecutor(1) as executor:

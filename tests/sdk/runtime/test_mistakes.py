@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Message, Retry, Tally, Tls, Unavailable
-from tallymq._db import sources
+from tallymq._db.sources import by_url
 from tallymq.memory import Broker
 from tallymq.memory.channel import MemoryStream
 from tests.support.certificates import Authority
@@ -119,7 +119,7 @@ def test_a_transaction_requires_a_connection_or_session(tally: Tally, path: Path
 
 
 def test_a_missing_package_is_named_in_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sources, "_installed", lambda _module: False)
+    monkeypatch.setattr(by_url, "_installed", lambda _module: False)
     with pytest.raises(ConfigurationError, match=r"^None of psycopg, psycopg2 and asyncpg is installed\."):
         Tally(group="bank-a", checker="postgresql://localhost/bank")
     with pytest.raises(ConfigurationError, match=r"^Neither PyMySQL nor mysqlclient is installed\."):

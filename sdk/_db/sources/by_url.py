@@ -1,0 +1,191 @@
+"""Sources for database URLs, with whichever driver is installed."""
+
+from __future__ import annotations
+
+import importlib.util
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any, cast
+from urllib.parse import unquote, urlsplit
+
+from tallymq._db import preparing, url_options, urls
+from tallymq._db.sources.source import Source
+from tallymq.exceptions import ConfigurationError
+
+CONNECT_TIMEOUT_S = 5
+SILENT_S = 30
+"""A silent connection that was opened from a URL counts as lost after this long. The OS alone may wait for hours."""
+MEMORY = ":memory:"
+
+
+def from_url(text: str) -> Source:
+    """Return the source of a URL. Raises ConfigurationError."""
+    url = urls.parse(text)
+    make = {"sqlite": _sqlite_url, "postgresql": _postgresql_url}.get(url.family, mysql_source)
+    try:
+        return _sqlalchemy_url(url) if url.driver else make(url)
+    except ConfigurationError:
+        raise
+    except ImportError as error:
+        raise ConfigurationError(f"The driver of the database URL cannot be loaded: {error}") from error
+    except Exception as error:  # noqa: BLE001 - each library has its own errors, and they may quote the password
+        named = re.search(r"""(?:query parameter:|connection option|keyword argument) ["'](\w+)""", str(error))
+        cause = f"the option {named[1]} is unknown" if named else f"the driver raised {type(error).__name__}"
+    raise urls.invalid(cause)
+
+
+def _installed(module: str) -> bool:
+    return importlib.util.find_spec(module) is not None
+
+
+def _missing(message: str, requirement: str) -> ConfigurationError:
+    return ConfigurationError(message, hint=f"Install it with: pip install '{requirement}'.")
+
+
+def require_installed(package: str, message: str) -> None:
+    """Raise ConfigurationError if a package is missing."""
+    if not _installed(package):
+        raise _missing(message, package)
+
+
+def in_memory() -> ConfigurationError:
+    """Return the error for an SQLite database that has no file."""
+    return ConfigurationError("A database in memory cannot be checked from another connection.", hint="Use a file.")
+
+
+def _sqlalchemy_url(url: urls.DatabaseUrl) -> Source:
+    require_installed("sqlalchemy", "SQLAlchemy is not installed.")
+    return cast("Source", importlib.import_module("tallymq._sqlalchemy.sources").from_url(url))
+
+
+def _sqlite_url(url: urls.DatabaseUrl) -> Source:
+    import sqlite3
+
+    path = url.file or MEMORY
+    if path == MEMORY:
+        raise in_memory()
+
+    class Durable(sqlite3.Connection):
+        """A handler's connection. Outside WAL mode, only EXTRA syncs the unlink of the journal, which is the commit."""
+
+        def __init__(self, *arguments: Any, **options: Any) -> None:
+            super().__init__(*arguments, **options)
+            self.execute("PRAGMA synchronous = EXTRA")
+
+    source = Source(lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None, factory=Durable))
+    source.open_own = lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None)
+
+    def open_async() -> Any:
+        import aiosqlite
+
+        return aiosqlite.connect(path, timeout=CONNECT_TIMEOUT_S, factory=Durable)
+
+    if _installed("aiosqlite"):
+        source.open_for_async = open_async
+    return source
+
+
+def _libpq_defaults() -> dict[str, Any]:
+    """Return the settings that a PostgreSQL URL may override."""
+    keepalives = {"keepalives_idle": SILENT_S, "keepalives_interval": 5, "keepalives_count": 3}
+    # Without client_encoding, handlers would get bytes from an SQL_ASCII database.
+    return {**keepalives, "client_encoding": "utf8", "connect_timeout": CONNECT_TIMEOUT_S}
+
+
+def _postgresql_url(url: urls.DatabaseUrl) -> Source:
+    if _installed("psycopg"):
+        import psycopg
+
+        given = psycopg.conninfo.conninfo_to_dict(url.text)
+
+        def settings(**own: int) -> dict[str, Any]:
+            # No named prepared statements, unless `preparing` enables them.
+            return {**_libpq_defaults(), **own, **given, "prepare_threshold": None}
+
+        source = Source(lambda: preparing.preparing(psycopg.connect(**settings())))
+        # Not for handlers: tcp_user_timeout also closes a connection to a live server that stops reading, as one does
+        # that waits for a lock while many statements or much data are being sent.
+        source.open_own = lambda: psycopg.connect(**settings(tcp_user_timeout=SILENT_S * 1000))
+        source.on_kept = preparing.preparing
+        source.open_for_async = lambda: preparing.preparing_async(psycopg.AsyncConnection.connect(**settings()))
+        return source
+    if _installed("asyncpg"):
+        import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
+
+        dsn = replace(url, options=url_options.for_asyncpg(url.options)).text
+        connect = partial(asyncpg.connect, dsn, timeout=CONNECT_TIMEOUT_S)
+        open_for_async = partial(preparing.preparing_asyncpg, connect)
+        source = _psycopg2_url(url) if _installed("psycopg2") else Source(open_for_async)
+        source.open_for_async = open_for_async
+        # Without a statement cache, asyncpg uses no named prepared statements.
+        source.open_own = partial(connect, statement_cache_size=0)
+        return source
+    if _installed("psycopg2"):
+        return _psycopg2_url(url)
+    raise _missing("None of psycopg, psycopg2 and asyncpg is installed.", "psycopg[binary]")
+
+
+def _psycopg2_url(url: urls.DatabaseUrl) -> Source:
+    import psycopg2.extensions
+
+    given = psycopg2.extensions.parse_dsn(url.text)
+
+    def connect(**own: int) -> Any:
+        return psycopg2.connect(**{**_libpq_defaults(), **own, **given})
+
+    source = Source(connect)
+    source.open_own = partial(connect, tcp_user_timeout=SILENT_S * 1000)
+    return source
+
+
+def mysql_source(url: urls.DatabaseUrl, **arguments: object) -> Source:
+    """Return the source of a plain MySQL URL. The blocking connections of handlers also get `arguments`."""
+    parts = urlsplit(url.text)
+    if not parts.netloc.endswith(url.hosts) or "," in url.hosts:
+        raise urls.invalid("it has several hosts, or a special character that is not encoded")
+    options = url_options.mysql_options(url.options)
+    settings = {
+        "host": parts.hostname or "localhost",
+        "port": parts.port or 3306,
+        "user": options.pop("user", unquote(parts.username or "")),
+        "password": options.pop("password", unquote(parts.password or "")),
+        "connect_timeout": CONNECT_TIMEOUT_S,
+    }
+    database = unquote(parts.path.removeprefix("/"))
+    connect: Callable[..., Any]
+    if _installed("pymysql"):
+        import pymysql
+
+        connect = partial(pymysql.connect, database=database or None, **settings, **options)
+    elif _installed("MySQLdb"):
+        translated = {"charset": "utf8mb4"} | url_options.for_mysqlclient(options)
+        connect = partial(connect_mysqlclient, database=database, **settings, **translated)
+    else:
+        raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql[rsa]")
+    source = Source(partial(connect, **arguments))
+    # Not for handlers, whose statements may take any length of time.
+    source.open_own = lambda: connect(read_timeout=SILENT_S)
+    # Not with TLS: aiomysql falls back to plain text if the server offers none.
+    options.pop("ssl_disabled", None)
+    if _installed("aiomysql") and not any(name.startswith("ssl") for name in options):
+        import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
+
+        source.open_for_async = lambda: aiomysql.connect(db=database or None, **settings, **options)
+    return source
+
+
+def connect_mysqlclient(**arguments: Any) -> Any:
+    """Connect. With MariaDB's library, the driver falls back to plain text even if `ssl_mode` requires TLS."""
+    import MySQLdb
+
+    connection: Any = MySQLdb.connect(**arguments)
+    if arguments.get("ssl_mode", "DISABLED") != "DISABLED":
+        with connection.cursor() as cursor:
+            cursor.execute("SHOW SESSION STATUS LIKE 'Ssl_cipher'")
+            is_encrypted = any(cipher for _name, cipher in cursor.fetchall())
+        if not is_encrypted:
+            connection.close()
+            raise ConfigurationError("The MySQL URL requires SSL, but the server does not offer it.")
+    return connection

@@ -1,0 +1,152 @@
+"""Sources for the drivers' own pools."""
+
+from __future__ import annotations
+
+import inspect
+import time
+from typing import Any
+
+from tallymq._db.adapter import Adapter, adapter_of
+from tallymq._db.sources.source import Source
+from tallymq._db.steps import Statement, number
+from tallymq.exceptions import ConfigurationError
+
+POOL_WAIT_S = 30.0
+"""How long to wait for a connection of an exhausted psycopg2 pool, which has no queue of its own."""
+_POOL_POLL_S = 0.01
+
+# No driver has a public way to connect as its pool does. If a version lacks the private attribute used below,
+# `unpooled` stays the pool itself, and its users may have to wait for a free connection.
+
+
+def from_asyncpg_pool(pool: Any) -> Source:
+    async def connect() -> Any:
+        connection = await pool._get_new_connection()
+        if getattr(pool, "_setup", None) is not None:
+            await pool._setup(connection)
+        return connection
+
+    source = Source(pool.acquire, lambda _adapter, connection: pool.release(connection), pooled=True)
+    if hasattr(pool, "_get_new_connection"):
+        source.unpooled = Source(connect)
+    return source
+
+
+def from_psycopg_pool(pool: Any) -> Source:
+    def give_back(adapter: Adapter, connection: Any) -> None:
+        try:
+            adapter.restore(connection)
+        except BaseException:
+            # The pool replaces a closed connection. With close_returns=True, close() would not close it.
+            connection.pgconn.finish()
+            raise
+        finally:
+            pool.putconn(connection)
+
+    async def give_back_async(adapter: Adapter, connection: Any) -> None:
+        try:
+            await adapter.restore(connection)
+        except BaseException:
+            connection.pgconn.finish()
+            raise
+        finally:
+            await pool.putconn(connection)
+
+    def connect() -> Any:
+        return _detach_from_pool(pool._connect())
+
+    async def connect_async() -> Any:
+        return _detach_from_pool(await pool._connect())
+
+    is_async = inspect.iscoroutinefunction(pool.getconn)
+    source = Source(pool.getconn, give_back_async if is_async else give_back, pooled=True)
+    if hasattr(pool, "_connect"):
+        source.unpooled = Source(connect_async if is_async else connect)
+    return source
+
+
+def from_psycopg2_pool(pool: Any) -> Source:
+    import psycopg2.pool
+
+    if isinstance(pool, psycopg2.pool.SimpleConnectionPool):
+        raise ConfigurationError(
+            "A SimpleConnectionPool cannot be shared between threads, and checks and handlers run in threads.",
+            hint="Give a ThreadedConnectionPool.",
+        )
+
+    def take() -> Any:
+        deadline = time.monotonic() + POOL_WAIT_S
+        while True:
+            try:
+                return pool.getconn()
+            except psycopg2.pool.PoolError:
+                if pool.closed or time.monotonic() >= deadline:
+                    raise
+            time.sleep(_POOL_POLL_S)
+
+    def give_back(adapter: Adapter, connection: Any) -> None:
+        try:
+            adapter.restore(connection)
+        except BaseException:
+            connection.close()
+            raise
+        finally:
+            pool.putconn(connection)
+
+    source = Source(take, give_back, pooled=True)
+    if hasattr(pool, "_kwargs"):
+        source.unpooled = Source(lambda: psycopg2.connect(*pool._args, **pool._kwargs))
+    return source
+
+
+def _detach_from_pool(connection: Any) -> Any:
+    # With close_returns=True, close() would otherwise put it into the pool.
+    connection._pool = None
+    return connection
+
+
+_MYSQL_TIMEOUTS = ("innodb_lock_wait_timeout", "lock_wait_timeout", "wait_timeout")
+
+
+def from_aiomysql_pool(pool: Any) -> Source:
+    # Checks change autocommit and the session's timeouts, so restore them for the pool's next user. Closing the
+    # connection instead would not do: the pool wakes no waiter when a closed connection is returned.
+    lent: dict[Any, tuple[bool, tuple[int, ...]]] = {}
+
+    async def open_own() -> Any:
+        connection = await pool.acquire()
+        try:
+            timeouts = Statement("SELECT " + ", ".join(f"@@SESSION.{name}" for name in _MYSQL_TIMEOUTS))
+            (row,) = (await adapter_of(connection).execute(connection, timeouts)).rows
+            lent[connection] = (connection.get_autocommit(), tuple(map(number, row)))
+        except BaseException:
+            connection.close()
+            pool.release(connection)
+            raise
+        return connection
+
+    async def give_back(_adapter: Adapter, connection: Any) -> None:
+        settings = lent.pop(connection, None)
+        try:
+            if settings is not None:
+                await connection.rollback()
+                await connection.autocommit(settings[0])
+                async with connection.cursor() as cursor:
+                    restore = "SET " + ", ".join(f"SESSION {name} = %s" for name in _MYSQL_TIMEOUTS)
+                    await cursor.execute(restore, settings[1])
+        except BaseException:
+            connection.close()
+            raise
+        finally:
+            await pool.release(connection)
+
+    def connect() -> Any:
+        import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
+
+        return aiomysql.connect(**pool._conn_kwargs)
+
+    source = Source(pool.acquire, give_back, pooled=True)
+    source.open_own = open_own
+    if hasattr(pool, "_conn_kwargs"):
+        source.unpooled = Source(connect)
+    return source

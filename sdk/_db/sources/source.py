@@ -1,0 +1,61 @@
+"""Where connections come from, and how they are returned."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+from tallymq._db.adapter import Adapter, adapter_of
+from tallymq.exceptions import ConfigurationError
+
+
+class Source:
+    """Opens and returns connections. If `open` returns an awaitable, the connection is async."""
+
+    def __init__(
+        self,
+        open_: Callable[[], Any],
+        give_back: Callable[[Adapter, Any], Any] = lambda adapter, connection: adapter.close(connection),
+        *,
+        pooled: bool = False,
+    ) -> None:
+        self.open = open_
+        """Returns a connection, or an awaitable of one."""
+        self.give_back = give_back
+        """Closes a connection or returns it to its pool. With an async adapter the result is awaitable."""
+        self.pooled = pooled
+        """True if opening is cheap, so that connections should be returned at once."""
+        self.on_kept: Callable[[Any], object] | None = None
+        """Sets up a blocking connection of `open_own` that is kept for frequent statements."""
+        self.open_own = open_
+        """Opens a connection for checks: like `open`, but without the application's engine listeners."""
+        self.gives_sessions = False
+        """True if it opens ORM sessions."""
+        self.open_for_async: Callable[[], Any] | None = None
+        """Opens connections for async handlers, if `open` gives blocking ones."""
+        self.unpooled = self
+        """An equivalent source outside the pool, for work that is awaited by transactions that may hold the whole pool.
+        """
+
+    def open_blocking(self) -> tuple[Adapter, Any]:
+        """Return an adapter and a blocking connection. Raises ConfigurationError if the connection is async."""
+        connection = self.open()
+        if inspect.isawaitable(connection):
+            if inspect.iscoroutine(connection):
+                connection.close()
+            raise ConfigurationError("An async connection cannot be used here.", hint="Use AsyncTally with it.")
+        return adapter_of(connection), connection
+
+    async def open_async(self) -> tuple[Adapter, Any]:
+        """Return an adapter and an async connection. Raises ConfigurationError if the connection is blocking."""
+        connection = self.open() if self.open_for_async is None else self.open_for_async()
+        if inspect.isawaitable(connection):
+            connection = await connection
+        adapter = adapter_of(connection)
+        if not adapter.is_async:
+            adapter.close(connection)
+            raise ConfigurationError(
+                "A blocking connection cannot be used here.", hint="Use Tally, or an async driver."
+            )
+        return adapter, connection

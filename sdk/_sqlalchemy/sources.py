@@ -1,0 +1,132 @@
+"""Sources for SQLAlchemy's engines, session makers and URLs."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from sqlalchemy import create_engine, event
+from sqlalchemy.engine import Engine, make_url
+from sqlalchemy.util import greenlet_spawn
+
+from tallymq._db import url_options, urls
+from tallymq._db.adapter import DRIVERS, Adapter
+from tallymq._db.sources.by_url import MEMORY, connect_mysqlclient, in_memory, require_installed
+from tallymq._db.sources.source import Source
+from tallymq.exceptions import ConfigurationError
+
+
+def from_object(where: Any) -> Source:
+    """Return the source of an engine or a session maker. Raises ConfigurationError."""
+    if hasattr(where, "connect") and hasattr(where, "dialect"):
+        return _from_engine(where)
+    if callable(where):
+        source = Source(where, pooled=True)
+        source.gives_sessions = True
+        return source
+    raise ConfigurationError("From SQLAlchemy, give an engine or a session maker.")
+
+
+def _from_engine(engine: Any) -> Source:
+    source = Source(engine.connect, pooled=True)
+    # Checks must bypass engine listeners, such as the one that begins SQLite's transactions. So with a known driver a
+    # check gets the raw connection, detached from a copy of the engine's pool, since the original may be exhausted. The
+    # copy is made each time, because it captures the pool's current listeners.
+    dialect = engine.dialect
+    driver = dialect.driver if dialect.is_async else dialect.dbapi and dialect.dbapi.__name__.partition(".")[0]
+    if driver in DRIVERS:
+        connect = partial(_open_private, engine)
+        source.open_own = partial(greenlet_spawn, connect) if dialect.is_async else connect
+        source.unpooled = Source(source.open_own)
+    else:
+        source.unpooled = _private_source(engine)
+    return source
+
+
+def _open_private(engine: Any) -> Any:
+    """Return a raw connection to the engine's database. Raises ConfigurationError for an in-memory database."""
+    pooled = engine.pool.recreate().connect()
+    if engine.dialect.name == "sqlite" and engine.url.database in {None, "", MEMORY}:
+        # Ask SQLite: an engine with creator= has such a URL even when it opens a file.
+        cursor = pooled.cursor()
+        cursor.execute("PRAGMA database_list")
+        file = next(row[2] for row in cursor.fetchall() if row[1] == "main")
+        cursor.close()
+        if not file:
+            pooled.invalidate()
+            raise in_memory()
+    connection = pooled.driver_connection
+    pooled.detach()
+    return connection
+
+
+def _private_source(engine: Any) -> Source:
+    """Return a source of SQLAlchemy connections for any driver, each from a private pool."""
+
+    def connect() -> Any:
+        alone = Engine(engine.pool.recreate(), engine.dialect, engine.url)
+        if not engine.dialect.is_async:
+            return alone.connect()
+        from sqlalchemy.ext.asyncio import AsyncEngine
+
+        return AsyncEngine(alone).connect()
+
+    def close(_adapter: Adapter, connection: Any) -> None:
+        connection.close()
+        connection.engine.dispose()
+
+    async def close_async(_adapter: Adapter, connection: Any) -> None:
+        await connection.close()
+        await connection.engine.dispose()
+
+    return Source(connect, close_async if engine.dialect.is_async else close)
+
+
+def from_url(given: urls.DatabaseUrl) -> Source:
+    """Return the source of a URL that names a driver."""
+    url, arguments = _for_sqlalchemy(given)
+    if make_url(url).get_dialect().is_async:
+        require_installed("greenlet", "SQLAlchemy needs greenlet for asyncio.")
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        return _from_engine(create_async_engine(url, connect_args=arguments))
+    engine = create_engine(url, connect_args=arguments)
+    if "ssl_mode" in arguments:
+        event.listen(engine, "do_connect", lambda _dialect, _record, _positional, named: connect_mysqlclient(**named))
+    return _from_engine(engine)
+
+
+def _for_sqlalchemy(url: urls.DatabaseUrl) -> tuple[str, dict[str, Any]]:
+    """Return the URL without the options that SQLAlchemy would pass on wrongly, and the driver's arguments for them."""
+    options, arguments = url.options, {}
+    if url.driver == "asyncpg":
+        import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
+
+        moved = tuple(each for each in options if url_options.needs_asyncpg_dsn(each[0]))
+        options = url_options.for_asyncpg(each for each in options if each not in moved)
+        arguments = {"dsn": urls.DatabaseUrl("postgresql", "", "", "", "", moved).text} if moved else {}
+        own = ("prepared_statement", "async_")
+        inspect.signature(asyncpg.connect).bind(**{name: value for name, value in options if not name.startswith(own)})
+    elif url.driver.startswith("psycopg"):
+        _check_libpq_options(url)
+    elif any(name in {"ssl-mode", "sslMode"} for name, _value in options):
+        moved = tuple(each for each in options if each[0].startswith("ssl"))
+        options, arguments = tuple(each for each in options if each not in moved), url_options.mysql_options(moved)
+        if url.driver == "mysqldb":
+            arguments = url_options.for_mysqlclient(arguments)
+        elif url.driver != "pymysql" and arguments:
+            raise ConfigurationError(f"ssl-mode does not work with {url.driver}.", hint="Give an engine or a pool.")
+    return replace(url, options=options).text, arguments
+
+
+def _check_libpq_options(url: urls.DatabaseUrl) -> None:
+    """Have the driver raise now for an unknown option, and not each time it connects."""
+    own = {"autocommit", "prepare_threshold", "plugin", "dsn", "conninfo"}
+    options = {name: value for name, value in url.options if name not in own}
+    if url.driver == "psycopg2":
+        importlib.import_module("psycopg2.extensions").make_dsn(**options)
+    elif url.driver in {"psycopg", "psycopg_async"}:
+        importlib.import_module("psycopg.conninfo").make_conninfo(**options)
