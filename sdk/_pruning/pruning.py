@@ -11,11 +11,15 @@ import contextlib
 import logging
 import secrets
 import time
+from collections.abc import Awaitable
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
+from google.protobuf.message import Message as Protobuf
+
+from tallymq._db.access import OwnConnection
 from tallymq._inbox.sql import pruning
-from tallymq._pruning.access import END, Call, Database
+from tallymq._transport.channel import Reply
 from tallymq.databases.schema import IDS_MAX
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
@@ -24,11 +28,20 @@ from tallymq.sagas import pruning as sagas
 
 log = logging.getLogger("tallymq")
 
+END = (1 << 64) - 1
+"""An offset beyond every queue."""
 KEPT_MAX = 100_000
 """The most dead letters and redriven messages whose rows a pass can keep."""
 RENEW_S = pruning.LEASE_MS / 1000 / 4
 BUSY = "another process is pruning it"
 TOO_MANY = f"the group has more than {KEPT_MAX:,} dead letters or redriven messages on it"
+
+
+class Call(Protocol):
+    """Makes the administrative call that a request is named after."""
+
+    def __call__(self, request: Protobuf, reply_type: type[Reply], /) -> Awaitable[Reply]:
+        """Return the reply. Raises TallyError."""
 
 
 class Bound(NamedTuple):
@@ -50,7 +63,7 @@ class Skipped(Exception):
 class Pruner:
     """One pass over the rows of a group and topic. Its methods raise TallyError and Skipped."""
 
-    def __init__(self, call: Call, database: Database, group: str, topic: str, keep_ms: int) -> None:
+    def __init__(self, call: Call, database: OwnConnection, group: str, topic: str, keep_ms: int) -> None:
         self._call, self._database, self._keep_ms = call, database, keep_ms
         self._group, self._topic = group, topic
         self._owner = secrets.token_hex(16)

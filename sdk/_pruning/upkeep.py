@@ -9,6 +9,7 @@ from collections.abc import Generator
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.tasks import end_tasks
+from tallymq._db.access import opened
 from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement
 from tallymq._inbox.sql import pruning
@@ -28,7 +29,7 @@ FIRST_LOOK_S, LOOK_S = 60.0, 86_400.0
 
 
 class Upkeep:
-    """Belongs to the engine's loop. Its modules are imported on use, since most programs end before they need them."""
+    """Belongs to the engine's loop. The pruner is imported on use, since most programs never need it."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -39,8 +40,15 @@ class Upkeep:
 
     async def probe(self, source: Source | None) -> None:
         """Raise ConfigurationError if a consumer's inbox is to be pruned and lacks a table for that."""
-        if source is not None and self._engine.settings.inbox_keep_ms:
-            await _probe(source)
+        if source is None or not self._engine.settings.inbox_keep_ms:
+            return
+        try:
+            async with opened(source) as database:
+                await database.run(pruning.probe)
+        except Unavailable as error:
+            log.info("The tables for pruning cannot be checked now: %s", error)
+        except ConfigurationError as error:
+            raise ConfigurationError(f"inbox_keep= cannot work. {error.message}", hint=error.hint) from error
 
     def add(self, source: Source, group: str, topic: str) -> None:
         """Look after the inbox of a consumer that has joined its group."""
@@ -53,7 +61,6 @@ class Upkeep:
         await end_tasks(self._tasks.values())
 
     async def _keep_pruning(self, source: Source, group: str, topic: str) -> None:
-        from tallymq._pruning.access import opened
         from tallymq._pruning.pruning import BUSY, Pruner, Skipped
 
         keep_ms = self._engine.settings.inbox_keep_ms
@@ -79,7 +86,6 @@ class Upkeep:
             return not is_pruned and (yield from pruning.is_large(dialect, LARGE_ROWS))
 
         await asyncio.sleep(FIRST_LOOK_S)
-        from tallymq._pruning.access import opened
 
         while not self._has_warned:
             try:
@@ -96,15 +102,3 @@ class Upkeep:
             except TallyError as error:
                 log.info("The size of the inbox is unknown: %s", error)
             await asyncio.sleep(LOOK_S)
-
-
-async def _probe(source: Source) -> None:
-    from tallymq._pruning.access import opened
-
-    try:
-        async with opened(source) as database:
-            await database.run(pruning.probe)
-    except Unavailable as error:
-        log.info("The tables for pruning cannot be checked now: %s", error)
-    except ConfigurationError as error:
-        raise ConfigurationError(f"inbox_keep= cannot work. {error.message}", hint=error.hint) from error

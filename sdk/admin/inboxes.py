@@ -22,7 +22,8 @@ from tallymq.proto.refusals import Error
 from tallymq.types import Duration, Time, utc_time
 
 if TYPE_CHECKING:
-    from tallymq._pruning.access import Call, Database
+    from tallymq._db.access import OwnConnection
+    from tallymq._pruning.pruning import Call
     from tallymq.admin._reconcile.comparing import Comparison
     from tallymq.admin._reconcile.ledger import Ledger
 
@@ -176,7 +177,7 @@ class InboxOperations(Caller):
             found = tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db", repair=True)
             print(found.lost, found.repaired, found.unchecked)
         """
-        from tallymq._pruning.access import opened, own_source
+        from tallymq._db.access import opened, own_source
         from tallymq.admin._reconcile.comparing import Comparison, Request
         from tallymq.admin._reconcile.ledger import Ledger
 
@@ -225,8 +226,8 @@ class InboxOperations(Caller):
         Example:
             deleted = sum(each.deleted for each in tally.admin.prune_inbox("sqlite:///b.db", keep="30d"))
         """
+        from tallymq._db.access import opened
         from tallymq._inbox.sql import pruning
-        from tallymq._pruning.access import opened
 
         keep_ms, call, done = keep_ms_of("keep", keep), self._calling(timeout_s), list[InboxPruning]()
         named = [] if group is None else [check_name(group, "Consumer group")]
@@ -256,7 +257,9 @@ class InboxOperations(Caller):
         return call
 
 
-async def _prune(call: Call, inbox: Database, group: str, topic: str, keep_ms: int, *, dry_run: bool) -> InboxPruning:
+async def _prune(
+    call: Call, inbox: OwnConnection, group: str, topic: str, keep_ms: int, *, dry_run: bool
+) -> InboxPruning:
     from tallymq._pruning.pruning import Pruner, Skipped
 
     pruner = Pruner(call, inbox, group, topic, keep_ms)

@@ -186,7 +186,7 @@ class TraceOperations(Caller):
             for message in tally.admin.trace_message("order-17", inbox="sqlite:///b.db").messages:
                 print(message.state, [(each.group, each.state, each.inbox) for each in message.groups])
         """
-        from tallymq._pruning.access import own_source
+        from tallymq._db.access import own_source
         from tallymq._trace.databases import Tables
         from tallymq._trace.search import LIMIT_MAX, Query, Search
 
@@ -242,11 +242,11 @@ def _period(since: Time | None, until: Time | None) -> tuple[int, int]:
 
 async def _read(search: Search, place: str, source: Source | None, steps: Make[None]) -> bool:
     """Run steps on a database, if there is one, and return whether that succeeded."""
-    from tallymq._pruning.access import Database
+    from tallymq._db.access import OwnConnection
 
     if source is None:
         return False
-    database = Database(source, "It")
+    database = OwnConnection(source, "It")
     try:
         await database.run(steps)
     except TallyError as error:

@@ -18,7 +18,7 @@ from tallymq.celery.background import Background
 from tallymq.celery.endpoint import Endpoint
 from tallymq.celery.mailboxes import Mailboxes
 from tallymq.celery.notices import warn_once
-from tallymq.celery.options import Database, Options, legal_name
+from tallymq.celery.options import Options, Transactional, legal_name
 from tallymq.celery.payloads import EXPIRES, STORED_IN, Payload
 from tallymq.celery.routing import Route, Routing
 from tallymq.celery.topics import Topics
@@ -143,7 +143,7 @@ class Broker:
         route: Route,
         options: MessageOptions,
         timeout_s: float | None,
-        database: Database | None,
+        database: Transactional | None,
     ) -> None:
         """Publish to each topic of a route: with the database's commit, or else now."""
         properties = payload["properties"]

@@ -20,7 +20,7 @@ from tallymq.types import MessageOptions
 
 
 class Django:
-    """See `options.Database`."""
+    """See `options.Transactional`."""
 
     def client(self) -> Tally:
         """Return the client of settings.TALLYMQ. Raises ConfigurationError."""

@@ -22,7 +22,7 @@ from tallymq._inbox.causes import Cause, Held
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.horizon import Horizon, Pruned, time_of
 from tallymq._inbox.sql import pruning
-from tallymq.celery.options import Database, Start, options_of
+from tallymq.celery.options import Start, Transactional, options_of
 from tallymq.celery.payloads import PLACE, Place
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.headers import INBOX_TASK_HEADER
@@ -103,7 +103,7 @@ class InboxTask(Task):  # type: ignore[misc]
             raise result
         return result
 
-    def _in_transaction(self, database: Database, claim: _Claim | None, call: Callable[[], object]) -> object:
+    def _in_transaction(self, database: Transactional, claim: _Claim | None, call: Callable[[], object]) -> object:
         request = self.request
         start: Start = "eager" if request.is_eager else "call" if request.called_directly else "delivery"
         with ExitStack() as until_committed, database.transaction(start) as db:
@@ -236,7 +236,7 @@ class _Claim:
             self._save(outcome)
         return outcome
 
-    def note_retry(self, database: Database) -> None:
+    def note_retry(self, database: Transactional) -> None:
         """Record that the message is finished, although its transaction was rolled back: the retry replaces it."""
         if self._place.repeat.repair_ms:
             # The retry may be held, so this message stays lost until the retry commits its row.

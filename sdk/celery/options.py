@@ -24,8 +24,8 @@ Start = Literal["delivery", "eager", "call"]
 
 
 @runtime_checkable
-class Database(Protocol):
-    """The application's database, whose transactions carry tasks."""
+class Transactional(Protocol):
+    """The option "transactional": the application's database transactions, which carry tasks."""
 
     def client(self) -> Tally:
         """Return the client that sends messages with its commits."""
@@ -52,7 +52,7 @@ class Options:
     lease_s: float = 30.0
     reverse_priorities: bool = False
     client: Tally | None = None
-    transactional: Database | None = None
+    transactional: Transactional | None = None
     timeout_s: float | None = None
 
     @property
@@ -94,7 +94,11 @@ def options_of(given: Mapping[str, Any]) -> Options:
         ("reverse_priorities", isinstance(known.get("reverse_priorities", False), bool), "True or False"),
         ("client", isinstance(known.get("client"), Tally | None), "a Tally"),
         ("client", not (known.get("client") and known.get("transactional")), 'left out with "transactional"'),
-        ("transactional", _is_database(known.get("transactional")), '"django" or a tallymq.celery.sqlalchemy.Sessions'),
+        (
+            "transactional",
+            _is_transactional(known.get("transactional")),
+            '"django" or a tallymq.celery.sqlalchemy.Sessions',
+        ),
     ):
         if not is_valid:
             raise ConfigurationError(f"broker_transport_options[{name!r}] is {expected}, not {known[name]!r}.")
@@ -107,8 +111,8 @@ def _is_timeout(value: object) -> bool:
     return value is None or (isinstance(value, int | float) and 0 < value <= TIMEOUT_S_MAX)
 
 
-def _is_database(value: object) -> bool:
-    return value is None or isinstance(value, Database)
+def _is_transactional(value: object) -> bool:
+    return value is None or isinstance(value, Transactional)
 
 
 def legal_name(name: str) -> str:

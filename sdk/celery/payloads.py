@@ -77,7 +77,7 @@ class Place(NamedTuple):
 
 
 def encode(payload: Payload) -> bytes:
-    """Return a line without its end. A text body stays readable, for whoever looks at a dead letter."""
+    """Return a line without its end. A text body stays readable in a dead letter."""
     if not isinstance(payload["body"], str):
         properties = {**payload["properties"], "body_encoding": "base64"}
         payload = {**payload, "body": base64.b64encode(payload["body"]).decode(), "properties": properties}

@@ -6,9 +6,9 @@ import asyncio
 import logging
 from typing import Any
 
+from tallymq._db.access import opened
 from tallymq._db.steps import Plain, Statement, begin
 from tallymq._inbox.claim import InboxClaim
-from tallymq._pruning.access import opened
 from tallymq._runtime import flows
 from tallymq.celery.inbox import InboxTask
 from tallymq.celery.options import options_of

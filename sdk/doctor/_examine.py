@@ -7,8 +7,8 @@ from functools import partial
 
 from tallymq._base.settings import check_seconds
 from tallymq._base.threads import DaemonThreads
+from tallymq._db.access import explained, own_source
 from tallymq._db.checker import Checker, Make
-from tallymq._pruning.access import explained, own_source
 from tallymq.doctor import _backlog, _server, _tables
 from tallymq.doctor._finding import Finding
 from tallymq.exceptions import TallyError

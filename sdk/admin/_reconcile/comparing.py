@@ -14,11 +14,12 @@ from dataclasses import dataclass
 from itertools import groupby
 
 from tallymq._base.tasks import stop_tasks
+from tallymq._db.access import OwnConnection
 from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement, text
 from tallymq._db.visibility import require_unfiltered
 from tallymq._inbox.sql import pruning
-from tallymq._pruning.access import END, Call, Database
+from tallymq._pruning.pruning import END, Call
 from tallymq.admin._reconcile import ledger
 from tallymq.admin._reconcile.sent import sent_keys
 from tallymq.admin._reconcile.tasks import is_task_queue, read_tasks
@@ -48,7 +49,7 @@ class Request:
 class Comparison:
     """One reconciliation. Its methods raise TallyError."""
 
-    def __init__(self, call: Call, inbox: Database, found: ledger.Ledger, request: Request) -> None:
+    def __init__(self, call: Call, inbox: OwnConnection, found: ledger.Ledger, request: Request) -> None:
         self._call, self._inbox, self._found, self._request = call, inbox, found, request
         self._topic = pb.Topic()
         self._has_tasks = False

@@ -13,10 +13,10 @@ from typing import Any
 
 from tallymq._base import times
 from tallymq._base.threads import DaemonThreads
+from tallymq._db.access import explained
 from tallymq._db.adapter import adapter_of, packages_of
 from tallymq._db.sources import Source
 from tallymq._db.visibility import POLICY_HINT, TRUSTS_POLICIES
-from tallymq._pruning.access import explained
 from tallymq.exceptions import ConfigurationError
 
 PAGE = 5_000

@@ -8,7 +8,7 @@ import msgspec
 
 from tallymq._base.compression import plain_body
 from tallymq._consume.received import message_of
-from tallymq._pruning.access import Call
+from tallymq._pruning.pruning import Call
 from tallymq.exceptions import DecodeError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import INBOX_TASK_HEADER

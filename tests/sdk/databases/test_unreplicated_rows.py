@@ -1,4 +1,4 @@
-"""Whoever acts on a row that it has only read first waits for the synchronous replica."""
+"""A client waits for the synchronous replica before it acts on a row that it has only read."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing

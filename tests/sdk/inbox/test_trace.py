@@ -7,8 +7,8 @@ from datetime import datetime, timedelta
 import pytest
 
 from tallymq import ConfigurationError, Decision, Tally, exceptions
+from tallymq._db.access import opened
 from tallymq._db.steps import Statement, begin
-from tallymq._pruning.access import opened
 from tallymq._trace.search import Query, Search
 from tallymq.databases import schema
 from tallymq.proto import admin_pb2 as pb

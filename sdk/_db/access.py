@@ -1,20 +1,18 @@
-"""The service and the inbox's database, as pruning and reconciliation use them."""
+"""Access to a database for maintenance, such as pruning: outside the application's pool, with explained errors."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Protocol, TypeVar
-
-from google.protobuf.message import Message as Protobuf
+from typing import TypeVar
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.checker import Checker, Make
+from tallymq._db.errors import first_line
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.tables import is_missing_table, is_refusal
-from tallymq._transport.channel import Reply
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
 
 Result = TypeVar("Result")
@@ -22,18 +20,9 @@ Result = TypeVar("Result")
 RETRIES_MAX = 2
 PAUSE_S_MIN, PAUSE_S_MAX = 0.2, 1.0
 CLOSE_S = 2.0
-END = (1 << 64) - 1
-"""An offset beyond every queue."""
 
 
-class Call(Protocol):
-    """Makes the administrative call that a request is named after."""
-
-    def __call__(self, request: Protobuf, reply_type: type[Reply], /) -> Awaitable[Reply]:
-        """Return the reply. Raises TallyError."""
-
-
-class Database:
+class OwnConnection:
     """One connection of its own, for steps that may be repeated."""
 
     def __init__(self, source: Source, name: str = "The inbox's database") -> None:
@@ -59,9 +48,9 @@ class Database:
 
 
 @asynccontextmanager
-async def opened(where: object) -> AsyncIterator[Database]:
+async def opened(where: object) -> AsyncIterator[OwnConnection]:
     """Open the database of an `inbox` argument. Raises ConfigurationError."""
-    database = Database(own_source(where))
+    database = OwnConnection(own_source(where))
     try:
         yield database
     finally:
@@ -81,7 +70,7 @@ def explained(what: str) -> Iterator[None]:
     except TallyError:
         raise
     except Exception as error:
-        problem = str(error).partition("\n")[0] or type(error).__name__
+        problem = first_line(error)
         if is_missing_table(error):
             hint = "TallyMQ's own tables are made by the SQL that `tallymq migrate` prints."
             raise ConfigurationError(f"{what} lacks a table: {problem}", hint=hint) from error
