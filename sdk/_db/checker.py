@@ -136,10 +136,6 @@ class Checker:
             )
             return None
 
-    async def old_markers(self, after: str, before_ms: int) -> list[str]:
-        """Return a page of ids after `after` whose commit marker predates `before_ms`. Raises a driver error."""
-        return await self.run_in_time(lambda dialect: steps.old_markers(dialect, after, before_ms))
-
     async def probe(self) -> None:
         """Read from the marker table. Raises a driver error if that fails."""
         await self.run(lambda _dialect: steps.probe())

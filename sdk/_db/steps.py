@@ -120,8 +120,7 @@ def committed(dialect: str, ids: Sequence[str], *, locking: bool = False) -> Ste
     """
     if not locking:
         yield from _read_committed(dialect)
-    sql, parameters = schema.select_states(dialect, ids, locking=locking)
-    found = yield Statement(sql, parameters)
+    found = yield Statement(*schema.select_states(dialect, ids, locking=locking))
     return {text(row[0]): True for row in found.rows if number(row[1]) == schema.COMMITTED}
 
 
@@ -168,14 +167,12 @@ def durably_committed(dialect: str, ids: Sequence[str]) -> Steps:
 def fence(dialect: str, ids: Sequence[str]) -> Steps:
     """Fence the ids. Return True for those that committed and False for those that never can; omit unknown ones."""
     yield from begin(dialect)
-    sql, parameters = schema.insert_fences(dialect, ids)
-    inserted = yield Statement(sql, parameters)
+    inserted = yield Statement(*schema.insert_fences(dialect, ids))
     warned = False
     if dialect == "mysql":
         warnings = yield Statement("SHOW WARNINGS")
         warned = any(number(row[1]) != DUPLICATE_ENTRY for row in warnings.rows)
-    sql, parameters = schema.select_states(dialect, ids, locking=True)
-    found = yield Statement(sql, parameters)
+    found = yield Statement(*schema.select_states(dialect, ids, locking=True))
     if warned:
         yield Statement("ROLLBACK")
         return {}
@@ -210,8 +207,7 @@ def clean_fences(dialect: str, kept_ms: int) -> Plain:
 
 def _clean(dialect: str, state: int, ids: Sequence[str]) -> Plain:
     yield from begin(dialect)
-    sql, parameters = schema.delete_named(dialect, state, ids)
-    yield Statement(sql, parameters)
+    yield Statement(*schema.delete_named(dialect, state, ids))
     yield Statement("COMMIT")
 
 
@@ -222,8 +218,7 @@ def old_markers(dialect: str, after: str, before_ms: int) -> Generator[Statement
 
 def _old(dialect: str, state: int, after: str, since_ms: int, before_ms: int) -> Generator[Statement, Rows, list[str]]:
     yield from _read_committed(dialect)
-    sql, parameters = schema.select_old(state, after, since_ms, before_ms)
-    found = yield Statement(sql, parameters)
+    found = yield Statement(*schema.select_old(state, after, since_ms, before_ms))
     return [text(row[0]) for row in found.rows]
 
 
@@ -243,11 +238,8 @@ def probe_fence(dialect: str) -> Plain:
         return
     unused_ids = [secrets.token_hex(16)]
     yield from begin(dialect)
-    for sql, parameters in (
-        schema.insert_fences(dialect, unused_ids),
-        schema.select_states(dialect, unused_ids, locking=True),
-    ):
-        yield Statement(sql, parameters)
+    yield Statement(*schema.insert_fences(dialect, unused_ids))
+    yield Statement(*schema.select_states(dialect, unused_ids, locking=True))
     try:
         yield Statement(*schema.delete_named(dialect, schema.ABORTED, unused_ids))
     except Exception as error:
@@ -260,8 +252,7 @@ def probe_fence(dialect: str) -> Plain:
 def write_markers(ids: Sequence[str]) -> Plain:
     """Write commit markers, as the last statements of the application's transaction."""
     for start in range(0, len(ids), schema.IDS_MAX // 3):
-        sql, parameters = schema.insert_markers(sorted(ids)[start : start + schema.IDS_MAX // 3], now_ms())
-        yield Statement(sql, parameters)
+        yield Statement(*schema.insert_markers(sorted(ids)[start : start + schema.IDS_MAX // 3], now_ms()))
 
 
 def insert_as_json(table: str, columns: str, rows: Sequence[Sequence[object]], ending: str = "") -> Statement:

@@ -1,1 +1,1 @@
-"""Database transactions with messages: checks, marker rows, the outbox and cross-shard prepares."""
+"""Database transactions with messages: checks, marker rows and cross-shard prepares."""

@@ -119,7 +119,8 @@ class MarkerCleaner:
     async def sweep_markers(self, checker: Checker, left_after_ms: int = LEFT_AFTER_MS) -> None:
         """Resolve one page of markers left by dead producers. The next call continues after it."""
         try:
-            page = await checker.old_markers(self._swept, steps.now_ms() - left_after_ms)
+            before_ms = steps.now_ms() - left_after_ms
+            page = await checker.run_in_time(partial(steps.old_markers, after=self._swept, before_ms=before_ms))
             for identity in page:
                 await self._ask(checker, identity)
                 self._swept = identity

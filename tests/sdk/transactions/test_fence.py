@@ -274,7 +274,7 @@ async def test_an_uncommitted_marker_is_ignored_even_if_the_server_shows_it(mari
         checker = Checker(source_of(f"mysql://root@127.0.0.1:{mariadb.port}/bank"), executor)
         cursor.execute(f"{isolation} READ UNCOMMITTED")
         try:
-            assert await checker.old_markers("", steps.now_ms() + 60_000) == []
+            assert await checker.run(partial(steps.old_markers, after="", before_ms=steps.now_ms() + 60_000)) == []
             assert await checker.outcomes([ID]) == {}
             user.rollback()
             assert await checker.outcomes([ID]) == {ID: False}
