@@ -1,8 +1,9 @@
-"""A redrive or deletion of many dead letters, page by page. `tally.admin` and the command line make its calls."""
+"""A redrive or deletion of many dead letters, page by page. `tally.admin` makes its calls."""
 
 from __future__ import annotations
 
 import time
+from typing import Any
 
 from tallymq.proto import admin_pb2 as pb
 
@@ -52,3 +53,8 @@ class Walk:
             self._handled_s = time.monotonic()
         self.count += self._planned
         request.after, request.dry_run, self.is_done = reply.next, True, not reply.next
+
+
+def new_walk(rate: int | None, *, redrives: bool, **selection: Any) -> Walk:  # noqa: ANN401 - fields of the request
+    """Return a redrive or a deletion of the selected dead letters."""
+    return Walk((pb.RedriveDeadLettersRequest if redrives else pb.DiscardDeadLettersRequest)(**selection), rate)

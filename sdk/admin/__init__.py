@@ -3,7 +3,7 @@
 Each subject is a module with its methods, written once for both clients, and the classes that they return.
 `operations` has those for topics and groups, whose classes are in `results`, and joins them all. `_calls` runs a
 method, `_reading` turns a reply into a result, `_nodes` asks single nodes, and `_backup` takes a backup. The in-memory
-broker answers in `tallymq.memory.admin`.
+broker answers in `tallymq.memory.admin`. `_extended` adds the operations that only the command line needs.
 """
 
 from tallymq._cluster.health import Finding, ZoneLoss

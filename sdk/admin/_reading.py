@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 _WIRE_NAMES = {"ack_offset": "floor_offset", "commit_index": "majority_index", "size_bytes": "record_bytes"}
+_WIRE_NAMES |= {"backoff_min": "backoff_ms_min", "backoff_max": "backoff_ms_max", "time_to_drain": "drain_ms"}
 
 
 @dataclass_transform(kw_only_default=True, frozen_default=True, field_specifiers=(dataclasses.field,))
@@ -39,7 +40,7 @@ def result(kind: type[Result]) -> type[Result]:
 
 
 def _values(self: DataclassInstance) -> tuple[object, ...]:
-    return tuple(getattr(self, each.name) for each in dataclasses.fields(self))
+    return tuple(getattr(self, each.name) for each in dataclasses.fields(self) if each.compare)
 
 
 def _equals(self: DataclassInstance, other: DataclassInstance) -> object:
@@ -74,7 +75,7 @@ def _hints(kind: type) -> Iterable[tuple[str, Any]]:
 def _field(message: Protobuf, name: str, hint: Any) -> object:  # noqa: ANN401 - an annotation
     is_optional = NoneType in get_args(hint)
     kind = get_args(hint)[0] if is_optional else hint
-    name = f"{name}_ms" if kind in (datetime, timedelta) else _WIRE_NAMES.get(name, name)
+    name = _WIRE_NAMES.get(name, f"{name}_ms" if kind in (datetime, timedelta) else name)
     field, value = message.DESCRIPTOR.fields_by_name[name], getattr(message, name)
     if is_optional and not (message.HasField(name) if field.has_presence else value):
         return None

@@ -481,8 +481,10 @@ class ClusterOperations(Caller):
             stored = sum(each.stored for samples in tally.admin.node_histories().values() for each in samples)
         """
         check_count("limit", limit, 0, 360)
-        cluster, request = await self._survey(timeout_s), pb.GetHistoryRequest(limit=limit)
-        replies = await self._nodes(timeout_s).ask_all(cluster, request, pb.GetHistoryReply)
+        return await self._histories(await self._survey(timeout_s), limit, timeout_s)
+
+    async def _histories(self, cluster: Survey, limit: int, timeout_s: float | None) -> dict[str, list[HistorySample]]:
+        replies = await self._nodes(timeout_s).ask_all(cluster, pb.GetHistoryRequest(limit=limit), pb.GetHistoryReply)
         return {node: read_all(HistorySample, reply.samples) for node, reply in replies.items()}
 
     @operation

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Any, TypeVar
 
@@ -311,7 +311,14 @@ class MessageOperations(Caller):
 
     @operation
     async def trim_dead_letters(
-        self, group: str, topic: str, queue: int, *, until: Time, timeout_s: float | None = None
+        self,
+        group: str,
+        topic: str,
+        queue: int,
+        *,
+        until: Time,
+        progress: Callable[[DeadLetterTrim], object] | None = None,
+        timeout_s: float | None = None,
     ) -> DeadLetterTrim:
         """Delete a group's oldest dead letters on one queue permanently, up to the first that is newer than a time.
 
@@ -320,6 +327,7 @@ class MessageOperations(Caller):
             topic: The topic.
             queue: The queue.
             until: Keep those that became dead letters later.
+            progress: Called on the client's event loop with the counts so far.
             timeout_s: Overrides the client's timeout, for each call to the service.
 
         Returns:
@@ -336,8 +344,11 @@ class MessageOperations(Caller):
         while True:
             reply = await self._call(request, pb.DeleteDeadLettersReply, timeout_s)
             deleted += reply.deleted
+            done = DeadLetterTrim(deleted=deleted, left=reply.left)
+            if progress:
+                progress(done)
             if not reply.more:
-                return DeadLetterTrim(deleted=deleted, left=reply.left)
+                return done
 
     async def _walk(self, request: Request, rate: int | None, timeout_s: float | None) -> int:
         if rate is not None:

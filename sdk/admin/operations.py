@@ -20,6 +20,7 @@ from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq._transport.channel import Reply
 from tallymq.admin import results
 from tallymq.admin._calls import Awaited, Blocking, built, check_count, operation
+from tallymq.admin._nodes import PAGE
 from tallymq.admin.access import AccessOperations
 from tallymq.admin.audit import AuditOperations
 from tallymq.admin.backups import BackupOperations
@@ -38,11 +39,12 @@ from tallymq.admin.transactions import TransactionOperations
 from tallymq.admin.webhooks import WebhookOperations
 from tallymq.exceptions import REFUSAL_CLASSES, ConfigurationError, TallyError, UnknownTopic, refusal_error
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.parsing import RATE_MAX
 from tallymq.proto.refusals import Error
 from tallymq.types import Duration, Message, Retry, Time, duration_ms
 
-PAGE = 1_000
-RATE_MAX = 1_000_000_000
+IGNORED = "exists now, but the server ignored"
+"""The command line recognizes this text, and reports the creation as partly done."""
 LEASE_MS_MIN, LEASE_MS_MAX = 1_000, 43_200_000
 FOREVER_MS = 36_500 * 86_400_000
 EXPIRES_AFTER_MS_MIN = 60_000
@@ -130,12 +132,12 @@ class Operations(
         reply = await self._call(request, pb.CreateTopicReply, timeout_s)
         self._engine.routes.forget_topic(name)
         if priority and not reply.topic.settings.priority:
-            raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} exists now, but the server ignored priority.")
+            raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} {IGNORED} priority.")
         if dedup_window is not None and not reply.topic.settings.dedup_window_ms:
-            raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} exists now, but the server ignored dedup_window.")
+            raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} {IGNORED} dedup_window.")
         # A server that knows classes always reports a window.
         if request.settings.topic_class and not reply.topic.settings.dedup_window_ms:
-            raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} exists now, but the server ignored topic_class.")
+            raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} {IGNORED} topic_class.")
         return results.topic_of(reply.topic)
 
     @operation
@@ -233,11 +235,12 @@ class Operations(
         return results.topic_status_of(await self._call(pb.GetTopicRequest(name=name), pb.GetTopicReply, timeout_s))
 
     @operation
-    async def delete_topic(self, name: str, *, timeout_s: float | None = None) -> bool:
+    async def delete_topic(self, name: str, *, missing_ok: bool = True, timeout_s: float | None = None) -> bool:
         """Delete a topic with its messages and dead letters, if it exists.
 
         Args:
             name: The topic.
+            missing_ok: If False, raise `UnknownTopic` instead of returning False.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -253,6 +256,8 @@ class Operations(
         try:
             await self._call(pb.DeleteTopicRequest(name=name), pb.DeleteTopicReply, timeout_s)
         except UnknownTopic:
+            if not missing_ok:
+                raise
             return False
         finally:
             self._engine.routes.forget_deleted_topic(name)
@@ -292,10 +297,8 @@ class Operations(
             tally.admin.create_group("bank-b", retry=Retry(5, "1s..1m"))
         """
         check_name(name, "Consumer group")
-        changes, options = (
-            _group_settings(retry, lease),
-            _group_options(paused, expire_after, keep_dead_letters, max_rate),
-        )
+        changes = _group_settings(retry, lease)
+        options = _group_options(paused, expire_after, keep_dead_letters, max_rate)
         if options.ListFields():
             request = pb.UpdateGroupRequest(name=name, create=True, settings=changes, options=options)
             return await self._update_group(request, timeout_s)
@@ -352,10 +355,8 @@ class Operations(
         if topic is not None:
             check_name(topic, "Topic")
         check_name(name, "Consumer group")
-        changes, options = (
-            _group_settings(retry, lease),
-            _group_options(paused, expire_after, keep_dead_letters, max_rate),
-        )
+        changes = _group_settings(retry, lease)
+        options = _group_options(paused, expire_after, keep_dead_letters, max_rate)
         for field, text in (("tags", tags), ("where", where)):
             if text is not None:
                 setattr(options, field, filter_text(field, text))
@@ -397,14 +398,16 @@ class Operations(
         Example:
             print(tally.admin.describe_group("bank-b").lag)
         """
-        return results.group_status_of(await self._get_group(name, timeout_s))
+        reply = await self._get_group(name, timeout_s)
+        return results.group_status_of(reply.group, reply.missing_shards)
 
     @operation
-    async def delete_group(self, name: str, *, timeout_s: float | None = None) -> bool:
+    async def delete_group(self, name: str, *, missing_ok: bool = True, timeout_s: float | None = None) -> bool:
         """Delete a consumer group with its positions and dead letters, if it exists.
 
         Args:
             name: The group.
+            missing_ok: If False, raise `UnknownGroup` instead of returning False.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -420,6 +423,8 @@ class Operations(
         try:
             await self._call(pb.DeleteGroupRequest(name=name), pb.DeleteGroupReply, timeout_s)
         except UnknownGroup:
+            if not missing_ok:
+                raise
             return False
         return True
 

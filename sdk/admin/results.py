@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import field
 from datetime import datetime, timedelta
 from typing import Literal
 
@@ -35,6 +36,8 @@ class Topic:
         paused: Whether new messages are rejected.
         deleting: Whether the topic is being deleted.
         priority: Whether messages with a higher priority are delivered first.
+        id: Its number, which changes if the topic is created again.
+        queue_shards: The shard of each queue.
     """
 
     name: str
@@ -48,6 +51,8 @@ class Topic:
     paused: bool
     deleting: bool
     priority: bool = False
+    id: int = field(default=0, compare=False)
+    queue_shards: tuple[int, ...] = field(default=(), compare=False)
 
 
 @result
@@ -214,12 +219,20 @@ class QueueReset:
 
     Attributes:
         queue: The queue's number.
+        first_offset: The offset of the oldest retained message.
+        end_offset: The offset that the next visible message will get.
+        ack_offset: Before the reset, every message below this offset was done.
+        next_offset: Before the reset, the first offset that was never delivered.
         target_offset: Where the group continues.
         replayed: Messages that the group had passed and gets again.
         skipped: At most this many unfinished messages are skipped.
     """
 
     queue: int
+    first_offset: int = field(default=0, compare=False)
+    end_offset: int = field(default=0, compare=False)
+    ack_offset: int = field(default=0, compare=False)
+    next_offset: int = field(default=0, compare=False)
     target_offset: int
     replayed: int
     skipped: int
@@ -283,6 +296,7 @@ class GroupStatus:
         lags: Its lag on each of those topics.
         missing_shards: Shards that have no leader now.
         resets: Its last 16 resets, oldest first.
+        settings: Those in effect on all its topics or, if they differ, its defaults.
     """
 
     group: Group
@@ -291,6 +305,7 @@ class GroupStatus:
     lags: dict[str, GroupLag]
     missing_shards: tuple[int, ...]
     resets: tuple[GroupReset, ...]
+    settings: GroupSettings | None = field(default=None, compare=False)
 
     @property
     def lag(self) -> int:
@@ -303,16 +318,11 @@ class GroupStatus:
         return sum(queue.dead_letters for queue in self.queues)
 
 
-def queue_count_of(topic: pb.Topic) -> int:
-    """Return the number of queues that a topic was asked to have. A priority topic has as many for each priority."""
-    return len(topic.queue_shards) // (PRIORITY_MAX + 1 if topic.settings.priority else 1)
-
-
 def topic_of(topic: pb.Topic) -> Topic:
     """Read a topic's settings."""
     return Topic(
         name=topic.name,
-        queue_count=queue_count_of(topic),
+        queue_count=len(topic.queue_shards) // (PRIORITY_MAX + 1 if topic.settings.priority else 1),
         order="key" if topic.settings.order == pb.TOPIC_ORDER_KEY else None,
         retention=timedelta(milliseconds=topic.settings.retention_ms),
         retention_bytes=topic.settings.retention_bytes or None,
@@ -322,6 +332,8 @@ def topic_of(topic: pb.Topic) -> Topic:
         paused=topic.settings.paused,
         deleting=topic.state == pb.TOPIC_STATE_DELETING,
         priority=topic.settings.priority,
+        id=topic.id,
+        queue_shards=tuple(topic.queue_shards),
     )
 
 
@@ -334,48 +346,30 @@ def group_of(group: pb.Group) -> Group:
     """Read a group's settings."""
     return Group(
         name=group.name,
-        settings=_settings_of(group.default_settings if group.topic_settings else group.settings),
-        topic_settings={each.topic: _settings_of(each.settings) for each in group.topic_settings},
+        settings=read(GroupSettings, group.default_settings if group.topic_settings else group.settings),
+        topic_settings={each.topic: read(GroupSettings, each.settings) for each in group.topic_settings},
         options=_group_options_of(group.options),
         topic_options={each.topic: _group_options_of(each.options) for each in group.topic_options},
     )
 
 
-def group_status_of(reply: pb.GetGroupReply) -> GroupStatus:
+def group_status_of(group: pb.Group, missing_shards: Iterable[int]) -> GroupStatus:
     """Read a group with its positions."""
-    positions = sorted(reply.group.queues, key=lambda position: (position.topic, position.queue))
+    positions = sorted(group.queues, key=lambda position: (position.topic, position.queue))
     return GroupStatus(
-        group=group_of(reply.group),
-        consumers=reply.group.consumers,
-        resets=tuple(map(group_reset_of, reply.group.resets)),
+        group=group_of(group),
+        consumers=group.consumers,
+        resets=tuple(map(group_reset_of, group.resets)),
         queues=tuple(read_all(GroupQueue, positions)),
-        lags={lag.topic: _lag_of(lag) for lag in reply.group.lags},
-        missing_shards=tuple(reply.missing_shards),
+        lags={lag.topic: read(GroupLag, lag) for lag in group.lags},
+        missing_shards=tuple(missing_shards),
+        settings=read(GroupSettings, group.settings),
     )
 
 
 def group_reset_of(reset: pb.GroupReset, queues: Iterable[pb.QueueReset] = ()) -> GroupReset:
     """Read a reset with its plan."""
     return read(GroupReset, reset, queues=tuple(read_all(QueueReset, queues)))
-
-
-def _lag_of(lag: pb.GroupLag) -> GroupLag:
-    return GroupLag(
-        messages=lag.messages,
-        size_bytes=lag.record_bytes,
-        age=timedelta(milliseconds=lag.age_ms),
-        time_to_drain=timedelta(milliseconds=lag.drain_ms) if lag.HasField("drain_ms") else None,
-        not_draining=lag.not_draining,
-    )
-
-
-def _settings_of(settings: pb.GroupSettings) -> GroupSettings:
-    return GroupSettings(
-        attempts_max=settings.attempts_max,
-        lease=timedelta(milliseconds=settings.lease_ms),
-        backoff_min=timedelta(milliseconds=settings.backoff_ms_min),
-        backoff_max=timedelta(milliseconds=settings.backoff_ms_max),
-    )
 
 
 def _group_options_of(options: pb.GroupOptions) -> GroupOptions:

@@ -10,13 +10,10 @@ from typing import Any
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.settings import Settings
-from tallymq._cluster.survey import Survey
 from tallymq._produce.engine import Engine
-from tallymq._trace.search import Query, Search
 from tallymq._transport.channel import Reply
 from tallymq._transport.servers import Servers
-from tallymq.admin import Admin
-from tallymq.admin._calls import NamedRequest, PagedRequest, operation
+from tallymq.admin._extended import ExtendedAdmin
 from tallymq.admin._nodes import path_of
 from tallymq.cli.failure import failure_of_call
 from tallymq.exceptions import TallyError
@@ -67,40 +64,13 @@ class Loop:
                 self._runner.run(self._engine.close())
 
 
-class CommandAdmin(Admin):
+class CommandAdmin(ExtendedAdmin):
     """The methods of `Admin`. `writes` says whether those called on this object change something."""
 
     def __init__(self, loop: Loop, *, writes: bool) -> None:
         self._loop = loop
         self._writes = writes
         self._timeout = lambda timeout_s: timeout_s or loop.settings.timeout_s
-
-    @operation
-    async def survey(self) -> Survey:
-        """Return the reports of all nodes, with every field."""
-        return await self._survey(None)
-
-    @operation
-    async def ask_all(self, cluster: Survey, request: Protobuf, reply_type: type[Reply]) -> dict[str, Reply]:
-        """Return the replies of those nodes of a survey that give one."""
-        return await self._nodes(None).ask_all(cluster, request, reply_type)
-
-    @operation
-    async def pages(self, request: PagedRequest, reply_type: type[Reply], field: str, limit: int) -> list[Reply]:
-        """Like `call`, for the pages that hold up to `limit` items in `field`."""
-        return await self._pages(request, reply_type, field, limit, None)
-
-    @operation
-    async def all_by_name(self, request: NamedRequest, reply_type: type[Protobuf], field: str) -> list[Any]:
-        """Like `call`, for the items in `field` of all pages."""
-        return await self._all_by_name(request, reply_type, field, None)
-
-    @operation
-    async def search(self, query: Query) -> Search:
-        """Return a finished search for a key."""
-        search = Search(lambda request, reply: self._call(request, reply, None), TallyError, query)
-        await search.run()
-        return search
 
     def _run(self, start: Callable[[Engine], Coroutine[Any, Any, object]]) -> object:
         return self._loop.run(start, writes=self._writes)

@@ -22,7 +22,6 @@ from tallymq.cli.printer import Column, Item, show
 from tallymq.cli.values import duration, size
 from tallymq.exceptions import ConfigurationError
 from tallymq.load.offer import BODY_BYTES_MIN, GROUP, KINDS, Kind, Offer
-from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import Error
 
 if TYPE_CHECKING:
@@ -178,7 +177,7 @@ def _run_measurement(
     from tallymq.cli.bench_processes import measure
 
     topic = offers[0].topic
-    run.writer.call(admin.CreateTopicRequest(name=topic, queue_count=queues), admin.CreateTopicReply)
+    run.writer.create_topic(topic, queues=queues)
     is_left = False
     try:
         run.printer.say(f"Measuring on topic {topic}.")
@@ -200,7 +199,7 @@ def _deleted(run: Run, topic: str) -> bool:
     end = time.monotonic() + CLEAN_UP_S
     while True:
         try:
-            run.writer.call(admin.DeleteTopicRequest(name=topic), admin.DeleteTopicReply)
+            run.writer.delete_topic(topic, missing_ok=False)
             return True
         except Failure as failure:
             if failure.name == Error.TOPIC_IN_DOUBT and time.monotonic() < end and _rolled_back(run, topic):

@@ -1,4 +1,4 @@
-"""What all commands share: global options, examples in the help, paging and confirmation."""
+"""What all commands share: global options, examples in the help, and confirmation."""
 
 from __future__ import annotations
 
@@ -31,9 +31,6 @@ Function = TypeVar("Function", bound=Callable[..., object])
 
 DEFAULT_TIMEOUT_MS = 10_000
 CLIENT = "tallymq-cli"
-
-PAGE = 1000
-"""Page size for long lists: the most that a node returns."""
 
 
 class Run:

@@ -8,10 +8,9 @@ from contextlib import suppress
 
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure, failure_of_error
+from tallymq.cli.failure import Failure
 from tallymq.cli.interruption import terminated_as_interrupted
 from tallymq.cli.record import message_item, show_body
-from tallymq.exceptions import TallyError
 from tallymq.types import Message, SubscribeOptions
 
 PREFETCH = 256
@@ -43,8 +42,6 @@ class Consumption:
                     self._print_all(count, idle_s)
                 finally:
                     self._written.put(False)
-        except TallyError as error:
-            raise failure_of_error(error) from error
         finally:
             undo()
 

@@ -3,26 +3,22 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from dataclasses import replace
-from typing import Any
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, Literal
 
 import click
 
 from tallymq._base.compression import plain_body
-from tallymq._base.dead_letters import RATE_MAX, Request, Walk
+from tallymq._base.dead_letters import RATE_MAX, Walk, new_walk
 from tallymq._transport.attempts import ACTS_AGAIN
-from tallymq.admin import DeadLetterPosition
-from tallymq.admin._reading import read
 from tallymq.cli.command import Group, Run, confirm, parameters, pass_run, yes_option
 from tallymq.cli.delayed import LISTED_MAX
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
-from tallymq.cli.printer import Column, Item, item_of
-from tallymq.cli.record import record_item, show_body, show_headers
+from tallymq.cli.printer import Column, Item
+from tallymq.cli.record import letter_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
-from tallymq.exceptions import DecodeError
-from tallymq.proto import admin_pb2 as admin
 
 SHOWN_CHARACTERS = 60
 PROGRESS_S = 5.0
@@ -77,21 +73,6 @@ _walk_options = parameters(
 )
 
 
-def letter_item(letter: admin.DeadLetter) -> Item:
-    """Return a dead letter with its record as `-o json` prints it."""
-    return {
-        "message_id": letter.message_id.hex(),
-        **item_of(read(DeadLetterPosition, letter)),
-        **record_item(letter.record),
-    }
-
-
-def _browse(run: Run, request: admin.BrowseDeadLettersRequest, limit: int) -> Iterator[admin.DeadLetter]:
-    """Yield up to `limit` dead letters, and leave the place of the next ones in `request.after`."""
-    for page in run.reader.pages(request, admin.BrowseDeadLettersReply, "dead_letters", limit):
-        yield from page.dead_letters
-
-
 @dead_letter.command("list", examples=("tallymq dead-letter list accounting transfers --reason Timeout -o json",))
 @_group_and_topic
 @_by_reason
@@ -100,11 +81,11 @@ def _browse(run: Run, request: admin.BrowseDeadLettersRequest, limit: int) -> It
 @pass_run
 def list_(run: Run, group: str, topic: str, reason: str | None, limit: int, after: bytes) -> None:
     """List the dead letters of GROUP on TOPIC, by queue and offset."""
-    request = admin.BrowseDeadLettersRequest(group=group, topic=topic, reason=reason, after=after)
-    items = map(letter_item, _browse(run, request, limit))
+    letters, after = run.reader.read_dead_letters(limit, group=group, topic=topic, reason=reason, after=after)
+    items = map(letter_item, letters)
     run.printer.list([*(items if run.printer.for_programs else map(_row, items))], LIST_COLUMNS, "No dead letters.")
-    if request.after:
-        run.printer.say(f"There may be more: continue with --after {request.after.hex()}")
+    if after:
+        run.printer.say(f"There may be more: continue with --after {after.hex()}")
 
 
 @dead_letter.command(examples=("tallymq dead-letter show accounting transfers 5fca32b1908d4a7e0000000700000000",))
@@ -114,17 +95,13 @@ def list_(run: Run, group: str, topic: str, reason: str | None, limit: int, afte
 @pass_run
 def show(run: Run, group: str, topic: str, message_id: bytes, raw: bool) -> None:
     """Show the dead letter ID of GROUP on TOPIC, with its whole body."""
-    request = admin.BrowseDeadLettersRequest(group=group, topic=topic, message_id=message_id)
-    letter = next(_browse(run, request, 1), None)
-    if letter is None:
+    letters, _ = run.reader.read_dead_letters(1, group=group, topic=topic, message_id=message_id)
+    if not letters:
         raise _not_found(group, topic, [message_id])
     if raw:
-        try:
-            run.printer.raw(plain_body(letter.record))
-        except DecodeError as error:
-            raise Failure(Exit.FAILURE, error.message, error.code, error.name, error.hint) from error
+        run.printer.raw(plain_body(letters[0].record))
         return
-    item = letter_item(letter)
+    item = letter_item(letters[0])
     run.printer.one(item, SHOW_COLUMNS)
     if not run.printer.for_programs:
         run.printer.heading("")
@@ -140,83 +117,81 @@ def show(run: Run, group: str, topic: str, message_id: bytes, raw: bool) -> None
 )
 @_walk_options
 @pass_run
-def redrive(run: Run, /, ids: tuple[bytes, ...], rate: int | None, resume: bytes, yes: bool, **fields: Any) -> None:  # noqa: ANN401 - of the request
+def redrive(run: Run, /, yes: bool, **options: Any) -> None:  # noqa: ANN401 - from click
     """Deliver the dead letters of GROUP on TOPIC again: all, or those that the options select.
 
     Only GROUP gets them, with the same ids and fresh attempts, behind the messages that are visible now. One that dies
     again meanwhile stays a dead letter. Without --id, it asks first. Those with the reason 'inbox pruned' may have been
     applied already, so only --id or that --reason selects them.
     """
-    request = admin.RedriveDeadLettersRequest(after=resume, **fields)
-    _Removal(run, request, "redriven", "Redrive {}?").perform(ids, rate, yes=yes or bool(ids))
+    _Removal(run, "redriven", **options).perform("Redrive {}?", yes=yes or bool(options["ids"]))
 
 
 @dead_letter.command(examples=("tallymq dead-letter delete accounting transfers --reason 'invalid account' --yes",))
 @_walk_options
 @pass_run
-def delete(run: Run, /, ids: tuple[bytes, ...], rate: int | None, resume: bytes, yes: bool, **fields: Any) -> None:  # noqa: ANN401 - of the request
+def delete(run: Run, /, yes: bool, **options: Any) -> None:  # noqa: ANN401 - from click
     """Delete the dead letters of GROUP on TOPIC permanently: all, or those that the options select."""
-    request = admin.DiscardDeadLettersRequest(after=resume, **fields)
-    _Removal(run, request, "deleted", "Delete {} permanently?").perform(ids, rate, yes=yes)
+    _Removal(run, "deleted", **options).perform("Delete {} permanently?", yes=yes)
 
 
+@dataclass
 class _Removal:
-    """One run of `redrive` or `delete`. `done` is its past participle."""
+    """One run of `redrive` or `delete`."""
 
-    def __init__(self, run: Run, request: Request, done: str, question: str) -> None:
-        self._run = run
-        self._request = request
-        self._done = done
-        self._question = question
-        self._walks: list[Walk] = []
+    _run: Run
+    _done: Literal["redriven", "deleted"]
+    group: str
+    topic: str
+    ids: tuple[bytes, ...]
+    reason: str | None
+    rate: int | None
+    resume: bytes
+    dry_run: bool
+    _walks: list[Walk] = field(default_factory=list)
 
-    def perform(self, ids: tuple[bytes, ...], rate: int | None, *, yes: bool) -> None:
+    def perform(self, question: str, *, yes: bool) -> None:
         """Confirm, handle the selected dead letters and print their count. Raises Failure."""
-        request = self._request
-        if ids and request.after:
+        if self.ids and self.resume:
             raise click.UsageError("--resume does not go with --id: repeat the command for the remaining ids.")
-        selected = list(dict.fromkeys(ids)) or [b""]
-        if not yes and not request.dry_run and (count := self._walk_all(selected, None, dry_run=True)):
-            confirm(self._question.format(f"{count:,} dead letters of {request.group} on {request.topic}"), yes=False)
+        if not yes and not self.dry_run and (count := self._walk_all(dry_run=True)):
+            confirm(question.format(f"{count:,} dead letters of {self.group} on {self.topic}"), yes=False)
         self._run.repeat_hint = ACTS_AGAIN
-        if self._walks:
-            # Leave those that arrived after the count.
-            request.until_time_ms = max(walk.time_ms for walk in self._walks)
         try:
-            count = self._walk_all(selected, rate, dry_run=request.dry_run)
+            count = self._walk_all(dry_run=self.dry_run)
         except Failure as failure:
-            if request.dry_run or not self._count:
+            if self.dry_run or not self._count:
                 raise
             message = f"{failure.message} {self._stopped()}"
             raise replace(failure, message=message, exit=Exit.PARTLY_DONE, definite=None) from failure
         except KeyboardInterrupt:
-            if not request.dry_run:
+            if not self.dry_run:
                 self._run.printer.say(self._stopped())
             raise
-        item = {"group": request.group, "topic": request.topic, self._done: count, "dry_run": request.dry_run}
-        title = f"would be {self._done}" if request.dry_run else self._done
+        item = {"group": self.group, "topic": self.topic, self._done: count, "dry_run": self.dry_run}
+        title = f"would be {self._done}" if self.dry_run else self._done
         self._run.printer.one(
             item, (Column("GROUP", "group"), Column("TOPIC", "topic"), Column(title.upper(), self._done))
         )
-        if missing := [walk.request.message_id for walk in self._walks if ids and not walk.count]:
-            unknown = _not_found(request.group, request.topic, missing)
+        if missing := [walk.request.message_id for walk in self._walks if self.ids and not walk.count]:
+            unknown = _not_found(self.group, self.topic, missing)
             raise replace(unknown, exit=Exit.PARTLY_DONE, definite=None) if count else unknown
 
     @property
     def _count(self) -> int:
         return sum(walk.count for walk in self._walks)
 
-    def _walk_all(self, ids: list[bytes], rate: int | None, *, dry_run: bool) -> int:
+    def _walk_all(self, *, dry_run: bool) -> int:
+        selection = {"group": self.group, "topic": self.topic, "reason": self.reason, "after": self.resume}
+        # Leave those that arrived after the count.
+        until_ms = max((walk.time_ms for walk in self._walks), default=None)
+        begin = partial(new_walk, self.rate, redrives=self._done == "redriven", until_time_ms=until_ms, **selection)
         self._walks, said_s = [], time.monotonic()
-        for message_id in ids:
-            request = type(self._request)()
-            request.MergeFromString(self._request.SerializeToString())
-            request.message_id, request.dry_run = message_id, dry_run
-            self._walks.append(walk := Walk(request, rate))
+        for message_id in dict.fromkeys(self.ids or [b""]):
+            self._walks.append(walk := begin(message_id=message_id, dry_run=dry_run))
             while not walk.is_done:
                 time.sleep(walk.pause_s)
-                caller = self._run.reader if request.dry_run else self._run.writer
-                walk.answered(caller.call(request, admin.HandledDeadLetters))
+                (self._run.reader if walk.request.dry_run else self._run.writer).advance(walk)
                 if not dry_run and time.monotonic() - said_s > PROGRESS_S and not self._run.printer.for_programs:
                     said_s = time.monotonic()
                     self._run.printer.say(f"{self._count:,} {self._done} so far.")

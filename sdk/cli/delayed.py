@@ -8,7 +8,6 @@ from tallymq._base.formats import time_text
 from tallymq.cli.command import Command, Run, for_each, pass_run
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.values import identity, place, valid_text
-from tallymq.proto import admin_pb2 as admin
 
 LISTED_MAX = 100_000
 DELAYED_COLUMNS = (
@@ -34,8 +33,7 @@ def list_delayed(run: Run, topic: str, delayed: bool, limit: int, after: bytes) 
     """List the delayed messages of TOPIC, soonest first. `message get` shows the content of one."""
     if not delayed:
         raise click.UsageError("Pass --delayed. For visible messages, use `tallymq message tail`.")
-    request = admin.ListDelayedMessagesRequest(topic=topic, after=after)
-    pages = run.reader.pages(request, admin.ListDelayedMessagesReply, "messages", limit)
+    pages = run.reader.read_delayed(topic, after, limit)
     items = [
         {
             "message_id": each.message_id.hex(),
@@ -60,8 +58,7 @@ def cancel(run: Run, message_ids: tuple[bytes, ...]) -> None:
     items: list[Item] = []
 
     def act(message_id: str) -> None:
-        request = admin.CancelMessageRequest(message_id=bytes.fromhex(message_id))
-        reply = run.writer.call(request, admin.CancelMessageReply)
+        reply = run.writer.cancel_delayed(bytes.fromhex(message_id))
         item = {"message_id": message_id, "topic": reply.topic, "delivery_time": time_text(reply.delivery_time_ms)}
         items.append({**item, "already_cancelled": reply.already_cancelled})
 

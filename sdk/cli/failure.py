@@ -18,7 +18,6 @@ class Failure(Exception):
     """An error to report.
 
     `definite` is True if the change certainly did not happen, False if it may have, and None for a read.
-    `leader_address` is host:port, or empty if unknown.
     """
 
     exit: Exit
@@ -28,7 +27,6 @@ class Failure(Exception):
     hint: str = ""
     definite: bool | None = None
     retryable: bool = False
-    leader_address: str = ""
 
     def __str__(self) -> str:
         """Return the message."""

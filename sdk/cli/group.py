@@ -2,56 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import click
 
-from tallymq._base.formats import size_text
-from tallymq._cluster.lag import in_seconds, lag_item, with_drain_text
+from tallymq._cluster.lag import in_seconds, with_drain_text
 from tallymq._transport.attempts import ACTS_AGAIN
-from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
+from tallymq.admin import DeadLetterTrim, GroupSettings, GroupStatus
+from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone
-from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flags, options_item, update_request
+from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flags, options_item
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
-from tallymq.cli.printer import Column, Item, item_of
-from tallymq.cli.values import show_duration, valid_text
-from tallymq.proto import admin_pb2 as admin
-from tallymq.proto.lag import queue_lag
+from tallymq.cli.printer import Column, Item, item_of, renamed
+from tallymq.cli.values import show_duration, show_size, valid_text
 
 
-def group_item(group: admin.Group) -> Item:
+def group_item(found: GroupStatus) -> Item:
     """Return a consumer group as `-o json` prints it, without its queues."""
-    return {"name": group.name, **settings_item(group.settings)}
+    return {"name": found.group.name, **settings_item(found.settings or found.group.settings)}
 
 
-def settings_item(settings: admin.GroupSettings) -> Item:
+def settings_item(settings: GroupSettings) -> Item:
     """Return a group's settings as `-o json` prints them."""
-    return {
-        "attempts_max": settings.attempts_max,
-        "lease_ms": settings.lease_ms,
-        "backoff_ms_min": settings.backoff_ms_min,
-        "backoff_ms_max": settings.backoff_ms_max,
-    }
+    return renamed(item_of(settings), backoff_min_ms="backoff_ms_min", backoff_max_ms="backoff_ms_max")
 
 
-def group_queue_item(place: admin.GroupQueue) -> Item:
-    """Return a group's position on a queue as `-o json` prints it."""
-    return {
-        "topic": place.topic,
-        "queue": place.queue,
-        "floor_offset": place.floor_offset,
-        "next_offset": place.next_offset,
-        "end_offset": place.end_offset,
-        "lag": queue_lag(place),
-        "leased": place.leased,
-        "waiting": place.waiting,
-        "behind": place.behind,
-        "dead_letters": place.dead_letters,
-    }
-
-
+_LAG_KEYS = {"messages": "lag", "size_bytes": "lag_bytes", "age_ms": "lag_ms", "time_to_drain_ms": "drain_ms"}
 GROUP_COLUMNS = (
     Column("NAME", "name"),
     Column("ATTEMPTS", "attempts_max", right=True),
@@ -62,7 +40,7 @@ GROUP_COLUMNS = (
 TOPIC_SETTINGS_COLUMNS = (Column("SETTINGS FOR", "topic"), *GROUP_COLUMNS[1:])
 LAG_COLUMNS = (
     Column("LAG", "lag", right=True),
-    Column("LAG SIZE", "lag_bytes", lambda size: size_text(size) if isinstance(size, int) else "-", right=True),
+    Column("LAG SIZE", "lag_bytes", show_size, right=True),
     Column("OLDEST", "lag_ms", lambda age_ms: in_seconds(age_ms) if isinstance(age_ms, int) else "-", right=True),
     Column("DRAINS IN", "drain_text", right=True),
 )
@@ -94,9 +72,6 @@ DELETED_COLUMNS = (
     Column("LEFT", "left", right=True),
 )
 
-COUNT_ONLY = 1
-"""A cutoff time before every dead letter: nothing is deleted, and the reply has the count."""
-
 group = Group("group", help="Consumer groups: their settings, positions and dead letters.")
 group.add_command(reset)
 
@@ -110,7 +85,7 @@ def create(run: Run, /, name: str, **flags: Any) -> None:  # noqa: ANN401 - from
 
     A consumer also creates its group on first use. The group gets its position on a topic from its first consumer.
     """
-    _update(run, update_request(name, flags, create=True))
+    _update(run, name, flags, create=True)
 
 
 @group.command(
@@ -126,10 +101,9 @@ def create(run: Run, /, name: str, **flags: Any) -> None:  # noqa: ANN401 - from
 @pass_run
 def update(run: Run, /, name: str, **flags: Any) -> None:  # noqa: ANN401 - from click
     """Change the settings and options of the group NAME that are given."""
-    request = update_request(name, flags, create=False)
-    if not request.settings.ListFields() and not request.options.ListFields():
+    if all(value is None for flag, value in flags.items() if flag != "topic"):
         raise click.UsageError("Give at least one setting or option to change.")
-    _update(run, request)
+    _update(run, name, flags)
 
 
 @group.command(examples=("tallymq group pause accounting", "tallymq group pause accounting --topic transfers"))
@@ -138,7 +112,7 @@ def update(run: Run, /, name: str, **flags: Any) -> None:  # noqa: ANN401 - from
 @pass_run
 def pause(run: Run, name: str, topic: str | None) -> None:
     """Stop deliveries to the group NAME. Its consumers stay connected and finish what they have."""
-    _update(run, update_request(name, {"topic": topic, "paused": True}, create=False))
+    _update(run, name, {"topic": topic, "paused": True})
 
 
 @group.command(examples=("tallymq group resume accounting",))
@@ -147,26 +121,28 @@ def pause(run: Run, name: str, topic: str | None) -> None:
 @pass_run
 def resume(run: Run, name: str, topic: str | None) -> None:
     """Resume deliveries to the group NAME. A pause on one topic is ended separately, with --topic."""
-    _update(run, update_request(name, {"topic": topic, "paused": False}, create=False))
+    _update(run, name, {"topic": topic, "paused": False})
 
 
-def _update(run: Run, request: admin.UpdateGroupRequest) -> None:
-    reply = run.writer.call(request, admin.UpdateGroupReply)
+def _update(run: Run, name: str, flags: Item, *, create: bool = False) -> None:
+    if not flags.get("topic") and (flags.get("tags") is not None or flags.get("where") is not None):
+        raise click.UsageError("A filter applies to one topic: give --topic.")
+    reply = run.writer.change_group(name, flags, create=create)
     if reply.missing_shards:
         run.printer.say(f"Shard {', '.join(map(str, reply.missing_shards))} gets the change once it has a leader.")
-    run.printer.one({**group_item(reply.group), **_options_items(reply.group)}, (*GROUP_COLUMNS, *OPTION_COLUMNS))
-    _print_topic_options(run, reply.group)
+    run.printer.one({**group_item(reply), **_options_items(reply)}, (*GROUP_COLUMNS, *OPTION_COLUMNS))
+    _print_topic_options(run, reply)
 
 
-def _options_items(found: admin.Group) -> Item:
-    return {**options_item(found.options), "topic_options": _topic_options(found)}
+def _options_items(found: GroupStatus) -> Item:
+    return {**options_item(found.group.options), "topic_options": _topic_options(found)}
 
 
-def _topic_options(found: admin.Group) -> list[Item]:
-    return [{"topic": each.topic, **options_item(each.options)} for each in found.topic_options]
+def _topic_options(found: GroupStatus) -> list[Item]:
+    return [{"topic": topic, **options_item(each)} for topic, each in found.group.topic_options.items()]
 
 
-def _print_topic_options(run: Run, found: admin.Group) -> None:
+def _print_topic_options(run: Run, found: GroupStatus) -> None:
     columns = [column for column in OPTION_COLUMNS if column.key != "expires_after_ms"]
     run.printer.section(_topic_options(found), (Column("OPTIONS FOR", "topic"), *columns, *FILTER_COLUMNS))
 
@@ -178,8 +154,7 @@ def list_(run: Run) -> None:
 
     The lag is that of the last periodic scan, and is shown for the 100 oldest backlogs. `group show` measures it now.
     """
-    groups = run.reader.all_by_name(admin.ListGroupsRequest(limit=PAGE), admin.ListGroupsReply, "groups")
-    items: list[Item] = [{**group_item(found), **lag_item(found.lags)} for found in groups]
+    items: list[Item] = [{**group_item(found), **lag} for found, lag in run.reader.list_group_lags()]
     if not run.printer.for_programs:
         items = [*map(with_drain_text, items)]
     run.printer.list(items, (*GROUP_COLUMNS, *LAG_COLUMNS), "No consumer groups.")
@@ -190,19 +165,16 @@ def list_(run: Run) -> None:
 @pass_run
 def show(run: Run, name: str) -> None:
     """Show the group NAME, its settings, its lag and its position on each queue."""
-    request = admin.GetGroupRequest(name=name)
-    reply = run.reader.call(request, admin.GetGroupReply)
-    run.say_missing(reply.missing_shards)
-    found = reply.group
+    found = run.reader.describe_group(name)
+    run.say_missing(found.missing_shards)
     item = {**group_item(found), **_options_items(found), "consumers": found.consumers}
-    places = sorted(found.queues, key=lambda place: (place.topic, place.queue))
-    queues = [group_queue_item(place) for place in places]
-    by_topic = [{"topic": each.topic, **settings_item(each.settings)} for each in found.topic_settings]
-    default = settings_item(found.default_settings if by_topic else found.settings)
-    lags = [{"topic": lag.topic, **lag_item([lag])} for lag in found.lags]
+    queues = [renamed(item_of(each, lag=each.lag), ack_offset="floor_offset") for each in found.queues]
+    by_topic = [{"topic": topic, **settings_item(each)} for topic, each in found.group.topic_settings.items()]
+    default = settings_item(found.group.settings)
+    lags = [{"topic": topic, **renamed(item_of(lag), **_LAG_KEYS)} for topic, lag in found.lags.items()]
     resets = [reset_item(each) for each in found.resets]
     if run.printer.for_programs:
-        item |= {"resets": resets, "queues": queues, "lags": lags, "missing_shards": [*reply.missing_shards]}
+        item |= {"resets": resets, "queues": queues, "lags": lags, "missing_shards": [*found.missing_shards]}
         run.printer.one({**item, "topic_settings": by_topic, "default_settings": default}, ())
         return
     run.printer.lines(item, (*GROUP_COLUMNS, *OPTION_COLUMNS, Column("CONSUMERS HERE", "consumers")))
@@ -221,13 +193,8 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     Messages are kept for a group until it reads them or is deleted. A group with connected consumers cannot be deleted;
     a consumer that connects later creates a new group of that name.
     """
-    delete_each(
-        run,
-        names,
-        lambda name: run.writer.call(admin.DeleteGroupRequest(name=name), admin.DeleteGroupReply),
-        "Delete {}, its positions and its dead letters permanently?",
-        yes=yes,
-    )
+    question = "Delete {}, its positions and its dead letters permanently?"
+    delete_each(run, names, lambda name: run.writer.delete_group(name, missing_ok=False), question, yes=yes)
 
 
 @group.command("dead-letters", examples=("tallymq group dead-letters accounting transfers --limit 20",))
@@ -257,30 +224,21 @@ def delete_dead_letters(run: Run, name: str, topic: str, *, yes: bool) -> bool:
 
     Raises Failure, which says whether some were deleted.
     """
-    reply = run.reader.call(admin.GetGroupRequest(name=name), admin.GetGroupReply)
-    counted: dict[int, admin.DeleteDeadLettersReply] = {}
-    for queue in sorted(place.queue for place in reply.group.queues if place.topic == topic):
-        # That node's replicas may be stale, so each shard's leader counts and gives the cutoff time. Dead letters that
-        # arrive during the confirmation are later than that, and stay.
-        request = admin.DeleteDeadLettersRequest(group=name, topic=topic, queue=queue, until_time_ms=COUNT_ONLY)
-        found = run.reader.call(request, admin.DeleteDeadLettersReply)
-        if found.left:
-            counted[queue] = found
-    if not counted:
+    counts, missing_shards = run.reader.count_dead_letters(name, topic)
+    if not counts:
         return False
-    run.say_missing(reply.missing_shards)
-    confirm(
-        f"Delete {sum(found.left for found in counted.values()):,} dead letters of {name} on {topic} permanently?",
-        yes=yes,
-    )
+    run.say_missing(missing_shards)
+    confirm(f"Delete {sum(count for _, count, _ in counts):,} dead letters of {name} on {topic} permanently?", yes=yes)
     run.repeat_hint = ACTS_AGAIN
     items: dict[int, Item] = {}
+
+    def note(queue: int, done: DeadLetterTrim) -> None:
+        items[queue] = {"topic": topic, "queue": queue, **item_of(done)}
+
     try:
-        for queue, found in counted.items():
-            until_ms = found.time_ms or reply.time_ms
-            request = admin.DeleteDeadLettersRequest(group=name, topic=topic, queue=queue, until_time_ms=until_ms)
-            for item in delete_from_queue(run, request):
-                items[queue] = item
+        for queue, _, counted_at in counts:
+            # Those that arrived during the confirmation stay.
+            run.writer.trim_dead_letters(name, topic, queue, until=counted_at, progress=partial(note, queue))
     except Failure as failure:
         if not any(item["deleted"] for item in items.values()):
             raise
@@ -291,12 +249,3 @@ def delete_dead_letters(run: Run, name: str, topic: str, *, yes: bool) -> bool:
     if any(item["left"] for item in items.values()):
         run.printer.say("The rest were dead-lettered meanwhile, or follow one that was: review them and delete again.")
     return True
-
-
-def delete_from_queue(run: Run, request: admin.DeleteDeadLettersRequest) -> Iterator[Item]:
-    """Delete the dead letters of one queue in chunks, yielding the running count. Raises Failure."""
-    deleted, more = 0, True
-    while more:
-        reply = run.writer.call(request, admin.DeleteDeadLettersReply)
-        deleted, more = deleted + reply.deleted, reply.more
-        yield {"topic": request.topic, "queue": request.queue, "deleted": deleted, "left": reply.left}

@@ -2,43 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 import click
 
 from tallymq._base.formats import duration_text, show_rate
+from tallymq.admin import GroupOptions
+from tallymq.admin.operations import EXPIRES_AFTER_MS_MIN, FOREVER_MS, LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.cli.command import parameters
-from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration, rate, valid_text
-from tallymq.proto import admin_pb2 as admin
+from tallymq.cli.printer import Column, Item, item_of, renamed
+from tallymq.cli.values import duration_between, rate, valid_text
 
 Function = TypeVar("Function", bound=Callable[..., Any])
-_FOREVER_MS = 36_500 * 86_400_000
-
-
-def _between(low_ms: int, high_ms: int) -> Callable[[str], int]:
-    def parse(text: str) -> int:
-        if not low_ms <= (duration_ms := duration(text)) <= high_ms:
-            raise click.BadParameter(f"{text!r} is not between {duration_text(low_ms)} and {duration_text(high_ms)}.")
-        return duration_ms
-
-    return parse
+_backoff = duration_between(1, 86_400_000)
+_lease = duration_between(LEASE_MS_MIN, LEASE_MS_MAX)
+_lifetime = duration_between(EXPIRES_AFTER_MS_MIN, FOREVER_MS)
 
 
 def _expiry(text: str) -> int:
-    return 0 if text.strip().lower() in ("never", "off") else _between(60_000, _FOREVER_MS)(text)
+    return 0 if text.strip().lower() in ("never", "off") else _lifetime(text)
 
 
 def _kept(text: str) -> int:
-    words = {"forever": _FOREVER_MS, "default": 0}
-    return words[word] if (word := text.strip().lower()) in words else _between(60_000, _FOREVER_MS)(text)
+    words = {"forever": FOREVER_MS, "default": 0}
+    return words[word] if (word := text.strip().lower()) in words else _lifetime(text)
 
 
 def _kept_text(kept_ms: object) -> str:
     if not kept_ms or not isinstance(kept_ms, int):
         return "-"
-    return "forever" if kept_ms == _FOREVER_MS else duration_text(kept_ms)
+    return "forever" if kept_ms == FOREVER_MS else duration_text(kept_ms)
 
 
 def _duration_flag(flag: str, field: str, kind: Callable[[str], int], text: str) -> Callable[[Function], Function]:
@@ -48,9 +42,9 @@ def _duration_flag(flag: str, field: str, kind: Callable[[str], int], text: str)
 group_flags = parameters(
     click.option("--topic", type=valid_text, metavar="NAME", help="For this topic only, instead of the whole group."),
     click.option("--attempts", "attempts_max", type=click.IntRange(1, 1000), help="Deliveries before a dead letter."),
-    _duration_flag("--lease", "lease_ms", _between(1000, 43_200_000), "The lease of consumers that ask for none."),
-    _duration_flag("--backoff-min", "backoff_ms_min", _between(1, 86_400_000), "The wait before the second attempt."),
-    _duration_flag("--backoff-max", "backoff_ms_max", _between(1, 86_400_000), "The longest wait between attempts."),
+    _duration_flag("--lease", "lease_ms", _lease, "The lease of consumers that ask for none."),
+    _duration_flag("--backoff-min", "backoff_ms_min", _backoff, "The wait before the second attempt."),
+    _duration_flag("--backoff-max", "backoff_ms_max", _backoff, "The longest wait between attempts."),
     click.option("--pause/--resume", "paused", default=None, help="Stop or resume deliveries."),
     click.option("--max-rate", type=rate, metavar="N", help="Deliver at most N messages per second, or `off`."),
     _duration_flag(
@@ -83,18 +77,7 @@ OPTION_COLUMNS = (
 FILTER_COLUMNS = (Column("TAGS", "tags"), Column("WHERE", "where"))
 
 
-def update_request(name: str, flags: Mapping[str, Any], *, create: bool) -> admin.UpdateGroupRequest:
-    """Return the request for the given flags."""
-    if not flags.get("topic") and (flags.get("tags") is not None or flags.get("where") is not None):
-        raise click.UsageError("A filter applies to one topic: give --topic.")
-    request = admin.UpdateGroupRequest(name=name, topic=flags.get("topic"), create=create)
-    for part in (request.settings, request.options):
-        for field in part.DESCRIPTOR.fields:
-            if flags.get(field.name) is not None:
-                setattr(part, field.name, flags[field.name])
-    return request
-
-
-def options_item(options: admin.GroupOptions) -> Item:
+def options_item(options: GroupOptions) -> Item:
     """Return a group's options as `-o json` prints them."""
-    return {field.name: getattr(options, field.name) for field in options.DESCRIPTOR.fields}
+    item = {key: 0 if value is None else value for key, value in item_of(options).items()}
+    return renamed(item, expire_after_ms="expires_after_ms", keep_dead_letters_ms="dead_letters_kept_ms")

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import getpass
 import re
-import secrets
 from contextlib import suppress
+from typing import Any
 
 import click
 
-from tallymq._base.formats import time_text
-from tallymq._transport.attempts import ACTS_AGAIN
+from tallymq.admin import GroupReset
 from tallymq.cli.command import Command, Run, confirm, pass_run, yes_option
-from tallymq.cli.printer import Column, Item, Printer
-from tallymq.cli.values import moment, valid_text
-from tallymq.proto import admin_pb2 as admin
+from tallymq.cli.printer import Column, Item, Printer, item_of, renamed
+from tallymq.cli.values import start_position, valid_text
 
 OPERATOR_BYTES_MAX = 64
 
@@ -40,10 +38,9 @@ RESET_COLUMNS = (
 )
 
 
-def reset_item(reset: admin.GroupReset) -> Item:
+def reset_item(reset: GroupReset) -> Item:
     """Return an entry of a group's reset log as `-o json` prints it."""
-    names = ("by", "topic", "to", "replayed", "skipped", "reapply", "finished")
-    return {"time": time_text(reset.time_ms), **{name: getattr(reset, name) for name in names}}
+    return {key: value for key, value in item_of(reset).items() if key != "queues"}
 
 
 @click.command(
@@ -72,31 +69,23 @@ def reset(run: Run, name: str, topic: str, to: str, queue: int | None, reapply: 
     TIME is `2h ago`, `2031-05-06 07:08` (local time), `2031-05-06T07:08:09Z`, or Unix seconds or milliseconds. A number
     of up to nine digits is an offset; write a larger one as `offset:N`.
     """
-    request = admin.ResetGroupRequest(group=name, topic=topic, reapply=reapply, operator=_user(), dry_run=True)
-    if queue is not None:
-        request.queue = queue
-    _set_target(request, to)
+    given: dict[str, Any] = {"queue": queue, "reapply": reapply, "operator": _user(), **_target(to, queue)}
     if dry_run or not yes:
-        plan = run.reader.call(request, admin.ResetGroupReply)
-        _print(run.printer if dry_run else Printer("table", out=run.printer.err), request, plan)
+        plan = run.reader.reset_group(name, topic, dry_run=True, **given)
+        _print(run.printer if dry_run else Printer("table", out=run.printer.err), name, plan, dry_run=True)
         if dry_run:
             return
         confirm(f"Reset {name} on {topic}?", yes=yes)
-    run.repeat_hint = ACTS_AGAIN
-    request.dry_run, request.request_id = False, secrets.token_hex(16)
-    _print(run.printer, request, run.writer.call(request, admin.ResetGroupReply))
+    _print(run.printer, name, run.writer.reset_group(name, topic, **given), dry_run=False)
 
 
-def _set_target(request: admin.ResetGroupRequest, text: str) -> None:
+def _target(text: str, queue: int | None) -> Item:
     word = text.strip().lower()
-    if word in ("earliest", "latest"):
-        request.to = admin.RESET_TO_EARLIEST if word == "earliest" else admin.RESET_TO_LATEST
-    elif match := re.fullmatch(r"([0-9]{1,9})|offset[: =]([0-9]{1,18})", word):
-        request.to, request.offset = admin.RESET_TO_OFFSET, int(match[1] or match[2])
-    elif word.isdigit() and request.HasField("queue"):
+    if match := re.fullmatch(r"([0-9]{1,9})|offset[: =]([0-9]{1,18})", word):
+        return {"offset": int(match[1] or match[2])}
+    if word.isdigit() and queue is not None:
         raise click.BadParameter(f"write offset:{word} for an offset, or @{word} for a Unix time.", param_hint="--to")
-    else:
-        request.to, request.time_ms = admin.RESET_TO_TIME, moment(text)
+    return {"to": start_position(text)}
 
 
 def _user() -> str:
@@ -105,17 +94,16 @@ def _user() -> str:
     return ""
 
 
-def _print(printer: Printer, request: admin.ResetGroupRequest, reply: admin.ResetGroupReply) -> None:
-    queues = [{column.key: getattr(each, column.key) for column in PLAN_COLUMNS} for each in reply.queues]
-    done = reply.reset
+def _print(printer: Printer, group: str, done: GroupReset, *, dry_run: bool) -> None:
+    queues = [renamed(item_of(each), ack_offset="floor_offset") for each in done.queues]
     if printer.for_programs:
-        printer.one({"group": request.group, **reset_item(done), "dry_run": request.dry_run, "queues": queues}, ())
+        printer.one({"group": group, **reset_item(done), "dry_run": dry_run, "queues": queues}, ())
         return
     if queues:
         printer.table(queues, PLAN_COLUMNS)
-    verb = "Would reset" if request.dry_run else "Reset"
+    verb = "Would reset" if dry_run else "Reset"
     counts = f"{done.replayed:,} messages replayed, at most {done.skipped:,} skipped"
-    printer.heading(f"{verb} {request.group} on {done.topic} to {done.to}: {counts}.")
+    printer.heading(f"{verb} {group} on {done.topic} to {done.to}: {counts}.")
     if done.reapply:
         printer.say("Consumers with an inbox apply the replayed messages again.")
     elif done.replayed:

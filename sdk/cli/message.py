@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -17,24 +16,19 @@ from click.core import ParameterSource
 
 from tallymq._base.compression import plain_body
 from tallymq._trace.advice import trace_step
-from tallymq._trace.search import Query
-from tallymq.admin import Transaction
-from tallymq.admin._reading import read
+from tallymq._transport.attempts import STORES_AGAIN
+from tallymq.admin._publishing import Publisher
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.consume import Consumption
 from tallymq.cli.delayed import cancel, list_delayed
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
-from tallymq.cli.printer import Column, Item, show
-from tallymq.cli.publish import BATCH_BYTES_MAX, LinePublisher, Publisher, check_size
-from tallymq.cli.record import delivery_items, record_item, show_body, show_headers
+from tallymq.cli.printer import Column, Item, item_of, renamed, show
+from tallymq.cli.publish import BATCH_BYTES_MAX, LinePublisher, publish_one
+from tallymq.cli.record import delivery_items, show_body, show_headers, stored_item
 from tallymq.cli.tail import Tail
 from tallymq.cli.trace import trace
-from tallymq.cli.transaction import transaction_item
 from tallymq.cli.values import duration, header, identity, moment, start_position, timeout, valid_text
-from tallymq.exceptions import DecodeError
-from tallymq.proto import admin_pb2 as admin
-from tallymq.proto import messaging_pb2 as messaging
 from tallymq.types import SubscribeOptions
 
 PUBLISHED_COLUMNS = (
@@ -113,27 +107,22 @@ def publish(
         raise click.UsageError(f"Give the body as BODY or with {'--lines' if lines else '--file'}, not both.")
     if request_id is not None and (lines or not request_id):
         raise click.UsageError("--request-id needs a value, and names one message: it does not go with --lines.")
-    record = messaging.Record(
-        key=key.encode("utf-8", "surrogateescape"),
-        tag=tag,
-        keys=search_keys,
-        headers=[messaging.Header(name=name, value=value) for name, value in headers],
-        priority=priority,
-    )
-    publisher = Publisher(run, topic, record.key, delay, request_id or "")
+    fields = {"tag": tag, "keys": search_keys, "headers": [{"name": name, "value": value} for name, value in headers]}
+    key_bytes = key.encode("utf-8", "surrogateescape")
+    publisher = Publisher(topic, delay, request_id or "", key=key_bytes, priority=priority, **fields)
+    run.repeat_hint = "" if request_id else STORES_AGAIN
     if lines:
         with _input(run, file, "one message per line") as stream:
-            LinePublisher(run, publisher, record).publish(stream.read1)
+            LinePublisher(run, publisher).publish(stream.read1)
         return
     if body is not None:
-        record.body = body.encode("utf-8", "surrogateescape")
+        content = body.encode("utf-8", "surrogateescape")
     else:
         with _input(run, file, "the body") as stream:
-            record.body = stream.read(BATCH_BYTES_MAX + 1)
-    record.born_time_ms = time.time_ns() // 1_000_000
-    check_size(record)
+            content = stream.read(BATCH_BYTES_MAX + 1)
+    item = renamed(item_of(publish_one(run, publisher, content, is_routed=bool(key or request_id))), id="message_id")
     columns = (*PUBLISHED_COLUMNS, Column("DUPLICATE", "duplicate")) if request_id else PUBLISHED_COLUMNS
-    run.printer.one(publisher.publish([record]), columns)
+    run.printer.one({column.key: item[column.key] for column in columns}, columns)
 
 
 @contextmanager
@@ -178,45 +167,25 @@ def get(run: Run, which: str, queue: int | None, offset: int | None, raw: bool) 
     if queue is None and (match := re.fullmatch(r"(.+)/([0-9]{1,4})@([0-9]{1,18})", which)):
         which, queue, offset = match[1], int(match[2]), int(match[3])
     if queue is not None and offset is not None:
-        reply, item = _message_at(run, which, queue, offset)
+        deliveries = run.reader.read_queue(which, queue, 1, offset).deliveries
+        if not deliveries or deliveries[0].first_offset != offset:
+            hint = f"`tallymq topic show {which}` lists the offsets that are stored."
+            raise Failure(Exit.NOT_FOUND, f"{which}/{queue} has no message at offset {offset}.", hint=hint)
+        record, is_shown = deliveries[0].records.records[0], True
+        item: Item = {**delivery_items(deliveries[0])[0], "state": "visible", "transaction": None}
     else:
-        request = admin.GetMessageRequest(message_id=identity(which))
-        reply = run.reader.call(request, admin.GetMessageReply)
-        item = _message_item(request.message_id, reply)
+        message_id = identity(which)
+        found = run.reader.read_message(message_id)
+        record, is_shown, item = found.record, found.HasField("record"), stored_item(message_id, found)
     if raw:
-        if not reply.HasField("record"):
+        if not is_shown:
             raise Failure(Exit.REFUSED, f"The message is {item['state']}; its body is not shown.")
-        try:
-            run.printer.raw(plain_body(reply.record))
-        except DecodeError as error:
-            raise Failure(Exit.FAILURE, error.message, error.code, error.name, error.hint) from error
+        run.printer.raw(plain_body(record))
         return
     run.printer.one(item, (*MESSAGE_COLUMNS, *(() if offset is None else POSITION_COLUMNS), TRACE_COLUMN))
     if not run.printer.for_programs:
         run.printer.heading("")
-        run.printer.heading(show_body(item) if reply.HasField("record") else f"<not shown: {item['state']}>")
-
-
-def _message_at(run: Run, topic: str, queue: int, offset: int) -> tuple[admin.GetMessageReply, Item]:
-    request = admin.BrowseRequest(topic=topic, queue=queue, offset=offset, records_max=1)
-    deliveries = run.reader.call(request, admin.BrowseReply).deliveries
-    if not deliveries or deliveries[0].first_offset != offset:
-        hint = f"`tallymq topic show {topic}` lists the offsets that are stored."
-        raise Failure(Exit.NOT_FOUND, f"{topic}/{queue} has no message at offset {offset}.", hint=hint)
-    item = {**delivery_items(deliveries[0])[0], "state": "visible", "transaction": None}
-    return admin.GetMessageReply(record=deliveries[0].records.records[0]), item
-
-
-def _message_item(identity: bytes, reply: admin.GetMessageReply) -> Item:
-    transaction = transaction_item(read(Transaction, reply.transaction)) if reply.HasField("transaction") else None
-    return {
-        "message_id": identity.hex(),
-        "state": transaction["state"] if transaction else "published",
-        "topic": reply.topic,
-        "queue": reply.queue,
-        "transaction": transaction,
-        **(record_item(reply.record) if reply.HasField("record") else dict.fromkeys(record_item(messaging.Record()))),
-    }
+        run.printer.heading(show_body(item) if is_shown else f"<not shown: {item['state']}>")
 
 
 @message.command(
@@ -266,13 +235,12 @@ def find(run: Run, topic: str, key: str, since: int | None, queue: int | None, l
     if not key:
         raise click.UsageError("--key is empty.")
     # These come first, so that a message that becomes visible meanwhile is not missed.
-    pending = run.reader.search(Query(key, topic, limit=limit, pending_only=True))
+    pending, unchecked = run.reader.find_pending(topic, key, limit)
     found = Tail(run, topic, queue).show_since(since or 0, key, limit)
-    for each in pending.messages:
-        state = admin.MessageState.Name(each.state).removeprefix("MESSAGE_STATE_").lower().replace("_", " ")
+    for each in pending:
         if queue in (None, each.queue):
-            run.printer.say(f"Message {each.message_id.hex()} has that key, and is {state}.")
-    for line in pending.unchecked:
+            run.printer.say(f"Message {each.message_id} has that key, and is {each.state.replace('_', ' ')}.")
+    for line in unchecked:
         run.printer.say(f"Not checked for messages that are not visible yet: {show(line)}")
     if found and not run.printer.for_programs:
         run.printer.say(show(" ".join(trace_step("To see what each group has done:", key, "--topic", topic))))

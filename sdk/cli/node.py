@@ -4,21 +4,13 @@ from __future__ import annotations
 
 import click
 
-from tallymq._base.formats import size_text, time_text
+from tallymq._base.formats import time_text
 from tallymq._cluster.survey import Answer, Survey
+from tallymq.admin import Gateway, NodeStatus
+from tallymq.admin._reading import read, read_all
 from tallymq.cli.command import Group, Run, pass_run
-from tallymq.cli.failure import failure_of_error
-from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import show_duration, valid_text
-from tallymq.exceptions import TallyError
-from tallymq.proto import admin_pb2 as admin
-
-STAGES = {
-    admin.NODE_STAGE_WAITING: "waiting",
-    admin.NODE_STAGE_JOINED: "joined",
-    admin.NODE_STAGE_LEAVING: "leaving",
-    admin.NODE_STAGE_REMOVED: "removed",
-}
+from tallymq.cli.printer import Column, Item, item_of
+from tallymq.cli.values import show_duration, show_size, valid_text
 
 
 def node_item(answer: Answer, cluster_view: Survey) -> Item:
@@ -30,7 +22,7 @@ def node_item(answer: Answer, cluster_view: Survey) -> Item:
         "client_address": (status.client_address if status else answer.address) or None,
         "peer_address": (status.peer_address if status else "") or None,
         "zone": (status.zone if status else "") or None,
-        "stage": STAGES.get(status.stage) if status else None,
+        "stage": read(NodeStatus, status).stage if status else None,
         "drained": status.drained if status else None,
         "answers": responds,
         "silent_because": answer.silent or None,
@@ -57,27 +49,11 @@ def node_item(answer: Answer, cluster_view: Survey) -> Item:
 
 def gateway_items(cluster_view: Survey) -> list[Item]:
     """Return the gateways that are linked to any node, as `-o json` prints them."""
-    reports: dict[tuple[str, str], dict[str, admin.GatewayStatus]] = {}
+    reports: dict[tuple[str, str], dict[str, Gateway]] = {}
     for answer in cluster_view.responding:
-        for status in answer.report.gateways:
+        for status in read_all(Gateway, answer.report.gateways):
             reports.setdefault((status.gateway, status.client_address), {})[answer.node] = status
-    return [_gateway_item(reports[key]) for key in sorted(reports)]
-
-
-def _gateway_item(by_node: dict[str, admin.GatewayStatus]) -> Item:
-    status = next(iter(by_node.values()))
-    return {
-        "gateway": status.gateway,
-        "client_address": status.client_address,
-        "http_address": status.http_address,
-        "seen_by": sorted(by_node),
-        "version": status.version,
-        "uptime_ms": status.uptime_ms,
-    }
-
-
-def _show_size(value: object) -> str:
-    return size_text(value) if isinstance(value, int) else "-"
+    return [item_of(next(iter(reports[key].values())), seen_by=sorted(reports[key])) for key in sorted(reports)]
 
 
 def _show_certificates(value: object) -> str:
@@ -98,7 +74,7 @@ LIST_COLUMNS = (
     Column("LEADS", "shards_led", right=True),
     Column("DRAINED", "drained"),
     Column("UP", "uptime_ms", show_duration, right=True),
-    Column("FREE", "free_bytes", _show_size, right=True),
+    Column("FREE", "free_bytes", show_size, right=True),
     Column("VERSION", "version"),
 )
 GATEWAY_COLUMNS = (
@@ -120,8 +96,8 @@ SHOW_COLUMNS = (
     Column("SEEN BY", "seen_by"),
     Column("CONNECTED TO", "connected_nodes"),
     *LIST_COLUMNS[4:],
-    Column("LEAST FREE", "free_bytes_min", _show_size),
-    Column("LOG", "log_bytes", _show_size),
+    Column("LEAST FREE", "free_bytes_min", show_size),
+    Column("LOG", "log_bytes", show_size),
     Column("WRITES", "refusal", _show_writes),
     Column("CLOCK AHEAD MS", "clock_ahead_ms"),
     Column("GIVE OR TAKE MS", "clock_error_ms"),
@@ -156,8 +132,5 @@ def list_(run: Run, only_gateways: bool) -> None:
 def show(run: Run, name: str) -> None:
     """Show the node NAME: its disk space, clock, certificates and connections."""
     cluster_view = run.reader.survey()
-    try:
-        answer = cluster_view.node(name)
-    except TallyError as error:
-        raise failure_of_error(error) from None
+    answer = cluster_view.node(name)
     run.printer.one(node_item(answer, cluster_view), SHOW_COLUMNS if not answer.silent else SHOW_COLUMNS[:8])

@@ -31,6 +31,11 @@ def item_of(result: Any, **changes: object) -> dict[str, Any]:  # noqa: ANN401 -
     } | changes
 
 
+def renamed(item: Item, **names: str) -> dict[str, Any]:
+    """Return an item with the keys that `-o json` was released with."""
+    return {names.get(key, key): value for key, value in item.items()}
+
+
 def _plain(value: object) -> object:
     if isinstance(value, tuple):
         return [*map(_plain, value)]

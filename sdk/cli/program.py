@@ -29,7 +29,7 @@ from tallymq.cli.dead_letter import dead_letter
 from tallymq.cli.doctor import doctor
 from tallymq.cli.exits import Exit
 from tallymq.cli.explain import explain
-from tallymq.cli.failure import Failure, PartlyDone
+from tallymq.cli.failure import Failure, PartlyDone, failure_of_error
 from tallymq.cli.group import group
 from tallymq.cli.inbox import inbox
 from tallymq.cli.interruption import given_back, ignored_at_the_end
@@ -53,6 +53,7 @@ from tallymq.cli.transaction import transaction
 from tallymq.cli.user import user
 from tallymq.cli.webhook import webhook
 from tallymq.cli.worker import worker
+from tallymq.exceptions import TallyError
 
 PROGRAM = "tallymq"
 
@@ -141,7 +142,8 @@ def run_command(run: Run, words: list[str]) -> Exit:
     except PartlyDone as partly:
         _printer(run).say(partly.message)
         return partly.exit
-    except Failure as failure:
+    except (Failure, TallyError) as error:
+        failure = error if isinstance(error, Failure) else failure_of_error(error)
         if run.repeat_hint and failure.retryable and (failure.definite is False or failure.exit is Exit.PARTLY_DONE):
             failure.retryable, failure.hint = False, run.repeat_hint
         _printer(run).failure(failure)

@@ -8,8 +8,12 @@ from datetime import datetime
 from tallymq._base.compression import NAMES, plain_body
 from tallymq._base.formats import plain_text, time_text
 from tallymq._base.records import message_id
-from tallymq.cli.printer import Item
+from tallymq.admin import DeadLetterPosition, Transaction
+from tallymq.admin._reading import read
+from tallymq.cli.printer import Item, item_of
+from tallymq.cli.transaction import transaction_item
 from tallymq.exceptions import DecodeError
+from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
 from tallymq.types import Message
 
@@ -75,6 +79,25 @@ def delivery_items(delivery: messaging.Delivery) -> list[Item]:
             }
         )
     return items
+
+
+def stored_item(identity: bytes, reply: admin.GetMessageReply) -> Item:
+    """Return a message in any state as `-o json` prints it."""
+    transaction = transaction_item(read(Transaction, reply.transaction)) if reply.HasField("transaction") else None
+    return {
+        "message_id": identity.hex(),
+        "state": transaction["state"] if transaction else "published",
+        "topic": reply.topic,
+        "queue": reply.queue,
+        "transaction": transaction,
+        **(record_item(reply.record) if reply.HasField("record") else dict.fromkeys(record_item(messaging.Record()))),
+    }
+
+
+def letter_item(letter: admin.DeadLetter) -> Item:
+    """Return a dead letter with its record as `-o json` prints it."""
+    position = item_of(read(DeadLetterPosition, letter))
+    return {"message_id": letter.message_id.hex(), **position, **record_item(letter.record)}
 
 
 def message_item(message: Message) -> Item:

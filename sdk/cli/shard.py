@@ -6,12 +6,13 @@ import click
 
 from tallymq._base.formats import time_text
 from tallymq._cluster.survey import Survey
+from tallymq.admin import Replica, ReplicaProgress
+from tallymq.admin._reading import read, read_all
 from tallymq.cli.command import Group, Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.failure import refused_here
 from tallymq.cli.plan import print_plan, say_plan
 from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import valid_text
-from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import Error
 
 
@@ -19,7 +20,7 @@ def shard_item(number: int, cluster_view: Survey) -> Item:
     """Return a shard as `-o json` prints it, from its leader or else its most advanced replica."""
     leader = cluster_view.leader(number)
     report = cluster_view.foremost(number)[1]
-    behind = [_behind(peer) for peer in report.peers]
+    behind = [_behind(peer) for peer in read_all(ReplicaProgress, report.peers)]
     known = [entries for entries in behind if entries is not None]
     unhealthy = sorted({replica.status.health for _, replica in cluster_view.replicas(number)} - {"ok"})
     return {
@@ -43,32 +44,31 @@ def shard_item(number: int, cluster_view: Survey) -> Item:
 def copy_items(number: int, cluster_view: Survey) -> list[Item]:
     """Return a shard's replicas as `-o json` prints them, including voters and learners that do not answer."""
     leader = cluster_view.leader(number)
-    known = {peer.node: peer for peer in leader[1].peers} if leader else {}
-    replicas = {answer.node: replica for answer, replica in cluster_view.replicas(number)}
-    report = shard_item(number, cluster_view)
-    named = [name for names in (report["voters"], report["learners"]) if isinstance(names, list) for name in names]
+    known = {peer.node: peer for peer in read_all(ReplicaProgress, leader[1].peers)} if leader else {}
+    replicas = {at.node: read(Replica, each, node=at.node) for at, each in cluster_view.replicas(number)}
+    report = cluster_view.foremost(number)[1]
     return [
         _replica_item(name, replicas.get(name), known.get(name), leads=leader is not None and leader[0].node == name)
-        for name in sorted({*named, *replicas})
+        for name in sorted({*report.voters, *report.learners, *replicas})
     ]
 
 
-def _behind(peer: admin.PeerCopy) -> int | None:
+def _behind(peer: ReplicaProgress) -> int | None:
     """Return how far a replica lags; None until a new leader has learnt its match index."""
     return peer.behind_entries if peer.synced_index or not peer.behind_entries else None
 
 
-def _replica_item(name: str, replica: admin.ShardReport | None, peer: admin.PeerCopy | None, *, leads: bool) -> Item:
+def _replica_item(name: str, replica: Replica | None, peer: ReplicaProgress | None, *, leads: bool) -> Item:
     return {
         "node": name,
         "answers": replica is not None,
         "leads": leads,
-        "takes_for_leader": (replica.status.leader or None) if replica else None,
+        "takes_for_leader": replica.status.leader if replica else None,
         "applied_index": replica.status.applied_index if replica else None,
         "last_index": replica.status.last_index if replica else None,
         "synced_index": peer.synced_index if peer else None,
         "behind_entries": 0 if leads else _behind(peer) if peer else None,
-        "silent_ms": peer.silent_ms if peer else None,
+        "silent_ms": item_of(peer)["silent_ms"] if peer else None,
         "waits_for_snapshot": peer.waits_for_snapshot if peer else None,
         "health": replica.status.health if replica else None,
     }

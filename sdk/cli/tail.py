@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import threading
 from collections.abc import Iterator
 from itertools import islice
@@ -9,15 +10,13 @@ from itertools import islice
 import click
 
 from tallymq._base.formats import plain_text
+from tallymq.admin import Queue
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Item
 from tallymq.cli.record import delivery_items, show_body
-from tallymq.cli.search import scan
-from tallymq.proto import admin_pb2 as admin
 
-PAGE = 200
 FOLLOW_PAUSE_S = 0.3
 """Polling interval; one small request covers all queues."""
 
@@ -33,14 +32,13 @@ class Tail:
         """The number of queues at the start. Those that are added later are read from their beginning."""
         self.next_offsets = {place.queue: place.next_offset for place in self._queues()}
 
-    def _queues(self) -> list[admin.Queue]:
-        request = admin.GetTopicRequest(name=self.topic)
-        found = self.run.reader.call(request, admin.GetTopicReply).topic
-        self._first_count = self._first_count or len(found.queue_shards)
-        queues = [place for place in found.queues if self.queue is None or place.queue == self.queue]
-        if self.queue is not None and self.queue >= len(found.queue_shards):
-            raise click.UsageError(f"{self.topic} has no queue {self.queue}; it has {len(found.queue_shards)}, from 0.")
-        return queues
+    def _queues(self) -> list[Queue]:
+        found = self.run.reader.describe_topic(self.topic)
+        count = len(found.topic.queue_shards)
+        self._first_count = self._first_count or count
+        if self.queue is not None and self.queue >= count:
+            raise click.UsageError(f"{self.topic} has no queue {self.queue}; it has {count}, from 0.")
+        return [place for place in found.queues if self.queue in (None, place.queue)]
 
     def show_last(self, count: int) -> None:
         """Print the last `count` messages over all queues, in the order in which they became visible."""
@@ -54,11 +52,21 @@ class Tail:
 
     def show_since(self, since_ms: int, key: str = "", limit: int | None = None) -> int:
         """Print the messages that became visible from a time on, or those with a key. Return how many."""
-        printed = 0
-        for item in islice(scan(self.run, self.topic, self.next_offsets, key, since_ms), limit):
+        printed, scans = 0, [self._scan(queue, key, since_ms) for queue in self.next_offsets]
+        for item in islice(heapq.merge(*scans, key=lambda item: str(item["visible_time"])), limit):
             self._print(item)
             printed += 1
         return printed
+
+    def _scan(self, queue: int, key: str, since_ms: int) -> Iterator[Item]:
+        # The end is that of the first reply, so that the scan of a busy queue ends too.
+        offset, end = 0, 1 << 63
+        while offset < end:
+            reply = self.run.reader.scan_queue(self.topic, queue, offset, key, since_ms)
+            self.next_offsets[queue] = offset = reply.next_offset
+            end = min(end, reply.end_offset)
+            for delivery in reply.deliveries:
+                yield from delivery_items(delivery)
 
     def follow(self) -> None:
         """Print new messages until Ctrl-C, retrying while the service is unavailable."""
@@ -103,10 +111,7 @@ class Tail:
 
     def _page(self, queue: int, count: int, offset: int = 0, from_end: int = 0) -> tuple[list[Item], int]:
         """Return so many messages of a queue at most, and where the next begins."""
-        request = admin.BrowseRequest(
-            topic=self.topic, queue=queue, offset=offset, from_end=from_end, records_max=min(PAGE, count)
-        )
-        reply = self.run.reader.call(request, admin.BrowseReply)
+        reply = self.run.reader.read_queue(self.topic, queue, count, offset, from_end)
         return [item for delivery in reply.deliveries for item in delivery_items(delivery)], reply.next_offset
 
     def _print(self, item: Item) -> None:

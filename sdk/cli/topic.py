@@ -5,71 +5,38 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any
 
 import click
 
 from tallymq._base.formats import show_rate, size_text
 from tallymq._base.records import PRIORITY_MAX
-from tallymq.admin.results import queue_count_of
-from tallymq.cli.command import PAGE, Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
+from tallymq.admin import Topic
+from tallymq.admin.operations import IGNORED
+from tallymq.admin.results import TOPIC_CLASSES, TopicClass
+from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
-from tallymq.cli.printer import Column, Item
-from tallymq.cli.values import duration, rate, show_duration, size, valid_text
-from tallymq.proto import admin_pb2 as admin
+from tallymq.cli.printer import Column, Item, item_of, renamed
+from tallymq.cli.values import duration, duration_between, length, rate, show_duration, size, valid_text
 from tallymq.proto.refusals import Error
 
 QUEUES_DEFAULT = 4
 """What the service gives a topic that is created without --queues."""
-_STATES = {admin.TOPIC_STATE_READY: "ready", admin.TOPIC_STATE_DELETING: "deleting"}
-_ORDERS = {admin.TOPIC_ORDER_NONE: "none", admin.TOPIC_ORDER_KEY: "key"}
-_CLASSES = {admin.TOPIC_CLASS_CRITICAL: "critical", admin.TOPIC_CLASS_NORMAL: "normal", admin.TOPIC_CLASS_BULK: "bulk"}
+_CLASSES = click.Choice([*TOPIC_CLASSES.values()])
+_window = duration_between(duration("1m"), duration("7d"))
 _CLASS_HELP = "An overloaded node sheds bulk topics first, normal ones only to protect critical ones."
 
 
-def topic_item(topic: admin.Topic) -> Item:
+def topic_item(topic: Topic) -> Item:
     """Return a topic as `-o json` prints it, without its queues."""
-    return {
-        "name": topic.name,
-        "id": topic.id,
-        "state": _STATES.get(topic.state, "unknown"),
-        "queue_count": queue_count_of(topic),
-        "queue_shards": list(topic.queue_shards),
-        "order": _ORDERS.get(topic.settings.order, "unknown"),
-        "priority": topic.settings.priority,
-        "retention_ms": topic.settings.retention_ms,
-        "retention_bytes": topic.settings.retention_bytes or None,
-        "dedup_window_ms": topic.settings.dedup_window_ms or None,
-        "class": _CLASSES.get(topic.settings.topic_class, "unknown"),
-        "max_rate": topic.settings.max_rate or None,
-        "paused": topic.settings.paused,
-    }
-
-
-def queue_item(queue: admin.Queue) -> Item:
-    """Return a queue as `-o json` prints it."""
-    return {
-        "queue": queue.queue,
-        "shard": queue.shard,
-        "leader": queue.leader or None,
-        "first_offset": queue.first_offset,
-        "next_offset": queue.next_offset,
-        "in_doubt": queue.in_doubt,
-        "delayed": queue.delayed,
-        "held": queue.held,
-        "record_bytes": queue.record_bytes,
-    }
+    item = renamed(item_of(topic, order=topic.order or "none"), topic_class="class")
+    state = "deleting" if item.pop("deleting") else "ready"
+    return item | {"state": state, "dedup_window_ms": item["dedup_window_ms"] or None}
 
 
 def _show_size(value: object) -> str:
     return size_text(value) if isinstance(value, int) else "no limit"
-
-
-def _window(text: str) -> int:
-    if not duration("1m") <= (window_ms := duration(text)) <= duration("7d"):
-        raise click.BadParameter(f"{text!r} is not between 1m and 7d.")
-    return window_ms
 
 
 _OPTIONS: dict[str, tuple[str, Callable[[object], str]]] = {
@@ -139,9 +106,7 @@ topic = Group("topic", help="Topics: what messages are published to, spread over
 @click.option(
     "--dedup-window", type=_window, metavar="DURATION", help="Remember request ids this long, 1m to 7d.  [default: 1h]"
 )
-@click.option(
-    "--class", "topic_class", type=click.Choice([*_CLASSES.values()]), help=f"{_CLASS_HELP}  [default: normal]"
-)
+@click.option("--class", "topic_class", type=_CLASSES, help=f"{_CLASS_HELP}  [default: normal]")
 @click.option(
     "--priority",
     is_flag=True,
@@ -159,7 +124,7 @@ def create(
     priority: bool,
     spread: bool,
     dedup_window: int | None,
-    topic_class: str | None,
+    topic_class: TopicClass | None,
 ) -> None:
     """Make the topic NAME.
 
@@ -170,58 +135,40 @@ def create(
         raise click.UsageError("--retention must be greater than zero.")
     if priority and order == "key":
         raise click.UsageError("--priority cannot be combined with --order key.")
-    chosen = admin.TOPIC_ORDER_KEY if order == "key" else admin.TOPIC_ORDER_NONE
-    settings = admin.TopicSettings(
-        retention_ms=retention or 0, retention_bytes=retention_bytes or 0, order=chosen, priority=priority
-    )
-    settings.dedup_window_ms = dedup_window or 0
-    settings.topic_class = _class_number(topic_class or "normal")
-    request = admin.CreateTopicRequest(name=name, queue_count=queues or 0, settings=settings, spread=spread)
-    asked = {
-        "queue_count": queues,
-        "order": order,
-        "priority": priority,
-        "retention_ms": retention,
-        "retention_bytes": retention_bytes,
-    }
-    asked["dedup_window_ms"] = dedup_window
-    asked["class"] = topic_class
+    asked = {"queue_count": queues, "order": order, "priority": priority, "class": topic_class}
+    asked |= {"retention_ms": retention, "retention_bytes": retention_bytes, "dedup_window_ms": dedup_window}
     try:
-        reply = run.writer.call(request, admin.CreateTopicReply)
+        made = run.writer.create_topic(
+            name,
+            queues=queues,
+            order="key" if order == "key" else None,
+            priority=priority,
+            retention=length(retention),
+            retention_bytes=retention_bytes or None,
+            dedup_window=length(dedup_window),
+            topic_class=topic_class or "normal",
+            spread=spread,
+        )
     except Failure as failure:
+        if failure.name == Error.UPGRADE_UNFINISHED and IGNORED in failure.message:
+            raise Failure(Exit.PARTLY_DONE, f"Topic {failure.message}") from failure
         if failure.name == Error.TOPIC_EXISTS:
+            asked["queue_count"] = queues or (1 if priority else QUEUES_DEFAULT)
             with contextlib.suppress(Failure):
-                found = run.reader.call(admin.GetTopicRequest(name=name), admin.GetTopicReply).topic
-                if differences := _differences(
-                    found, {**asked, "queue_count": queues or (1 if priority else QUEUES_DEFAULT)}
-                ):
+                if differences := _differences(run.reader.describe_topic(name).topic, asked):
                     failure.message = f"Topic {name} exists with other settings: {differences}."
         raise
-    if dedup_window and not reply.topic.settings.dedup_window_ms:
-        raise Failure(Exit.PARTLY_DONE, f"Topic {name} exists now, but the server is too old for --dedup-window.")
-    # A server that knows classes always reports a window.
-    if settings.topic_class and not reply.topic.settings.dedup_window_ms:
-        raise Failure(Exit.PARTLY_DONE, f"Topic {name} exists now, but the server is too old for --class.")
-    if priority and not reply.topic.settings.priority:
-        raise Failure(Exit.PARTLY_DONE, f"Topic {name} exists now, but the server is too old for --priority.")
-    if differences := _differences(reply.topic, asked):
+    if differences := _differences(made, asked):
         run.printer.say(f"Topic {name} already exists and was not changed: {differences}.")
-    run.printer.one(topic_item(reply.topic), _columns(reply.topic))
+    run.printer.one(topic_item(made), _columns(made))
 
 
-def _columns(*topics: admin.Topic) -> tuple[Column, ...]:
+def _columns(*topics: Topic) -> tuple[Column, ...]:
     """Return the columns for these topics, with one for priorities if any of them has them."""
-    return (
-        *TOPIC_COLUMNS,
-        *([Column("PRIORITY", "priority")] if any(each.settings.priority for each in topics) else ()),
-    )
+    return (*TOPIC_COLUMNS, Column("PRIORITY", "priority")) if any(each.priority for each in topics) else TOPIC_COLUMNS
 
 
-def _class_number(name: str) -> admin.TopicClass:
-    return next(number for number, each in _CLASSES.items() if each == name)
-
-
-def _differences(found: admin.Topic, asked: Item) -> str:
+def _differences(found: Topic, asked: Item) -> str:
     """Describe the settings in which a topic differs from those asked for. None means that any value will do."""
     item, parts = topic_item(found), []
     for key, (option, show_value) in _OPTIONS.items():
@@ -258,28 +205,27 @@ def _differences(found: admin.Topic, asked: Item) -> str:
 @click.option(
     "--dedup-window", "dedup_window_ms", type=_window, metavar="DURATION", help="Remember request ids this long."
 )
-@click.option("--class", "topic_class", type=click.Choice([*_CLASSES.values()]), help=_CLASS_HELP)
+@click.option("--class", "topic_class", type=_CLASSES, help=_CLASS_HELP)
 @click.option("--max-rate", type=rate, metavar="N", help="Accept at most N messages per second, or `off`.")
 @click.option("--pause/--resume", "paused", default=None, help="Reject new messages, or accept them again.")
 @click.option("--dry-run", is_flag=True, help="Only show what would change.")
 @yes_option
 @pass_run
-def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> None:  # noqa: ANN401 - of the request
+def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> None:  # noqa: ANN401 - from click
     """Change the settings of the topic NAME that are given, and keep the others.
 
     It asks before a change that cannot be undone: a shorter retention deletes messages, and queues cannot be
     removed. Producers and consumers keep running.
     """
-    given = {field: value for field, value in fields.items() if value is not None}
-    if not given:
+    if all(value is None for value in fields.values()):
         raise click.UsageError("Give a setting to change.")
-    if given.get("retention_ms") == 0:
+    if fields["retention_ms"] == 0:
         raise click.UsageError("--retention must be greater than zero.")
-    if "topic_class" in given:
-        given["topic_class"] = _class_number(given["topic_class"])
-    request = admin.UpdateTopicRequest(name=name, dry_run=True, **given)
-    reply = run.reader.call(request, admin.UpdateTopicReply)
-    before, after = topic_item(reply.previous), topic_item(reply.topic)
+    given = renamed(fields, queue_count="queues")
+    given |= {each: length(given.pop(f"{each}_ms")) for each in ("retention", "dedup_window")}
+    # Unlike `describe_topic`, a dry run without changes waits for none of the topic's shards.
+    old, new = run.reader.update_topic(name, dry_run=True), run.reader.update_topic(name, dry_run=True, **given)
+    before, after = topic_item(old), topic_item(new)
     changes = [
         f"{option} from {show_value(before[key])} to {show_value(after[key])}"
         for key, (option, show_value) in _OPTIONS.items()
@@ -288,18 +234,16 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
     if dry_run:
         run.printer.say(f"This would change {', '.join(changes) or 'nothing'}.")
     else:
-        if warning := _warning(reply.previous, reply.topic):
+        if warning := _warning(old, new):
             confirm(f"Change {', '.join(changes)}? {warning}", yes=yes)
-        request.dry_run = False
-        reply = run.writer.call(request, admin.UpdateTopicReply)
-    run.printer.one(topic_item(reply.topic), (*_columns(reply.topic), *LIMIT_COLUMNS))
+        new = run.writer.update_topic(name, **given)
+    run.printer.one(topic_item(new), (*_columns(new), *LIMIT_COLUMNS))
 
 
-def _warning(before: admin.Topic, after: admin.Topic) -> str:
+def _warning(old: Topic, new: Topic) -> str:
     """Return what cannot be undone about a change, if anything."""
-    old, new = before.settings, after.settings
-    warnings = ["Queues cannot be removed again."] if len(after.queue_shards) > len(before.queue_shards) else []
-    if new.retention_ms < old.retention_ms or (new.retention_bytes or math.inf) < (old.retention_bytes or math.inf):
+    warnings = ["Queues cannot be removed again."] if new.queue_count > old.queue_count else []
+    if new.retention < old.retention or (new.retention_bytes or math.inf) < (old.retention_bytes or math.inf):
         warnings.append("Consumed messages beyond the new limit are deleted.")
     return " ".join(warnings)
 
@@ -308,7 +252,7 @@ def _warning(before: admin.Topic, after: admin.Topic) -> str:
 @pass_run
 def list_(run: Run) -> None:
     """List all topics."""
-    topics = run.reader.all_by_name(admin.ListTopicsRequest(limit=PAGE), admin.ListTopicsReply, "topics")
+    topics = run.reader.list_topics()
     run.printer.list([topic_item(found) for found in topics], _columns(*topics), "No topics.")
 
 
@@ -317,19 +261,17 @@ def list_(run: Run) -> None:
 @pass_run
 def show(run: Run, name: str) -> None:
     """Show the topic NAME, its queues, and the groups that hold back its retention."""
-    request = admin.GetTopicRequest(name=name)
-    reply = run.reader.call(request, admin.GetTopicReply)
+    reply = run.reader.describe_topic(name)
     run.say_missing(reply.missing_shards)
     found = reply.topic
     item = topic_item(found)
-    queues = [queue_item(queue) for queue in sorted(found.queues, key=lambda queue: queue.queue)]
+    places = sorted(reply.queues, key=lambda each: each.queue)
+    queues = [renamed(item_of(each, leader=each.leader or None), size_bytes="record_bytes") for each in places]
     columns: tuple[Column, ...] = QUEUE_COLUMNS
-    if found.settings.priority:
+    if found.priority:
         columns = (columns[0], Column("PRIORITY", "priority", right=True), *columns[1:])
-        queues = [{**each, "priority": cast("int", each["queue"]) % (PRIORITY_MAX + 1)} for each in queues]
-    holders: list[Item] = [
-        {"group": each.group, "messages": each.messages, "age_ms": each.age_ms} for each in reply.retention_holders
-    ]
+        queues = [{**each, "priority": each["queue"] % (PRIORITY_MAX + 1)} for each in queues]
+    holders = [*map(item_of, reply.retention_holders)]
     if run.printer.for_programs:
         run.printer.one(
             {**item, "queues": queues, "retention_holders": holders, "missing_shards": [*reply.missing_shards]}, ()
@@ -351,10 +293,5 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
 
     Refused while a transaction on the topic is in doubt.
     """
-    delete_each(
-        run,
-        names,
-        lambda name: run.writer.call(admin.DeleteTopicRequest(name=name), admin.DeleteTopicReply),
-        "Delete {} and all messages in it permanently?",
-        yes=yes,
-    )
+    question = "Delete {} and all messages in it permanently?"
+    delete_each(run, names, lambda name: run.writer.delete_topic(name, missing_ok=False), question, yes=yes)

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 import click
 
-from tallymq._base.formats import duration_text
+from tallymq._base.formats import duration_text, size_text
 from tallymq._base.settings import _trimmed, check_cluster
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import parsing
@@ -44,12 +44,20 @@ identity = _for_click(parsing.identity)
 place = _for_click(parsing.place)
 
 
+def duration_between(low_ms: int, high_ms: int) -> Callable[[str], int]:
+    """Return a parser of durations in a range."""
+
+    def parse(text: str) -> int:
+        if not low_ms <= (duration_ms := duration(text)) <= high_ms:
+            raise click.BadParameter(f"{text!r} is not between {duration_text(low_ms)} and {duration_text(high_ms)}.")
+        return duration_ms
+
+    return parse
+
+
 def timeout(text: str) -> int:
     """Return the milliseconds of a time-out, 1 ms to 1 day. Raises BadParameter."""
-    timeout_ms = duration(text)
-    if not 1 <= timeout_ms <= 86_400_000:
-        raise click.BadParameter(f"{text!r} is not between 1ms and 1d.")
-    return timeout_ms
+    return duration_between(1, 86_400_000)(text)
 
 
 def start_position(text: str) -> str | datetime:
@@ -99,6 +107,11 @@ def valid_text(text: str) -> str:
 def show_duration(value: object) -> str:
     """Return the duration that a column holds, for people."""
     return duration_text(value) if isinstance(value, int) else "-"
+
+
+def show_size(value: object) -> str:
+    """Return the size that a column holds, for people."""
+    return size_text(value) if isinstance(value, int) else "-"
 
 
 def length(duration_ms: int | None) -> timedelta | None:

@@ -11,10 +11,8 @@ import click
 
 from tallymq.admin import Webhook, new_webhook_secret
 from tallymq.cli.command import Group, Run, delete_each, parameters, pass_run, yes_option
-from tallymq.cli.group_options import update_request
 from tallymq.cli.printer import Column, item_of
 from tallymq.cli.values import duration, length, rate, show_duration, start_position, timeout, valid_text
-from tallymq.proto import admin_pb2 as admin
 
 SECRET_FILE_BYTES_MAX = 1_024
 
@@ -93,10 +91,6 @@ def _changes_group(flags: Mapping[str, object], *, checks: bool) -> bool:
     return is_given
 
 
-def _update_group(run: Run, name: str, flags: Mapping[str, object]) -> None:
-    run.writer.call(update_request(name, flags, create=True), admin.UpdateGroupReply)
-
-
 webhook = Group("webhook", help="Webhooks: push a group's messages or transaction checks to a URL.")
 
 
@@ -142,7 +136,7 @@ def create(
     if _changes_group(group_flags, checks=checks):
         # The group's limits must hold from the first delivery, but must not change if the webhook is rejected.
         run.reader.create_webhook(name, url, dry_run=True, **settings)
-        _update_group(run, name, group_flags)
+        run.writer.change_group(name, group_flags, create=True)
     _print(run, run.writer.create_webhook(name, url, **settings), "" if secret_file else secret)
 
 
@@ -196,7 +190,7 @@ def update(
         name, checks=checks, url=url, concurrency=concurrency, request_timeout=length(timeout_ms)
     )
     if changes_group:
-        _update_group(run, name, group_flags)
+        run.writer.change_group(name, group_flags, create=True)
     _print(run, changed)
 
 

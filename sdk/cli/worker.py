@@ -12,8 +12,7 @@ import click
 
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure, failure_of_error
-from tallymq.exceptions import TallyError
+from tallymq.cli.failure import Failure
 
 if TYPE_CHECKING:
     from tallymq._runtime.registry import Registry
@@ -69,8 +68,6 @@ def worker(run: Run, target: str, topics: Sequence[str], groups: Sequence[str]) 
                 client.run()
             else:
                 runner.run(client.run())
-    except TallyError as error:
-        raise failure_of_error(error) from error
     finally:
         runner.close()
 

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tallymq.admin import HistorySample
+from tallymq.admin._reading import read_all
 from tallymq.cli import command
 from tallymq.cli.bench_nodes import UNKNOWN, node_figures
 from tallymq.cli.capacity import model
@@ -178,10 +180,10 @@ def test_the_nodes_cpu_time_is_divided_among_the_operations_unless_one_restarted
 
 def test_cpu_runs_out_where_its_trend_reaches_a_core():
     rising = samples([0.35 + 0.3 * number / 360 for number in range(1, 361)])
-    assert cpu_full_ms(rising) == pytest.approx(HOUR_MS, rel=0.001)
-    assert cpu_full_ms(samples([0.99] * 6)) == 0
+    assert cpu_full_ms(read_all(HistorySample, rising)) == pytest.approx(HOUR_MS, rel=0.001)
+    assert cpu_full_ms(read_all(HistorySample, samples([0.99] * 6))) == 0
     for unknown in (rising[:89], rising[::-1], samples([0.4] * 360), samples([0.1, 0.6] * 180), []):
-        assert cpu_full_ms(unknown) is None
+        assert cpu_full_ms(read_all(HistorySample, unknown)) is None
 
 
 def test_a_busy_cluster_gives_its_cpu_cost_and_its_trends(tallymq, server):

@@ -2,7 +2,6 @@
 
 import pytest
 
-from tallymq.cli.group_options import options_item
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
 from tests.cli.canned import Canned, Refuse
@@ -49,7 +48,7 @@ def test_group_show_prints_the_lag(tallymq: Tallymq, server: Canned) -> None:
     assert shown.data == {
         **GROUP_JSON,
         **settings,
-        **options_item(admin.GroupOptions()),
+        **{"paused": False, "expires_after_ms": 0, "max_rate": 0, "tags": "", "where": "", "dead_letters_kept_ms": 0},
         "topic_options": [],
         "resets": [],
         "consumers": 2,

@@ -38,10 +38,10 @@ def test_create_asks_for_the_topic_as_written(tallymq: Tallymq, server: Canned) 
 
 def test_update_sends_the_class_the_rate_and_the_pause(tallymq: Tallymq, server: Canned) -> None:
     after = admin.Topic(settings=admin.TopicSettings(topic_class=admin.TOPIC_CLASS_BULK, max_rate=5_000, paused=True))
-    server.will("UpdateTopic", admin.UpdateTopicReply(topic=after))
+    server.will("UpdateTopic", admin.UpdateTopicReply(), admin.UpdateTopicReply(topic=after))
     done = tallymq("topic", "update", "t", "--class", "bulk", "--max-rate", "5,000/s", "--pause", "--dry-run")
     assert "--class from normal to bulk, --max-rate from no limit to 5,000/s, --pause from off to on" in done.err
-    (request,) = server.asked["UpdateTopic"]
+    request = server.asked["UpdateTopic"][-1]
     assert (request.topic_class, request.max_rate, request.paused) == (admin.TOPIC_CLASS_BULK, 5_000, True)
     assert "whole number of messages per second" in tallymq("topic", "update", "t", "--max-rate", "1,5").err
 
@@ -213,18 +213,20 @@ def test_an_invalid_retention_is_a_usage_error(tallymq: Tallymq, server: Canned)
 def test_update_asks_before_it_adds_queues(tallymq: Tallymq, server: Canned) -> None:
     grown = replies.topic()
     grown.queue_shards.extend([0, 1])
-    server.will("UpdateTopic", *[admin.UpdateTopicReply(topic=grown, previous=replies.topic())] * 4)
+    server.will("UpdateTopic", *[admin.UpdateTopicReply(topic=each) for each in (replies.topic(), grown)] * 3)
     words = ("topic", "update", "transfers", "--queues", "4")
     assert "would change --queues from 2 to 4" in tallymq(*words, "--dry-run").err
     assert (tallymq(*words).code, tallymq("topic", "update", "transfers").code) == (2, 2)
     assert tallymq(*words, "--yes", "-o", "json").data["queue_count"] == 4
-    assert [each.dry_run for each in server.asked["UpdateTopic"]] == [True, True, True, False]
+    assert [each.dry_run for each in server.asked["UpdateTopic"]] == [True] * 6 + [False]
 
 
 def test_priorities_are_not_silently_ignored(tallymq: Tallymq, server: Canned) -> None:
     assert tallymq("topic", "create", "jobs", "--priority", "--order", "key").code == 2
     server.will("CreateTopic", admin.CreateTopicReply(topic=replies.topic()))
-    assert "too old for --priority" in tallymq("topic", "create", "jobs", "--priority", "-o", "json").err
+    assert tallymq("topic", "create", "jobs", "--priority").code == 7
+    server.will("CreateTopic", Refuse("UPGRADE_UNFINISHED"))
+    assert tallymq("topic", "create", "jobs", "--priority").code == 1
 
 
 def test_show_names_the_groups_that_hold_back_retention(tallymq: Tallymq, server: Canned) -> None:

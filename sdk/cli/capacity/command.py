@@ -13,7 +13,7 @@ from click.core import ParameterSource
 
 from tallymq._base.formats import duration_text, size_text
 from tallymq.cli.capacity import model, sources
-from tallymq.cli.capacity.trend import TREND_MS_MIN, node_trend, read_histories
+from tallymq.cli.capacity.trend import TREND_MS_MIN, node_trend
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
@@ -136,7 +136,7 @@ def _ask_cluster(run: Run, *, is_optional: bool) -> tuple[sources.Speed, list[It
             raise
         run.printer.say(f"No cluster answers at {run.servers[0]}; planning as with --reference.")
         return sources.REFERENCE, None
-    histories = read_histories(run, cluster)
+    histories = run.reader.histories(cluster)
     trends = [node_trend(answer, histories.get(answer.node)) for answer in cluster.answers]
     if missing := [answer.node for answer in cluster.answers if answer.node not in histories]:
         note = f"The load of {', '.join(missing)} is unknown. {sources.REFERENCE.note}"

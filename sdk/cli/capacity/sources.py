@@ -10,9 +10,9 @@ import click
 import msgspec
 
 from tallymq._base.formats import size_text
+from tallymq.admin import HistorySample
 from tallymq.cli.capacity.model import Workload
 from tallymq.load.offer import Kind
-from tallymq.proto import admin_pb2 as admin
 
 RESULT_BYTES_MAX = 16 << 20
 SLOWDOWN_MIN, SLOWDOWN_MAX = 0.001, 100_000
@@ -93,14 +93,14 @@ def _bad(reason: str) -> click.BadParameter:
     return click.BadParameter(f"not a usable result of `tallymq bench -o json`: {reason}.", param_hint="--bench")
 
 
-def from_history(histories: Mapping[str, Sequence[admin.HistorySample]], replicas: int) -> Speed:
+def from_history(histories: Mapping[str, Sequence[HistorySample]], replicas: int) -> Speed:
     """Return the speed that the last five minutes of every node show, or REFERENCE if no node was busy enough."""
     cores = stored = prepared = stored_bytes = acknowledged = busiest = 0.0
     for history in histories.values():
         samples = history[-RECENT_SAMPLES:]
-        if not (seconds := sum(each.interval_ms for each in samples) / 1000):
+        if not (seconds := sum(each.interval.total_seconds() for each in samples)):
             continue
-        used = sum(each.cpu_ms for each in samples) / 1000 / seconds
+        used = sum(each.cpu.total_seconds() for each in samples) / seconds
         cores, busiest = cores + used, max(busiest, used)
         stored += sum(each.stored for each in samples) / seconds
         prepared += sum(each.prepared for each in samples) / seconds

@@ -1,0 +1,129 @@
+"""The operations that only the command line needs: records as they are stored, partial results, and single steps."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from functools import partial
+from typing import Any
+
+from tallymq._base.dead_letters import Walk
+from tallymq._cluster.lag import lag_item
+from tallymq._cluster.survey import Survey
+from tallymq._trace.search import Query, Search
+from tallymq.admin._calls import operation
+from tallymq.admin._nodes import PAGE
+from tallymq.admin._publishing import STORED_ONCE_S, Publisher
+from tallymq.admin._reading import read
+from tallymq.admin.cluster import HistorySample
+from tallymq.admin.operations import Admin
+from tallymq.admin.results import GroupStatus, group_status_of
+from tallymq.admin.traces import TracedMessage
+from tallymq.exceptions import TallyError
+from tallymq.proto import admin_pb2 as pb
+from tallymq.types import Receipt, utc_time
+
+RECORDS_MAX = 200
+COUNT_ONLY = 1
+"""A cutoff time before every dead letter: nothing is deleted, and the reply has the count."""
+
+
+class ExtendedAdmin(Admin):
+    """`Admin` with methods that are not public. They leave validation to the service."""
+
+    @operation
+    async def survey(self) -> Survey:
+        """Return the reports of all nodes, with every field."""
+        return await self._survey(None)
+
+    @operation
+    async def histories(self, cluster: Survey) -> dict[str, list[HistorySample]]:
+        """Like `node_histories`, without another survey."""
+        return await self._histories(cluster, 0, None)
+
+    @operation
+    async def change_group(self, name: str, changes: Mapping[str, Any], *, create: bool) -> GroupStatus:
+        """Set single fields of GroupSettings and GroupOptions, perhaps on one `topic`. None keeps a field."""
+        request = pb.UpdateGroupRequest(name=name, topic=changes.get("topic"), create=create)
+        for part in (request.settings, request.options):
+            for field in part.DESCRIPTOR.fields:
+                if changes.get(field.name) is not None:
+                    setattr(part, field.name, changes[field.name])
+        reply = await self._call(request, pb.UpdateGroupReply, None)
+        return group_status_of(reply.group, reply.missing_shards)
+
+    @operation
+    async def list_group_lags(self) -> list[tuple[GroupStatus, dict[str, object]]]:
+        """Return all groups, each with its total lag at the last periodic scan."""
+        found = await self._all_by_name(pb.ListGroupsRequest(limit=PAGE), pb.ListGroupsReply, "groups", None)
+        return [(group_status_of(each, ()), lag_item(each.lags)) for each in found]
+
+    @operation
+    async def count_dead_letters(self, group: str, topic: str) -> tuple[list[tuple[int, int, datetime]], list[int]]:
+        """Return each queue that has some, with their count and its time; and the shards that are left out."""
+        reply, counts = await self._get_group(group, None), []
+        for queue in sorted(place.queue for place in reply.group.queues if place.topic == topic):
+            # That node's replicas may be stale, so each shard's leader counts.
+            request = pb.DeleteDeadLettersRequest(group=group, topic=topic, queue=queue, until_time_ms=COUNT_ONLY)
+            if (found := await self._call(request, pb.DeleteDeadLettersReply, None)).left:
+                counts.append((queue, found.left, utc_time(found.time_ms or reply.time_ms)))
+        return counts, [*reply.missing_shards]
+
+    @operation
+    async def read_dead_letters(self, limit: int, **selection: Any) -> tuple[list[pb.DeadLetter], bytes]:  # noqa: ANN401
+        """Return dead letters with their stored records, and the place of the next ones."""
+        request = pb.BrowseDeadLettersRequest(**selection)
+        pages = await self._pages(request, pb.BrowseDeadLettersReply, "dead_letters", limit, None)
+        return [each for page in pages for each in page.dead_letters], pages[-1].next
+
+    @operation
+    async def advance(self, walk: Walk) -> None:
+        """Make the next call of a redrive or deletion."""
+        walk.answered(await self._call(walk.request, pb.HandledDeadLetters, None))
+
+    @operation
+    async def read_delayed(self, topic: str, after: bytes, limit: int) -> list[pb.ListDelayedMessagesReply]:
+        """Return pages of delayed messages, also while a shard has no leader."""
+        request = pb.ListDelayedMessagesRequest(topic=topic, after=after)
+        return await self._pages(request, pb.ListDelayedMessagesReply, "messages", limit, None)
+
+    @operation
+    async def cancel_delayed(self, message_id: bytes) -> pb.CancelMessageReply:
+        """Like `cancel_message`, with the message's topic and delivery time."""
+        return await self._call(pb.CancelMessageRequest(message_id=message_id), pb.CancelMessageReply, None)
+
+    @operation
+    async def read_message(self, message_id: bytes) -> pb.GetMessageReply:
+        """Like `get_message`, with the stored record."""
+        return await self._call(pb.GetMessageRequest(message_id=message_id), pb.GetMessageReply, None)
+
+    @operation
+    async def read_queue(self, topic: str, queue: int, limit: int, offset: int, last: int = 0) -> pb.BrowseReply:
+        """Like `browse_messages`, with the stored records and the next offset."""
+        request = pb.BrowseRequest(topic=topic, queue=queue, offset=offset, from_end=last)
+        request.records_max = min(limit, RECORDS_MAX)
+        return await self._call(request, pb.BrowseReply, None)
+
+    @operation
+    async def scan_queue(self, topic: str, queue: int, offset: int, key: str, since_ms: int) -> pb.FindMessagesReply:
+        """Scan the next part of a queue by key and time."""
+        request = pb.FindMessagesRequest(topic=topic, queue=queue, offset=offset, key=key, since_time_ms=since_ms)
+        request.records_max = RECORDS_MAX
+        return await self._call(request, pb.FindMessagesReply, None)
+
+    @operation
+    async def find_pending(self, topic: str, key: str, limit: int) -> tuple[list[TracedMessage], list[str]]:
+        """Return the messages with a key that are not visible yet, and what could not be checked."""
+        query = Query(key, topic, limit=limit, pending_only=True)
+        await (search := Search(partial(self._call, timeout_s=None), TallyError, query)).run()
+        return [read(TracedMessage, each, key=None, groups=()) for each in search.messages], search.unchecked
+
+    @operation
+    async def choose_queue(self, publisher: Publisher) -> bool:
+        """See `Publisher.choose_queue`."""
+        return await publisher.choose_queue(partial(self._call, timeout_s=None))
+
+    @operation
+    async def publish(self, publisher: Publisher) -> Receipt:
+        """See `Publisher.publish`."""
+        return await publisher.publish(partial(self._call, timeout_s=min(self._timeout(None), STORED_ONCE_S)))
