@@ -6,7 +6,7 @@ import math
 import secrets
 import statistics
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -19,7 +19,7 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone
 from tallymq.cli.interruption import terminated_as_interrupted
 from tallymq.cli.printer import Column, Item, show
-from tallymq.cli.values import duration, size
+from tallymq.cli.values import duration_between, size
 from tallymq.exceptions import ConfigurationError
 from tallymq.load.offer import BODY_BYTES_MIN, GROUP, KINDS, Kind, Offer
 from tallymq.proto.refusals import Error
@@ -54,16 +54,6 @@ COLUMNS = (
 )
 
 
-def _duration_within(lowest_ms: int, highest_ms: int) -> Callable[[str], int]:
-    def read(text: str) -> int:
-        value_ms = duration(text)
-        if not lowest_ms <= value_ms <= highest_ms:
-            raise click.BadParameter(f"{text!r} is not between {lowest_ms // 1000}s and {highest_ms // 1000}s.")
-        return value_ms
-
-    return read
-
-
 def _body_size(text: str) -> int:
     size_bytes = size(text)
     if not BODY_BYTES_MIN <= size_bytes <= BODY_BYTES_MAX:
@@ -87,9 +77,9 @@ def _body_size(text: str) -> int:
               "caller begins when its last one ended (closed loop).")  # fmt: skip
 @click.option("--size", "body_bytes", type=_body_size, default="1KiB", show_default=True, metavar="SIZE",
               help="Size of each random body, 16 bytes to 1MiB.")  # fmt: skip
-@click.option("--duration", "duration_ms", type=_duration_within(DURATION_MS_MIN, DURATION_MS_MAX), default="10s",
+@click.option("--duration", "duration_ms", type=duration_between(DURATION_MS_MIN, DURATION_MS_MAX), default="10s",
               show_default=True, metavar="DURATION", help="Measured time of a run, at most 1h.")  # fmt: skip
-@click.option("--warm-up", "warm_up_ms", type=_duration_within(0, WARM_UP_MS_MAX), default="2s", show_default=True,
+@click.option("--warm-up", "warm_up_ms", type=duration_between(0, WARM_UP_MS_MAX), default="2s", show_default=True,
               metavar="DURATION", help="Warm-up before each run, at most 10m.")  # fmt: skip
 @click.option("--repeats", type=click.IntRange(1, 20), default=1, show_default=True, help="Runs; medians count.")
 @click.option("--processes", type=click.IntRange(1, 64), default=1, show_default=True,

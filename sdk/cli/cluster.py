@@ -10,7 +10,7 @@ from tallymq._base.formats import plain_text
 from tallymq.admin import ClusterHealth, ClusterStatus, ShardStatus
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.exits import Exit
-from tallymq.cli.printer import Column, Item, item_of
+from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.values import show_duration
 
 
@@ -23,12 +23,8 @@ def status_item(found: ClusterStatus) -> dict[str, Any]:
 def _shard_item(shard: ShardStatus) -> Item:
     """Return a shard's item. A node without a replica knows only the leader."""
     item = item_of(shard, health=shard.health if shard.leader or shard.health != "ok" else "no leader")
-    item = {key.replace("commit", "majority"): value for key, value in item.items()}
-    return (
-        item
-        if shard.last_index
-        else item | dict.fromkeys(("majority_index", "applied_index", "last_index", "in_doubt"))
-    )
+    unknown = () if shard.last_index else ("majority_index", "applied_index", "last_index", "in_doubt")
+    return renamed(item, commit_index="majority_index") | dict.fromkeys(unknown)
 
 
 STATUS_COLUMNS = (Column("CLUSTER", "cluster"), Column("ANSWERED BY", "node"), Column("VERSION", "version"))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 
 import click
@@ -10,12 +9,10 @@ import click
 from tallymq._base.settings import TIMEOUT_S_MAX
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import failure_of_error
 from tallymq.cli.inbox import database
 from tallymq.cli.printer import item_of, show
-from tallymq.cli.relay import URL_VARIABLE, url_argument
+from tallymq.cli.relay import one_url, url_argument
 from tallymq.cli.values import valid_text
-from tallymq.exceptions import TallyError
 
 
 @click.command(
@@ -37,14 +34,8 @@ def doctor(run: Run, urls: Sequence[str], group: str, strict: bool) -> None:
     """
     from tallymq.doctor import examine
 
-    urls = urls or [os.environ.get(URL_VARIABLE, "")]
-    if len(urls) > 1 or not urls[0]:
-        raise click.UsageError(f"Give one database URL, or set {URL_VARIABLE}.")
-    with database(urls[0]) as source:
-        try:
-            findings = examine(source, group=group, timeout_s=min(TIMEOUT_S_MAX, run.timeout_ms / 1000))
-        except TallyError as error:
-            raise failure_of_error(error) from None
+    with database(one_url(urls)) as source:
+        findings = examine(source, group=group, timeout_s=min(TIMEOUT_S_MAX, run.timeout_ms / 1000))
     if run.printer.for_programs or not findings:
         run.printer.list([*map(item_of, findings)], (), "No problems found.")
     else:

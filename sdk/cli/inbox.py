@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
@@ -13,8 +12,9 @@ import click
 from tallymq.cli.command import Group, Run, dry_run_option, pass_run
 from tallymq.cli.failure import Failure, usage_errors
 from tallymq.cli.printer import Column, item_of
-from tallymq.cli.relay import URL_VARIABLE, url_argument
+from tallymq.cli.relay import one_url, url_argument
 from tallymq.cli.values import duration, valid_text
+from tallymq.exceptions import TallyError
 
 if TYPE_CHECKING:
     from tallymq._db.sources import Source
@@ -31,7 +31,7 @@ def database(url: str, *, may_be_new: bool = False) -> Iterator[Source]:
         given = Database(url, problem="That is not a database URL.", may_be_new=may_be_new)
     try:
         yield given.source
-    except Failure as failure:
+    except (Failure, TallyError) as failure:
         failure.message = given.redacted(failure.message)
         raise
 
@@ -54,10 +54,7 @@ def prune(run: Run, urls: Sequence[str], keep: int, group: str | None, topic: st
     A message that is replayed from before the pruned point becomes a dead letter, and is not applied twice. The URL may
     be in TALLYMQ_DATABASE_URL instead, which keeps its password out of the process list.
     """
-    urls = urls or [os.environ.get(URL_VARIABLE, "")]
-    if len(urls) > 1 or not urls[0]:
-        raise click.UsageError(f"Give one database URL, or set {URL_VARIABLE}.")
-    with database(urls[0]) as source:
+    with database(one_url(urls)) as source:
         done = run.reader.prune_inbox(
             source, keep=timedelta(milliseconds=keep), group=group, topic=topic, dry_run=dry_run
         )

@@ -11,12 +11,11 @@ import click
 from tallymq._db.revision import REVISION, alembic_revision
 from tallymq._db.urls import is_url
 from tallymq.cli.command import Command, Run, pass_run
-from tallymq.cli.failure import failure_of_error
 from tallymq.cli.inbox import database
 from tallymq.cli.printer import Column
 from tallymq.cli.relay import URL_VARIABLE
 from tallymq.databases.schema import DIALECTS, statements
-from tallymq.exceptions import ConfigurationError, TallyError
+from tallymq.exceptions import ConfigurationError
 
 
 class _Dialect(click.Choice):  # type: ignore[type-arg]  # generic only since click 8.2
@@ -90,10 +89,7 @@ def _apply(run: Run, url: str) -> None:
     if not url:
         raise click.UsageError(f"Give --apply a database URL, or set {URL_VARIABLE}.")
     with database(url, may_be_new=True) as source:
-        try:
-            created = asyncio.run(migration.migrate([source.unpooled], run.timeout_ms / 1000))
-        except TallyError as error:
-            raise failure_of_error(error) from None
+        created = asyncio.run(migration.migrate([source.unpooled], run.timeout_ms / 1000))
     run.printer.list([{"name": name} for name in created], (Column("CREATED", "name"),), "The tables are up to date.")
 
 

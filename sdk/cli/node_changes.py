@@ -14,18 +14,10 @@ from tallymq.cli.node import node
 from tallymq.cli.operation import SHOW_COLUMNS, come_back, ended_well, follow
 from tallymq.cli.plan import print_plan, say_plan
 from tallymq.cli.printer import item_of
-from tallymq.cli.values import duration, length, valid_text
+from tallymq.cli.values import duration_between, length, valid_text
 from tallymq.proto.refusals import Error
 
-LIFETIME_MS_MIN, LIFETIME_MS_MAX = 1_000, 604_800_000
-
-
-def token_lifetime(text: str) -> int:
-    """Parse a token lifetime of 1 s to 7 days into milliseconds. Raises BadParameter."""
-    lifetime_ms = duration(text)
-    if not LIFETIME_MS_MIN <= lifetime_ms <= LIFETIME_MS_MAX:
-        raise click.BadParameter(f"{text!r} is not between 1s and 7d.")
-    return lifetime_ms
+token_lifetime = duration_between(1_000, 604_800_000)
 
 
 change_options = parameters(

@@ -16,11 +16,10 @@ from tallymq._base.formats import duration_text, plain_text
 from tallymq._base.records import check_name
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure, failure_of_error
+from tallymq.cli.failure import Failure, usage_errors
 from tallymq.cli.printer import Column
 from tallymq.cli.worker import LOG_FORMAT
 from tallymq.databases.schema import IDS_MAX
-from tallymq.exceptions import ConfigurationError, TallyError
 
 if TYPE_CHECKING:
     from tallymq.relay.database import Database
@@ -203,6 +202,14 @@ def retry(run: Run, urls: Sequence[str], table: str, group: str, ids: Sequence[i
     run.printer.one({"retried": count}, (Column("Retried", "retried"),))
 
 
+def one_url(urls: Sequence[str], hint: str = "") -> str:
+    """Return the database URL from `url_argument`, or else the environment. Raises a usage error."""
+    urls = urls or [os.environ.get(URL_VARIABLE, "")]
+    if len(urls) > 1 or not urls[0]:
+        raise click.UsageError(f"Give one database URL, or set {URL_VARIABLE}.{hint}")
+    return urls[0]
+
+
 @contextmanager
 def _opened(
     urls: Sequence[str],
@@ -213,28 +220,15 @@ def _opened(
     where: str = "",
     allows_row_security: bool = False,
 ) -> Iterator[tuple[Database, Table]]:
-    """Validate the arguments, and turn the block's errors into failures."""
+    """Validate the arguments, and report the block's configuration errors as wrong usage."""
     from tallymq.relay.database import Database
     from tallymq.relay.table import table_of
 
-    urls = urls or [os.environ.get(URL_VARIABLE, "")]
-    if len(urls) > 1 or not urls[0]:
-        raise click.UsageError(f"Give one database URL, or set {URL_VARIABLE}. The commands are run, status and retry.")
-    with as_failures():
+    url = one_url(urls, " The commands are run, status and retry.")
+    with usage_errors():
         if group:
             check_name(group, "Producer group")
-        yield Database(urls[0]), table_of(table, columns, topic, where, allows_row_security=allows_row_security)
-
-
-@contextmanager
-def as_failures() -> Iterator[None]:
-    """Turn the block's errors into failures."""
-    try:
-        yield
-    except ConfigurationError as error:
-        raise Failure(Exit.USAGE, error.message, hint=error.hint) from None
-    except TallyError as error:
-        raise failure_of_error(error) from None
+        yield Database(url), table_of(table, columns, topic, where, allows_row_security=allows_row_security)
 
 
 @contextmanager

@@ -15,10 +15,9 @@ import click
 from tallymq._base.formats import time_text
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure, failure_of_error, usage_errors
+from tallymq.cli.failure import Failure, usage_errors
 from tallymq.cli.printer import Column
 from tallymq.cli.relay import URL_VARIABLE, listening, url_argument
-from tallymq.exceptions import TallyError
 
 if TYPE_CHECKING:
     from tallymq.relay.database import Database
@@ -183,11 +182,8 @@ def opened(urls: Sequence[str]) -> Iterator[Database]:
     urls = urls or [os.environ.get(URL_VARIABLE, "")]
     if len(urls) > 1 or not is_url(urls[0]):
         raise click.UsageError(f"Give one database URL as the last argument, or set {URL_VARIABLE}.")
-    try:
-        with usage_errors():
-            yield Database(urls[0])
-    except TallyError as error:
-        raise failure_of_error(error) from None
+    with usage_errors():
+        yield Database(urls[0])
 
 
 def _find(database: Database, saga_id: str, group: str, name: str) -> StoredSaga:

@@ -10,7 +10,8 @@ from typing import Any
 import click
 
 from tallymq.cli.command import Command, Run, pass_run
-from tallymq.cli.relay import URL_VARIABLE, as_failures, listen_option, listening, logging_to_stderr, url_argument
+from tallymq.cli.failure import usage_errors
+from tallymq.cli.relay import URL_VARIABLE, listen_option, listening, logging_to_stderr, url_argument
 from tallymq.cli.values import duration, valid_text
 
 
@@ -81,7 +82,7 @@ def sink(
         raise click.UsageError("Give either --sql or --into.")
     if columns and not into:
         raise click.UsageError("--columns goes with --into.")
-    with as_failures(), listening(listen_http) as listener:
+    with usage_errors(), listening(listen_http) as listener:
         url = without_driver(urls[0])
         database, driver = Database(url), driver_of(url)
         target = Statements(driver, sql) if sql else Table(driver, into, columns)
