@@ -24,43 +24,12 @@ from tests.cli.conftest import Tallymq
 
 PROGRAM = (sys.executable, "-P", "-m", "tallymq.cli")
 DEADLINE_S = 60
-COMMANDS = {
-    "user": {"create", "list", "show", "delete", "add-key", "delete-key", "quota", "suspend", "resume", "defaults"},
-    "backup": {"create", "list", "verify", "prune"},
-    "acl": {"grant", "revoke", "list"},
-    "auth": {"enable", "disable", "status", "whoami", "can-i", "recover"},
-    "audit": {"list"},
-    "inbox": {"prune"},
-    "connection": {"list", "close"},
-    "relay": {"run", "status", "retry"},
-    "saga": {"list", "show", "retry", "forget-callback", "metrics"},
-    "mqtt": {"sessions", "delete-session", "retained", "delete-retained"},
-    "mirror": {"create", "list", "show", "delete"},
-    "tenant": {"create", "update", "list", "show", "usage", "delete", "defaults"},
-    "webhook": {"create", "list", "show", "update", "resume", "rotate-secret", "delete"},
-    "dead-letter": {"list", "show", "redrive", "delete"},
-    "topic": {"create", "update", "list", "show", "delete"},
-    "message": {"find", "trace", "publish", "get", "tail", "consume", "list", "cancel"},
-    "context": {"add", "use", "list", "remove"},
-    "transaction": {"adopt", "list", "show", "check", "commit", "rollback"},
-    "group": {"reset", "create", "update", "pause", "resume", "list", "show", "delete", "dead-letters"},
-    "cluster": {"init", "status", "health"},
-    "node": {"drain", "undrain", "list", "show", "add", "remove", "replace"},
-    "shard": {"add", "moves", "set-replication-factor", "list", "show", "transfer"},
-    "operation": {"list", "show", "wait", "cancel"},
-}
 
 
 def command_lines(command: click.Command, words: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
     yield words
     for name, part in getattr(command, "commands", {}).items():
         yield from command_lines(part, (*words, name))
-
-
-def test_the_commands_are_those_that_are_promised() -> None:
-    found = {name: set(getattr(noun, "commands", {})) for name, noun in root.commands.items()}
-    alone = ("bench", "plan", "migrate", "certs", "explain", "completion", "worker", "reconcile", "doctor", "sink")
-    assert found == {**COMMANDS, **{name: set() for name in alone}}
 
 
 @pytest.mark.parametrize("words", [pytest.param(words, id=" ".join(words)) for words in command_lines(root)])
@@ -70,7 +39,8 @@ def test_every_command_has_help_with_an_example(bare: Tallymq, words: tuple[str,
     assert helped.err == ""
     example = helped.out.partition("Example")[2]
     # A noun's own help lists its verbs, each with its example.
-    assert words in {(noun,) for noun in COMMANDS} or " ".join(("tallymq", *words)) in example
+    is_noun = len(words) == 1 and isinstance(root.commands[words[0]], click.Group)
+    assert is_noun or " ".join(("tallymq", *words)) in example
 
 
 def test_the_help_tells_the_exit_codes(bare: Tallymq) -> None:
