@@ -11,12 +11,13 @@ import click
 
 from tallymq._base.formats import show_rate, size_text
 from tallymq._base.records import PRIORITY_MAX
+from tallymq._base.topics import RETENTION_BYTES_MAX
 from tallymq.admin import Topic
 from tallymq.admin.operations import IGNORED
 from tallymq.admin.results import TOPIC_CLASSES, TopicClass
 from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure
+from tallymq.cli.failure import Failure, refused_here
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.values import duration, duration_between, length, rate, show_duration, size, valid_text
 from tallymq.proto.refusals import Error
@@ -131,8 +132,7 @@ def create(
     An existing topic is never changed, so the command can be repeated. A different retention is reported on stderr;
     a different number of queues, order or priority is an error, unless queues were added since.
     """
-    if retention == 0:
-        raise click.UsageError("--retention must be greater than zero.")
+    _check_retention(retention, retention_bytes)
     if priority and order == "key":
         raise click.UsageError("--priority cannot be combined with --order key.")
     asked = {"queue_count": queues, "order": order, "priority": priority, "class": topic_class}
@@ -161,6 +161,13 @@ def create(
     if differences := _differences(made, asked):
         run.printer.say(f"Topic {name} already exists and was not changed: {differences}.")
     run.printer.one(topic_item(made), _columns(made))
+
+
+def _check_retention(retention_ms: int | None, retention_bytes: int | None) -> None:
+    if retention_ms == 0:
+        raise click.UsageError("--retention must be greater than zero.")
+    if (retention_bytes or 0) > RETENTION_BYTES_MAX:
+        raise refused_here(Error.OUT_OF_RANGE, f"--retention-bytes is at most {RETENTION_BYTES_MAX:,}.")
 
 
 def _columns(*topics: Topic) -> tuple[Column, ...]:
@@ -219,8 +226,7 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
     """
     if all(value is None for value in fields.values()):
         raise click.UsageError("Give a setting to change.")
-    if fields["retention_ms"] == 0:
-        raise click.UsageError("--retention must be greater than zero.")
+    _check_retention(fields["retention_ms"], fields["retention_bytes"])
     given = renamed(fields, queue_count="queues")
     given |= {each: length(given.pop(f"{each}_ms")) for each in ("retention", "dedup_window")}
     # Unlike `describe_topic`, a dry run without changes waits for none of the topic's shards.

@@ -180,9 +180,10 @@ def test_a_delete_that_deleted_nothing_exits_with_its_first_error(tallymq: Tally
     assert tallymq("topic", "delete", "a", "b", "--yes").code == 3
 
 
-def test_an_invalid_retention_is_a_usage_error(tallymq: Tallymq, server: Canned) -> None:
+def test_an_invalid_retention_is_not_sent(tallymq: Tallymq, server: Canned) -> None:
     wrong = tallymq("topic", "create", "transfers", "--retention", "7 parsecs")
     assert wrong.code == 2
+    assert tallymq("topic", "create", "transfers", "--retention-bytes", str(2**62 + 1)).code == 4
     assert server.asked == {}
 
 
