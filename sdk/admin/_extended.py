@@ -70,7 +70,7 @@ class ExtendedAdmin(Admin):
         return counts, [*reply.missing_shards]
 
     @operation
-    async def read_dead_letters(self, limit: int, **selection: Any) -> tuple[list[pb.DeadLetter], bytes]:  # noqa: ANN401
+    async def read_dead_letters(self, /, limit: int, **selection: Any) -> tuple[list[pb.DeadLetter], bytes]:  # noqa: ANN401
         """Return dead letters with their stored records, and the place of the next ones."""
         request = pb.BrowseDeadLettersRequest(**selection)
         pages = await self._pages(request, pb.BrowseDeadLettersReply, "dead_letters", limit, None)
