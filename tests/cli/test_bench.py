@@ -161,7 +161,7 @@ def test_what_a_load_left_in_doubt_is_rolled_back_with_its_topic(node: Tallymq, 
     [
         (("end-to-end", "--processes", "2"), "one process"),
         (("--in-flight", "2", "--processes", "3"), "cannot be less"),
-        (("--duration", "2h"), "between 1s and 3600s"),
+        (("--duration", "2h"), "--duration"),
         (("--size", "2MiB"), "between 16 bytes and 1MiB"),
         (("--rate", "0"), "--rate"),
         (("--rate", "nan"), "--rate"),

@@ -259,7 +259,7 @@ def test_a_compressed_message_is_shown_as_it_was_published(
 
 
 def test_an_oversized_message_is_rejected_permanently(node: Tallymq) -> None:
-    refused = node("topic", "create", "n" * (9 << 20))
+    refused = node("group", "create", "n" * (9 << 20))
     assert refused.code == 4
     error = refused.error
     assert (error["name"], error["definite"], error["retryable"]) == ("BATCH_TOO_LARGE", True, False)
