@@ -15,8 +15,7 @@ from tallymq.proto import certificates
 from tallymq.raftlog.settings import SettingsRefused, TlsFiles
 from tallymq.raftlog.transport.tls import dialling_context, is_for_gateway
 from tallymq.service.auth.authority import UNREADABLE, is_issued_by, signs_clients
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 
 SHOWN_TO = {"peer_certificate": "peers", "server_certificate": "clients"}
 """To whom a node presents the certificate of each setting."""

@@ -26,8 +26,7 @@ from tallymq.service.auth.certificates import (
     issuer_expiry_ms,
     peer_files,
 )
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.observability.metrics import Samples
 
 POLL_S = 1.0

@@ -28,11 +28,11 @@ from tallymq.service.auth.certificates import check_server_certificate
 from tallymq.service.auth.tokens import SECRET_BYTES, Token, TokenUnreadable, parse
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed, ask, confirm_membership
 from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
-from tallymq.service.config.addresses import ANYWHERE
-from tallymq.service.config.loading import SETTINGS, SettingsError, http_keys, is_loopback, load, unreadable
-from tallymq.service.config.settings import AGREED, Address, MemberSetting, ServerSettings
+from tallymq.service.config.addresses import ANYWHERE, http_keys, is_loopback
+from tallymq.service.config.loading import SETTINGS, load
+from tallymq.service.config.settings import AGREED, Address, MemberSetting, ServerSettings, SettingsError
 from tallymq.service.config.text import trimmed
-from tallymq.service.config.values import BadValue, parse_address, parse_value, read_addresses
+from tallymq.service.config.values import BadValue, parse_address, parse_value, read_addresses, unreadable
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
 
 CLUSTER_SETTINGS = ("cluster", "members", "joins", "shards", "copies")

@@ -1,4 +1,4 @@
-"""The addresses that a node advertises, and the checks on those that other nodes advertise."""
+"""The addresses that a server listens on and advertises, and the checks on those that other nodes advertise."""
 
 from __future__ import annotations
 
@@ -8,13 +8,31 @@ import socket
 from collections.abc import Collection
 from typing import NamedTuple
 
-from tallymq.service.config.loading import is_ip, is_loopback
 from tallymq.service.config.settings import Address, ServerSettings
 from tallymq.service.config.values import parse_address
 
 ANYWHERE = ("0.0.0.0", "::")  # noqa: S104 - refused, not listened on
 _LABEL = "[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _HOST = re.compile(rf"{_LABEL}(\.{_LABEL})*\.?")
+
+
+def is_ip(host: str) -> bool:
+    """Return whether `host` is an address rather than a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether only this machine can reach `host`."""
+    if host == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
 
 
 def is_host_name(host: str) -> bool:
@@ -28,6 +46,48 @@ def is_wildcard(host: str) -> bool:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:
         return host == "0"
+
+
+def listening_keys(settings: ServerSettings) -> list[str]:
+    """Return the keys of the addresses that the node listens on."""
+    return [*client_keys(settings), *http_keys(settings)] + (["listen_peers"] if settings.members else [])
+
+
+def client_keys(settings: ServerSettings) -> list[str]:
+    """Return the keys of the listeners for clients, except those for HTTP."""
+    return [*grpc_keys(settings), *settings.feature_listeners]
+
+
+def grpc_keys(settings: ServerSettings) -> list[str]:
+    """Return the keys of the gRPC listeners."""
+    return ["listen", "listen_rocketmq_tls"] if settings.listen_rocketmq_tls else ["listen"]
+
+
+def http_keys(settings: ServerSettings) -> list[str]:
+    """Return the keys of the HTTP listeners. `listen_http` replaces a `listen_metrics` whose address it includes."""
+    http, metrics = settings.listen_http, settings.listen_metrics
+    if http is None:
+        return ["listen_metrics"]
+    is_shared = http.port == metrics.port != 0 and includes(http.host, metrics.host)
+    return ["listen_http"] if is_shared else ["listen_metrics", "listen_http"]
+
+
+def api_key(settings: ServerSettings) -> str:
+    """Return the key of the listener that serves the HTTP API, or "" if none does."""
+    if settings.listen_http is not None:
+        return "listen_http"
+    return "listen_metrics" if is_loopback(settings.listen_metrics.host) else ""
+
+
+def is_public(settings: ServerSettings) -> bool:
+    """Return whether clients on other machines can reach an API."""
+    addresses = (settings.listen_http, *map(settings.value, client_keys(settings)))
+    return any(each and not is_loopback(each.host) for each in addresses)
+
+
+def includes(listening: str, host: str) -> bool:
+    """Return whether a listener on the host `listening` also takes the connections to `host`."""
+    return listening in (host, "::" if ":" in host else "0.0.0.0")  # noqa: S104 - compared, not listened on
 
 
 def dialable(address: str) -> str:

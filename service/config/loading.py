@@ -5,7 +5,6 @@ Every error is one sentence that names the source of the value (file and line, v
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import re
 import socket
@@ -17,6 +16,13 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from tallymq.service.config.addresses import (
+    client_keys,
+    http_keys,
+    includes,
+    is_loopback,
+    listening_keys,
+)
 from tallymq.service.config.settings import (
     CORE_SETTINGS,
     GATEWAY_DEFAULTS,
@@ -26,25 +32,20 @@ from tallymq.service.config.settings import (
     MemberSetting,
     ServerSettings,
     Setting,
+    SettingsError,
 )
 from tallymq.service.config.text import encoding_of, plain_key, plain_toml
-from tallymq.service.config.values import MEMBER_KEYS, BadValue, is_in_use_literally, parse_value
+from tallymq.service.config.values import MEMBER_KEYS, BadValue, is_in_use_literally, parse_value, unreadable
 from tallymq.service.features import FEATURES
 
 FEATURE_SETTINGS = tuple(setting for feature in FEATURES for setting in feature.settings)
 SETTINGS = CORE_SETTINGS + FEATURE_SETTINGS
 PREFIX = "TALLYMQ_"
-SUPERVISOR_SECRET = PREFIX + "SUPERVISOR_SECRET"
-"""The variable with which the supervisor of `--processes` tells its nodes how to recognize its HTTP requests."""
 FILE_BYTES_MAX = 1 << 20
 
 _BY_KEY = {setting.key: setting for setting in SETTINGS}
 _SERVICE_VARIABLE = re.compile(r".*_(SERVICE_(HOST|PORT(_\w+)?)|PORT_[0-9]+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)")
 _SERVICE_URL = re.compile(r"(tcp|udp|sctp)://.+")
-
-
-class SettingsError(ValueError):
-    """A setting is wrong; the text is one sentence for a person. Nothing was started."""
 
 
 class _Contradiction(Exception):
@@ -314,77 +315,6 @@ def _members(tables: list[object], file: Path, text: str) -> tuple[MemberSetting
     return tuple(members)
 
 
-def listening_keys(settings: ServerSettings) -> list[str]:
-    """Return the keys of the addresses that the node listens on."""
-    return [*client_keys(settings), *http_keys(settings)] + (["listen_peers"] if settings.members else [])
-
-
-def client_keys(settings: ServerSettings) -> list[str]:
-    """Return the keys of the listeners for clients, except those for HTTP."""
-    return [*grpc_keys(settings), *settings.feature_listeners]
-
-
-def grpc_keys(settings: ServerSettings) -> list[str]:
-    """Return the keys of the gRPC listeners."""
-    return ["listen", "listen_rocketmq_tls"] if settings.listen_rocketmq_tls else ["listen"]
-
-
-def http_keys(settings: ServerSettings) -> list[str]:
-    """Return the keys of the HTTP listeners. `listen_http` replaces a `listen_metrics` whose address it includes."""
-    http, metrics = settings.listen_http, settings.listen_metrics
-    if http is None:
-        return ["listen_metrics"]
-    is_shared = http.port == metrics.port != 0 and _includes(http.host, metrics.host)
-    return ["listen_http"] if is_shared else ["listen_metrics", "listen_http"]
-
-
-def api_key(settings: ServerSettings) -> str:
-    """Return the key of the listener that serves the HTTP API, or "" if none does."""
-    if settings.listen_http is not None:
-        return "listen_http"
-    return "listen_metrics" if is_loopback(settings.listen_metrics.host) else ""
-
-
-def is_public(settings: ServerSettings) -> bool:
-    """Return whether clients on other machines can reach an API."""
-    addresses = (settings.listen_http, *map(settings.value, client_keys(settings)))
-    return any(each and not is_loopback(each.host) for each in addresses)
-
-
-def _includes(listening: str, host: str) -> bool:
-    return listening in (host, "::" if ":" in host else "0.0.0.0")  # noqa: S104 - compared, not listened on
-
-
-def unreadable(path: Path) -> str:
-    """Return why a file cannot be read, or "" if it can."""
-    try:
-        if not path.is_file():
-            return f"{path} is not a file" if path.exists() else f"there is no file {path}"
-        path.open("rb").close()
-    except OSError as error:
-        return f"cannot read {path}: {error.strerror}"
-    return ""
-
-
-def is_ip(host: str) -> bool:
-    """Return whether `host` is an address rather than a name."""
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether only this machine can reach `host`."""
-    if host == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
-
-
 def _check_together(settings: ServerSettings) -> None:
     """Reject combinations of settings that are impossible or unsafe."""
     _check_files(settings)
@@ -418,7 +348,7 @@ def _check_ports(settings: ServerSettings) -> None:
             )
         taken[address] = key
     http, metrics = settings.listen_http, settings.listen_metrics
-    if http and http != metrics and http.port == metrics.port != 0 and _includes(metrics.host, http.host):
+    if http and http != metrics and http.port == metrics.port != 0 and includes(metrics.host, http.host):
         raise _Contradiction(
             ("listen_metrics", "listen_http"), f"listen_metrics {metrics} includes listen_http: give it another port"
         )

@@ -10,11 +10,17 @@ from tallymq.raftlog.membership import NODES_MAX
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN
 from tallymq.raftlog.settings import HEARTBEAT_MS
 
+SUPERVISOR_SECRET = "TALLYMQ_SUPERVISOR_SECRET"  # noqa: S105 - the name of a variable
+"""The variable with which the supervisor of `--processes` tells its nodes how to recognize its HTTP requests."""
 _STANDARD_NAMES = {
     "copies": "replication_factor",
     "carry_share_percent": "compaction_share_percent",
     "carry_bytes_per_second": "compaction_bytes_per_second",
 }
+
+
+class SettingsError(ValueError):
+    """A setting is wrong; the text is one sentence for a person. Nothing was started."""
 
 
 @dataclass(frozen=True)

@@ -268,3 +268,14 @@ _PARSERS: dict[str, Callable[[Setting, object], object]] = {
     "choice": _parse_choice,
     "members": _parse_members,
 }
+
+
+def unreadable(path: Path) -> str:
+    """Return why a file cannot be read, or "" if it can."""
+    try:
+        if not path.is_file():
+            return f"{path} is not a file" if path.exists() else f"there is no file {path}"
+        path.open("rb").close()
+    except OSError as error:
+        return f"cannot read {path}: {error.strerror}"
+    return ""

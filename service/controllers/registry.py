@@ -10,8 +10,7 @@ import structlog
 from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.raftlog.settings import Member
 from tallymq.service.auth.revocation import Revocations
-from tallymq.service.config.addresses import Reached, dialable, plausible_addresses
-from tallymq.service.config.loading import is_loopback
+from tallymq.service.config.addresses import Reached, dialable, is_loopback, plausible_addresses
 from tallymq.service.config.settings import Address
 from tallymq.service.config.values import parse_address
 from tallymq.service.core.alarm import Alarm

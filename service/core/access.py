@@ -9,7 +9,7 @@ from typing import NamedTuple
 import structlog
 
 from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX, topic_of_reserved
-from tallymq.service.config.loading import is_public
+from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.policy import CLUSTER, PERMISSIONS, UNRESOLVED, Action, Kind, Policy, Resource

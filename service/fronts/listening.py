@@ -10,8 +10,8 @@ from typing import Any
 
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
 from tallymq.service.auth.revocation import issue_time_ms
-from tallymq.service.config.loading import SettingsError, is_ip, listening_keys
-from tallymq.service.config.settings import Address, ServerSettings
+from tallymq.service.config.addresses import is_ip, listening_keys
+from tallymq.service.config.settings import Address, ServerSettings, SettingsError
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 

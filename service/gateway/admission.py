@@ -15,7 +15,7 @@ from tallymq.raftlog.transport.handshake import ADDRESS_LENGTH_MAX
 from tallymq.raftlog.transport.tls import is_of_gateway
 from tallymq.service.auth.authority import UNREADABLE, fingerprint_of
 from tallymq.service.auth.certificates import MAKE_CERTIFICATE
-from tallymq.service.config.loading import is_public
+from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import nodes_need_name
 

@@ -27,7 +27,7 @@ from tallymq.service.auth.reloading import Reloader
 from tallymq.service.auth.revocation import Revocations
 from tallymq.service.bootstrap.calls import CHANNEL_OPTIONS, ClientFiles
 from tallymq.service.bootstrap.joining import check_client_files
-from tallymq.service.config.loading import is_loopback
+from tallymq.service.config.addresses import is_loopback
 from tallymq.service.config.settings import Address, ServerSettings
 from tallymq.service.config.values import parse_address
 from tallymq.service.core.tasks import Tasks

@@ -10,8 +10,8 @@ from typing import Protocol
 import structlog
 
 from tallymq.service.auth.reloading import FileGroup
-from tallymq.service.config.loading import SUPERVISOR_SECRET, grpc_keys
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.addresses import grpc_keys
+from tallymq.service.config.settings import SUPERVISOR_SECRET, ServerSettings
 from tallymq.service.core.api import Core
 from tallymq.service.core.shares.pool import ceiling
 from tallymq.service.features import FEATURES

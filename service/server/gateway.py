@@ -14,8 +14,7 @@ import structlog
 
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.config.addresses import announced
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused

@@ -17,8 +17,7 @@ from tallymq.service.auth.certificates import (
 )
 from tallymq.service.bootstrap.calls import ClientFiles
 from tallymq.service.bootstrap.joining import check_client_files
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.fronts.listening import StartFailedError, check_host_names
 from tallymq.service.observability import logs
 from tallymq.service.server.fronts import api_line

@@ -20,9 +20,9 @@ from typing import Any
 from tallymq.raftlog.membership import nodes_max
 from tallymq.service.auth.certificates import expiry_ms
 from tallymq.service.bootstrap.files import FOLDER, SETTINGS_FILE, settings_text, write
-from tallymq.service.config.addresses import ANYWHERE
-from tallymq.service.config.loading import PREFIX, SETTINGS, SettingsError, client_keys, http_keys, load, read_document
-from tallymq.service.config.settings import Address, MemberSetting, ServerSettings
+from tallymq.service.config.addresses import ANYWHERE, client_keys, http_keys
+from tallymq.service.config.loading import PREFIX, SETTINGS, load, read_document
+from tallymq.service.config.settings import Address, MemberSetting, ServerSettings, SettingsError
 
 PORTS_APART = 100
 """Distance between the ports of consecutive nodes."""

@@ -12,8 +12,7 @@ import structlog
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.settings import SettingsRefused
 from tallymq.service.config.addresses import wildcard_warnings
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.fronts.listening import StartFailedError, check_host_names, refuse_unusable_address
 from tallymq.service.observability import logs
 from tallymq.service.observability.shard_events import ShardEvents

@@ -13,8 +13,7 @@ from tallymq.raftlog.storage.epoch_file import check_may_start
 from tallymq.raftlog.transport.tls import check_own
 from tallymq.service.auth.authority import AuthorityUnusable, open_authority
 from tallymq.service.auth.certificates import check_server_certificate, server_certificate_warnings
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.core.identity.secrets import open_secrets
 from tallymq.service.core.identity.verifier import open_tokens
 from tallymq.service.server.local_cluster import check_fixed_settings, nodes_of

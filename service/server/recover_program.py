@@ -15,8 +15,7 @@ from pathlib import Path
 
 from tallymq.raftlog.offline.survivor import Remains, ShardRemains, open_remains
 from tallymq.raftlog.settings import HostSettings, Member, SettingsRefused
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.observability import logs
 from tallymq.service.server.node import host_settings
 from tallymq.service.server.program import FAILURE, OK, complain, say

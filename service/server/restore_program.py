@@ -29,8 +29,7 @@ from tallymq.raftlog.settings import HostSettings
 from tallymq.raftlog.storage.disk import free_bytes, synchronize_folder
 from tallymq.raftlog.storage.epoch_file import EPOCH_FILE, EpochRecord, read_epoch, write_epoch
 from tallymq.service.bootstrap.files import DirectoryUnusable, held
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.observability import logs
 from tallymq.service.server.local_cluster import check_fixed_settings, nodes_of, prepare
 from tallymq.service.server.node import host_settings

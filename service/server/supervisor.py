@@ -21,8 +21,8 @@ from tallymq.raftlog.errors import DirectoryRefused
 from tallymq.raftlog.storage.epoch_file import check_may_start
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.bootstrap.files import DirectoryUnusable, held
-from tallymq.service.config.loading import SUPERVISOR_SECRET, SettingsError, http_keys
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.addresses import http_keys
+from tallymq.service.config.settings import SUPERVISOR_SECRET, ServerSettings, SettingsError
 from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.fronts.http.pages import Pages
 from tallymq.service.fronts.http.proxy import Proxy

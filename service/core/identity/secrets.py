@@ -10,8 +10,8 @@ from contextlib import suppress
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from tallymq.service.config.loading import SettingsError, unreadable
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
+from tallymq.service.config.values import unreadable
 from tallymq.service.core.errors import Error, Refused
 
 KEY_LENGTH_MIN = 32

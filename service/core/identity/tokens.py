@@ -12,8 +12,7 @@ import jwt
 
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX
 from tallymq.proto.credentials import CREDENTIAL_BYTES_MAX
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import check_protected

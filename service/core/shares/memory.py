@@ -12,7 +12,7 @@ from pathlib import Path, PurePosixPath
 
 import structlog
 
-from tallymq.service.config.loading import SUPERVISOR_SECRET
+from tallymq.service.config.settings import SUPERVISOR_SECRET
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.observability.metrics import Metrics
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.validation import check_items, check_name, check_text
 from tallymq.proto.credentials import ACCESS_KEY, CREDENTIAL_BYTES_MAX, JWT
-from tallymq.service.config.loading import is_loopback
+from tallymq.service.config.addresses import is_loopback
 from tallymq.service.config.settings import Address
 from tallymq.service.config.values import BadValue, read_address
 from tallymq.service.core.errors import Error, Refused

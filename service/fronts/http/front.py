@@ -10,8 +10,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from tallymq.service.auth.reloading import FileGroup
-from tallymq.service.config.addresses import dialable
-from tallymq.service.config.loading import api_key, http_keys, is_loopback
+from tallymq.service.config.addresses import api_key, dialable, http_keys, is_loopback
 from tallymq.service.config.settings import Address, ServerSettings
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused

@@ -8,7 +8,7 @@ from urllib.parse import quote, unquote
 
 from aiohttp import web
 
-from tallymq.service.config.loading import is_ip, is_loopback
+from tallymq.service.config.addresses import is_ip, is_loopback
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller

@@ -22,7 +22,8 @@ from tallymq.service.bootstrap import calls
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
 from tallymq.service.bootstrap.joining import join, parse_join_arguments
-from tallymq.service.config.loading import SettingsError, load
+from tallymq.service.config.loading import load
+from tallymq.service.config.settings import SettingsError
 from tests.cli.canned import Bare, Garbled, Refuse
 from tests.service.join_server import MEMBERS, content, join_server, run, token_of
 from tests.support import certificates

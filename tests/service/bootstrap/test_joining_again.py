@@ -15,7 +15,7 @@ from tallymq.service.auth.tokens import Token
 from tallymq.service.bootstrap import calls
 from tallymq.service.bootstrap.calls import JoinFailed
 from tallymq.service.bootstrap.files import JoiningFiles
-from tallymq.service.config.loading import SettingsError
+from tallymq.service.config.settings import SettingsError
 from tests.cli.canned import Bare, Refuse
 from tests.service.join_server import SECRET, content, join_server, run, token_of
 from tests.support import certificates

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tallymq.service.__main__ import read_settings
-from tallymq.service.config.loading import SETTINGS, SettingsError, load
-from tallymq.service.config.settings import Address
+from tallymq.service.config.loading import SETTINGS, load
+from tallymq.service.config.settings import Address, SettingsError
 from tests.support.tables import for_each
 
 ROOT = Path(__file__).resolve().parents[3]

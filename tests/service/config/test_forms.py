@@ -10,8 +10,8 @@ from tallymq.service.auth.tokens import Token
 from tallymq.service.bootstrap.calls import ClientFiles
 from tallymq.service.bootstrap.files import JoiningFiles
 from tallymq.service.bootstrap.joining import _as_in_file, parse_join_arguments
-from tallymq.service.config.loading import FILE_BYTES_MAX, SettingsError, load
-from tallymq.service.config.settings import Address, MemberSetting
+from tallymq.service.config.loading import FILE_BYTES_MAX, load
+from tallymq.service.config.settings import Address, MemberSetting, SettingsError
 from tallymq.service.server.local_cluster import nodes_of
 
 CLEAN = '# Zoë\'s node\nnode = "a"\ndata = "/srv/a\u00a0\u201cb\u201d#c"\nshards = 2\noperators = "ann,ops team"\n'

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.service.config.loading import SettingsError, load
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.loading import load
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.server.local_cluster import check_not_local_cluster, nodes_of, prepare
 
 

@@ -12,8 +12,7 @@ from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, PARTIAL_REPLI
 from tallymq.service.auth.authority import Authority, RequestUnusable, SigningRequest
 from tallymq.service.auth.join_identity import JoinIdentity
 from tallymq.service.auth.tokens import Token, TokenUnreadable, parse
-from tallymq.service.config.addresses import is_host_name, is_wildcard
-from tallymq.service.config.loading import is_ip, is_loopback
+from tallymq.service.config.addresses import is_host_name, is_ip, is_loopback, is_wildcard
 from tallymq.service.config.settings import AGREED, Address, ServerSettings
 from tallymq.service.config.values import parse_address
 from tallymq.service.core.access import Authorizer, Principal

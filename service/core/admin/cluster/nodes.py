@@ -18,7 +18,7 @@ from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_optional_name
 from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.auth.certificates import SHOWN_TO
-from tallymq.service.config.loading import is_public
+from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.admin.groups.group_lags import GroupLags

@@ -9,8 +9,7 @@ import structlog
 from tallymq.raftlog.transport.acceptor import first_of_busiest
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.addresses import ANYWHERE
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error
 from tallymq.service.core.tasks import Tasks

@@ -8,8 +8,7 @@ from functools import partial
 from tallymq.service.auth.certificates import MAKE_CERTIFICATE
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.allow_list import AllowList
-from tallymq.service.config.loading import SettingsError
-from tallymq.service.config.settings import ServerSettings
+from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.core.api import Core
 from tallymq.service.features.webhooks import EXTRA_CA, TARGETS
 from tallymq.service.features.webhooks.front.endpoint import HttpEndpoint

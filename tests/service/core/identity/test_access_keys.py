@@ -10,7 +10,7 @@ import pytest
 from tallymq import AsyncTally
 from tallymq.exceptions import Unauthenticated
 from tallymq.proto import broker_pb2, messaging_pb2
-from tallymq.service.config.loading import SUPERVISOR_SECRET
+from tallymq.service.config.settings import SUPERVISOR_SECRET
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity import failures
 from tallymq.service.core.identity.authenticator import Caller

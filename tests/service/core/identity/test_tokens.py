@@ -16,7 +16,8 @@ from structlog.testing import capture_logs
 
 from tallymq import AsyncTally
 from tallymq.exceptions import Unauthenticated
-from tallymq.service.config.loading import SettingsError, load
+from tallymq.service.config.loading import load
+from tallymq.service.config.settings import SettingsError
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity import issuer_keys
 from tallymq.service.core.identity.authenticator import Caller

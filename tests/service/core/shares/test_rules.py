@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tallymq.service.config.loading import SUPERVISOR_SECRET
+from tallymq.service.config.settings import SUPERVISOR_SECRET
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.shares import byte_window, memory
 from tallymq.service.core.shares.byte_window import FREE_BYTES, ByteWindow

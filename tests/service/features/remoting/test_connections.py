@@ -10,7 +10,7 @@ import pytest
 
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.service.auth.certificates import self_signed
-from tallymq.service.config.loading import SettingsError
+from tallymq.service.config.settings import SettingsError
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core import access
 from tallymq.service.core.access import SYSTEM

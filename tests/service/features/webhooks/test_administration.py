@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 from structlog.testing import capture_logs
 
-from tallymq.service.config.loading import SettingsError
+from tallymq.service.config.settings import SettingsError
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets

@@ -9,7 +9,8 @@ import pytest
 from aiohttp import web
 
 from tallymq.service.config import allow_list
-from tallymq.service.config.loading import SettingsError, load
+from tallymq.service.config.loading import load
+from tallymq.service.config.settings import SettingsError
 from tallymq.service.core.simple.model import TransactionCheck
 from tallymq.service.features.webhooks.assignment import Job
 from tallymq.service.features.webhooks.front.endpoint import HttpEndpoint, retry_after_ms

@@ -7,7 +7,9 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tallymq.service.config.loading import SUPERVISOR_SECRET, SettingsError, api_key, http_keys, load
+from tallymq.service.config.addresses import api_key, http_keys
+from tallymq.service.config.loading import load
+from tallymq.service.config.settings import SUPERVISOR_SECRET, SettingsError
 from tallymq.service.core.access import nodes_need_name
 from tallymq.service.fronts.http import front
 from tallymq.service.fronts.http.guard import SUPERVISOR_HEADER

@@ -12,7 +12,8 @@ from tallymq.proto import admin_pb2
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.service.auth.certificates import self_signed
-from tallymq.service.config.loading import SettingsError, load
+from tallymq.service.config.loading import load
+from tallymq.service.config.settings import SettingsError
 from tallymq.service.core.access import SYSTEM
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets, open_secrets
