@@ -51,22 +51,26 @@ class Connection:
         self._decoder = Decoder()
         self._encoder: Encoder
         self._asked: Connect | None = None
-        self._is_connected = self._has_left = False
+        self.is_identified = self._has_left = False
         self._error: BaseException | None = None
         self._scope: asyncio.Timeout | None = None
 
-    async def run(self, on_connected: Callable[[], object]) -> None:
+    async def run(self) -> None:
         """Serve the client until either side ends the connection. The caller closes the stream."""
         try:
             async with asyncio.timeout(None) as self._scope:
                 with ExitStack() as held:
-                    await self._serve(on_connected, held)
+                    await self._serve(held)
         except Exception as error:  # noqa: BLE001 - it ends this connection only, and `_report` logs it
             self._error = self._error or error
         finally:
             self._scope = None
         if self._error is not None and not isinstance(self._error, EOFError):
             self._report(self._error)
+
+    def evict(self) -> None:
+        """Make room for a newer connection."""
+        self.end(Refused(Error.TOO_MANY_STREAMS, "MQTT connections"))
 
     # Client
 
@@ -100,7 +104,7 @@ class Connection:
 
     # Internals
 
-    async def _serve(self, on_connected: Callable[[], object], held: ExitStack) -> None:
+    async def _serve(self, held: ExitStack) -> None:
         asked, _ = await self._next_packet(CONNECT_S)
         assert isinstance(asked, Connect), "the decoder accepts no other first packet"
         self._asked, self._encoder = asked, Encoder(self._decoder.is_v5, asked.properties)
@@ -110,8 +114,7 @@ class Connection:
         held.enter_context(self._admit(self, principal, login.client_id))
         async with self._hub.connect(principal, login, self) as session:
             self._stream.write(self._encoder.accept(session.is_resumed, _granted(asked, session)))
-            self._is_connected = True
-            on_connected()
+            self.is_identified = True
             metrics.count_call("Mqtt.Connect", "OK")
             session.start()
             with Tasks(self.end) as tasks:
@@ -191,15 +194,15 @@ class Connection:
         if not isinstance(error, Violation | Refused):
             log.error("MQTT connection failed", exc_info=error)
             error = from_exception(error)
-        reason = reasons.for_ending(error, is_connected=self._is_connected)
+        reason = reasons.for_ending(error, is_connected=self.is_identified)
         outcome = error.name if isinstance(error, Refused) else reason.name
-        self._hub.core.metrics.count_call("Mqtt.Disconnect" if self._is_connected else "Mqtt.Connect", outcome)
+        self._hub.core.metrics.count_call("Mqtt.Disconnect" if self.is_identified else "Mqtt.Connect", outcome)
         log.debug("closing an MQTT connection", source=self._caller.source, reason=str(error))
-        if reason is Reason.ADMINISTRATIVE_ACTION and not self._is_connected:
+        if reason is Reason.ADMINISTRATIVE_ACTION and not self.is_identified:
             # CONNACK has no such code.
             reason = Reason.SERVER_UNAVAILABLE
         encoder = self._encoder if self._asked else Encoder(self._decoder.is_v5, {})
-        self._stream.write((encoder.disconnect if self._is_connected else encoder.reject)(reason, str(error)))
+        self._stream.write((encoder.disconnect if self.is_identified else encoder.reject)(reason, str(error)))
 
 
 def _login_of(asked: Connect, is_v5: bool) -> Login:

@@ -11,8 +11,6 @@ from functools import partial
 import structlog
 from aiohttp import web
 
-from tallymq.raftlog.transport.acceptor import first_of_busiest
-from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
@@ -31,8 +29,6 @@ from tallymq.service.fronts.http.front import ServeWebSocket
 from tallymq.service.fronts.listener import Listener
 from tallymq.service.fronts.listening import certified_caller
 
-HANDSHAKES_MAX = 1_024
-"""Connections before their CONNACK. Beyond it, the busiest host loses its oldest."""
 NO_CATCH_ALL = "none"
 POOL = "mqtt_connections"
 
@@ -44,38 +40,32 @@ class MqttFront:
 
     def __init__(self, settings: ServerSettings, connections_max: int) -> None:
         self._settings = settings
-        self._connections_max = connections_max
-        self._listener = Listener(settings, LISTEN.key, self._protocol, CONNECT_S, demands_certificate=True)
+        self._listener = Listener[Connection](
+            settings, [LISTEN.key], self._protocol, CONNECT_S, connections_max, demands_certificate=True
+        )
+        self.bind, self.follow_certificates = self._listener.bind, self._listener.follow_certificates
         self._hub: Hub | None = None
         self._is_draining = False
-        self._open: set[Connection] = set()
-        self._connecting: dict[Connection, str] = {}
         self._tasks = Tasks(lambda error: log.error("MQTT connection failed", exc_info=error))
-
-    async def bind(self) -> None:
-        """Take the port. Raises StartFailedError or SettingsError."""
-        await self._listener.bind()
-
-    def follow_certificates(self, files: FileGroup, /) -> None:
-        """Use reloaded certificates for new connections."""
-        self._listener.follow_certificates(files)
 
     async def start(self, core: Core, /) -> None:
         """Serve clients."""
         catch_all = CATCH_ALL.of(self._settings)
         self._hub = Hub(core, "" if catch_all == NO_CATCH_ALL else catch_all)
-        if self._connections_max > (limit := CONNECTIONS_MAX.of(self._settings)):
+        if (most := self._listener.connections_max) > (limit := CONNECTIONS_MAX.of(self._settings)):
             core.pools.get(POOL, limit, "MQTT connections", Error.TOO_MANY_STREAMS)
         else:
-            core.pools.by_name[POOL] = TenantShares(self._connections_max, "MQTT connections", Error.TOO_MANY_STREAMS)
-        core.metrics.gauge("tallymq_mqtt_connections", "Open MQTT connections", lambda: [({}, len(self._open))])
+            core.pools.by_name[POOL] = TenantShares(most, "MQTT connections", Error.TOO_MANY_STREAMS)
+        core.metrics.gauge(
+            "tallymq_mqtt_connections", "Open MQTT connections", lambda: [({}, len(self._listener.open))]
+        )
         log.info("serving MQTT", port=self._listener.port, tls=self._listener.has_tls)
 
     async def drain(self) -> None:
         """End all connections, so that their clients move to another server."""
         self._is_draining = True
         self._listener.close()
-        for connection in self._open:
+        for connection in self._listener.open:
             connection.end(Refused(Error.SHUTTING_DOWN))
 
     async def stop(self, grace_s: float, /) -> None:
@@ -122,7 +112,7 @@ class MqttFront:
     async def _serve(
         self, transport: Transport, raw: asyncio.WriteTransport, caller: Caller, needs_password: bool
     ) -> None:
-        if self._hub is None or self._is_draining or not self._make_space(self._hub.core):
+        if self._hub is None or self._is_draining:
             raw.abort()
             return
         stream = Stream(transport)
@@ -130,15 +120,16 @@ class MqttFront:
         connection = Connection(
             self._hub, stream, caller, partial(self._admitted, self._hub.core, address), needs_password
         )
-        self._open.add(connection)
-        self._connecting[connection] = f"{caller.source}:"
+        if not self._listener.admit(connection, f"{caller.source}:"):
+            self._hub.core.metrics.count_call("Mqtt.Connect", Error.TOO_MANY_STREAMS)
+            raw.abort()
+            return
         try:
             with self._hub.core.draining.call():
-                await connection.run(lambda: self._connecting.pop(connection, None))
+                await connection.run()
             await stream.close()
         finally:
-            self._open.remove(connection)
-            self._connecting.pop(connection, None)
+            self._listener.remove(connection)
             raw.abort()
 
     @contextmanager
@@ -151,18 +142,6 @@ class MqttFront:
         shares = core.pools.by_name[POOL]
         with shares.hold(principal.name), core.clients.connected(address, "mqtt", principal, close, client_id):
             yield
-
-    def _make_space(self, core: Core) -> bool:
-        """Return whether another connection may begin, if need be at the cost of one that has no session yet."""
-        if len(self._open) < self._connections_max and len(self._connecting) < HANDSHAKES_MAX:
-            return True
-        if not self._connecting:
-            core.metrics.count_call("Mqtt.Connect", Error.TOO_MANY_STREAMS)
-            return False
-        evicted = first_of_busiest(self._connecting)
-        del self._connecting[evicted]
-        evicted.end(Refused(Error.TOO_MANY_STREAMS, "MQTT connections"))
-        return True
 
 
 def build(settings: ServerSettings, connections: int, websockets: dict[str, ServeWebSocket]) -> MqttFront:

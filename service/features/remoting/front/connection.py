@@ -82,6 +82,15 @@ class Connection(asyncio.Protocol):
         self._sweeps = self._quiet_sweeps = 0
         self._timer: asyncio.TimerHandle | None = None
 
+    @property
+    def is_identified(self) -> bool:
+        """Whether a request of the client was admitted."""
+        return self.client.principal is not None
+
+    def evict(self) -> None:
+        """Make room for a newer connection."""
+        self.abort()
+
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

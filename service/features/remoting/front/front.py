@@ -6,8 +6,6 @@ import asyncio
 
 import structlog
 
-from tallymq.raftlog.transport.acceptor import first_of_busiest
-from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.addresses import ANYWHERE
 from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.core.api import Core
@@ -19,8 +17,6 @@ from tallymq.service.features.remoting.front.requests import Requests
 from tallymq.service.fronts.listener import Listener
 
 HANDSHAKE_S = 10.0
-UNIDENTIFIED_MAX = 1_024
-"""Connections before their first admitted request. The busiest host loses its oldest."""
 
 log = structlog.get_logger("tallymq.service.features.remoting.front")
 
@@ -30,13 +26,10 @@ class RemotingFront:
 
     def __init__(self, settings: ServerSettings, connections_max: int) -> None:
         self._settings = settings
-        self._connections_max = connections_max
         keys = [each.key for each in (LISTEN, LISTEN_VIP) if each.of(settings)]
-        self._listeners = [Listener(settings, key, self._protocol, HANDSHAKE_S) for key in keys]
+        self._listener = Listener[Connection](settings, keys, self._protocol, HANDSHAKE_S, connections_max)
+        self.follow_certificates = self._listener.follow_certificates
         self._requests: Requests | None = None
-        self._open: set[Connection] = set()
-        self._newest: dict[Connection, str] = {}
-        """The connections that were not known to be identified when last looked at, oldest first."""
         self._all_closed: asyncio.Future[None] | None = None
         self._tasks = Tasks(lambda error: log.error("a task of the remoting front failed", exc_info=error))
 
@@ -45,39 +38,33 @@ class RemotingFront:
         advertised = ADVERTISE.of(self._settings)
         if advertised and (not advertised.port or advertised.host in ANYWHERE):
             raise SettingsError(f"{ADVERTISE.key} is {advertised}, which no client can dial")
-        for listener in self._listeners:
-            await listener.bind()
-
-    def follow_certificates(self, files: FileGroup, /) -> None:
-        """Use reloaded certificates for new connections."""
-        for listener in self._listeners:
-            listener.follow_certificates(files)
+        await self._listener.bind()
 
     async def start(self, core: Core, /) -> None:
         """Serve clients."""
-        self._requests = Requests(core, self._tasks, self._settings, self._connections_max)
+        self._requests = Requests(core, self._tasks, self._settings, self._listener.connections_max)
         core.metrics.gauge(
-            "tallymq_remoting_connections", "Open connections of remoting clients", lambda: [({}, len(self._open))]
+            "tallymq_remoting_connections",
+            "Open connections of remoting clients",
+            lambda: [({}, len(self._listener.open))],
         )
-        log.info("serving RocketMQ's remoting protocol", port=self._listeners[0].port, tls=self._listeners[0].has_tls)
+        log.info("serving RocketMQ's remoting protocol", port=self._listener.port, tls=self._listener.has_tls)
 
     async def drain(self) -> None:
         """Answer the requests in progress and close all connections, so that their clients move to another server."""
-        for listener in self._listeners:
-            listener.close()
+        self._listener.close()
         self._all_closed = asyncio.get_running_loop().create_future()
-        if self._open and self._requests is not None:
+        if self._listener.open and self._requests is not None:
             self._requests.core.draining.wait_for(self._all_closed)
-        for connection in self._open:
+        for connection in self._listener.open:
             connection.finish()
 
     async def stop(self, grace_s: float, /) -> None:
         """Close what remains within `grace_s`."""
-        for listener in self._listeners:
-            await listener.wait_closed()
-        if self._open and self._all_closed is not None:
+        await self._listener.wait_closed()
+        if self._listener.open and self._all_closed is not None:
             await asyncio.wait({self._all_closed}, timeout=grace_s)
-        for connection in list(self._open):
+        for connection in list(self._listener.open):
             connection.cancel()
         self._tasks.cancel()
         await self._tasks.wait()
@@ -86,29 +73,16 @@ class RemotingFront:
         return Connection(self._opened, self._closed, self._settings.cluster)
 
     def _opened(self, connection: Connection) -> Requests | None:
-        """Take a connection, if need be at the cost of one that has not identified itself."""
         if self._requests is None or self._all_closed is not None:
             return None
-        if self._is_full():
-            self._newest = {each: host for each, host in self._newest.items() if each.client.principal is None}
-        if self._is_full():
-            if not self._newest:
-                self._requests.core.metrics.count_call("Remoting.Connect", Error.TOO_MANY_STREAMS)
-                return None
-            evicted = first_of_busiest(self._newest)
-            del self._newest[evicted]
-            evicted.abort()
-        self._open.add(connection)
-        self._newest[connection] = connection.client.address
-        return self._requests
-
-    def _is_full(self) -> bool:
-        return len(self._open) >= self._connections_max or len(self._newest) >= UNIDENTIFIED_MAX
+        if self._listener.admit(connection, connection.client.address):
+            return self._requests
+        self._requests.core.metrics.count_call("Remoting.Connect", Error.TOO_MANY_STREAMS)
+        return None
 
     def _closed(self, connection: Connection) -> None:
-        self._open.remove(connection)
-        self._newest.pop(connection, None)
-        if not self._open and self._all_closed is not None:
+        self._listener.remove(connection)
+        if not self._listener.open and self._all_closed is not None:
             self._all_closed.set_result(None)
 
 
