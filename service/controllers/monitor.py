@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import statistics
 import time
+from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -13,9 +14,9 @@ import structlog
 from tallymq.service.controllers.dead_letter_counts import DeadLetterCounts
 from tallymq.service.core.admin.cluster.monitoring import (
     INTERVAL_MS,
+    SAMPLES_MAX,
     ConsumerFlow,
     Flows,
-    MonitoringAdmin,
     ProducerFlow,
     Sample,
 )
@@ -40,26 +41,23 @@ class _Totals(NamedTuple):
 
 
 class Monitor:
-    """Appends to the samples of `admin` at multiples of the interval, so that those of all nodes line up."""
+    """Appends to `samples` at multiples of the interval, so that those of all nodes line up."""
 
-    def __init__(
-        self, cluster: Cluster, traffic: Traffic, lags: GroupLags, dead: DeadLetterCounts, admin: MonitoringAdmin
-    ) -> None:
+    def __init__(self, cluster: Cluster, traffic: Traffic, lags: GroupLags, dead: DeadLetterCounts) -> None:
         self._cluster = cluster
         self._traffic = traffic
         self._lags = lags
         self._dead = dead
-        self._samples = admin.samples
+        self.samples = deque[Sample](maxlen=SAMPLES_MAX)
         self.alarm = Alarm(cluster.now_ms, self.sample, log)
         self._now_s = asyncio.get_running_loop().time
         self._before: _Totals | None = None
-        admin.flows = self._flows
 
     async def sample(self) -> None:
         """Record the interval since the last call. The first call only reads the counters."""
         now_ms, now = self._cluster.now_ms(), self._totals()
         if self._before is not None:
-            self._samples.append(self._between(self._before, now, now_ms))
+            self.samples.append(self._between(self._before, now, now_ms))
             self._traffic.tick(self._now_s())
         self._before = now
         # The margin keeps a timer that fires early from sampling twice.
@@ -96,7 +94,8 @@ class Monitor:
             log_bytes=host.log_bytes,
         )
 
-    def _flows(self) -> Flows:
+    def flows(self) -> Flows:
+        """Return the current rates between groups and topics."""
         now_s, traffic, find_topic = self._now_s(), self._traffic, self._cluster.find_topic
         producers = [ProducerFlow(*pair, rate) for pair, rate in traffic.stored.rates(now_s).items()]
         acknowledged, failed, dead = (

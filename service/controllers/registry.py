@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import structlog
 
@@ -15,6 +15,7 @@ from tallymq.service.config.settings import Address
 from tallymq.service.config.values import parse_address
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.signals import Signal
 from tallymq.service.core.topology import MEMBERS, declared_nodes_max, names_of
 from tallymq.txn.model.answers import NodeInfo, OperationInfo
 from tallymq.txn.model.commands import PutNode, machine_version
@@ -42,7 +43,7 @@ class Registry:
 
         Without `has_members` the node is standalone and needs no registry.
         """
-        self.on_revocations: Callable[[], None] = lambda: None
+        self.revoked = Signal[[]]()
         """Called when the cluster's revocations may have changed."""
         self._cluster = cluster
         self._bootstrap_members = tuple(bootstrap_members)
@@ -87,7 +88,7 @@ class Registry:
         cluster.revocations = Revocations(revocations(cluster.metadata.view))
         removed = {info.name for info in infos if info.stage is NodeStage.REMOVED}
         cluster.host.revoke(cluster.revocations.is_revoked, removed)
-        self.on_revocations()
+        self.revoked()
 
     async def _register(self) -> None:
         """Register missing members and changed addresses."""

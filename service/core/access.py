@@ -14,6 +14,7 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.policy import CLUSTER, PERMISSIONS, UNRESOLVED, Action, Kind, Policy, Resource
 from tallymq.service.core.revocation import OpenCalls
+from tallymq.service.core.signals import Signal
 from tallymq.txn.metadata import access, deletions
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.access import AuthMode
@@ -73,7 +74,11 @@ class Authorizer:
     """Decides by the grants of `policy`. Until they are enforced, it only restricts some actions to operators."""
 
     def __init__(
-        self, operators: tuple[str, ...] = (), nodes_need_name: bool = False, has_peer_certificates: bool = False
+        self,
+        operators: tuple[str, ...] = (),
+        nodes_need_name: bool = False,
+        has_peer_certificates: bool = False,
+        is_revoked: Callable[[str, int], bool] = lambda _name, _issued_ms: False,
     ) -> None:
         self.operators = operators
         """Names of the operators. If there are none, every caller is one."""
@@ -83,8 +88,8 @@ class Authorizer:
         """If so, the same holds for the anonymous callers of a public gateway."""
         self.policy = Policy()
         """Replaced, never changed, when the access state changes."""
-        self.is_revoked: Callable[[str, int], bool] = lambda _name, _issued_ms: False
-        """Whether a client certificate of this name and issue time is a removed node's. Set by the server."""
+        self.is_revoked = is_revoked
+        """Whether a client certificate of this name and issue time is a removed node's."""
         self.open_calls = OpenCalls()
         self.is_confirmed = True
         """Whether this node has learned the newest revision of the access state since it started."""
@@ -92,7 +97,7 @@ class Authorizer:
         self._is_alone = False
         self._newest_revision = 0
         self._is_current = self._is_open = self._has_been_current = True
-        self.on_denial: Callable[[Principal, str, Resource, str], None] = lambda *_: None
+        self.on_denial = Signal[[Principal, str, Resource, str]]()
         """Gets the caller, action, resource and error name of each denial, for the audit log."""
 
     def refresh(self, view: View) -> None:
@@ -284,11 +289,11 @@ def _text(resource: Resource) -> str:
     return {"": f"every {kind}", UNRESOLVED: f"the {kind}"}.get(name, f"{kind} {name}")
 
 
-def build_authorizer(settings: ServerSettings) -> Authorizer:
+def build_authorizer(settings: ServerSettings, is_revoked: Callable[[str, int], bool]) -> Authorizer:
     """Return the authorizer of a node."""
     if settings.operators and not settings.client_certificate_required:
         log.warning("no client can be an operator: `operators` needs `client_ca` and `client_certificate_required`")
-    return Authorizer(settings.operators, nodes_need_name(settings), settings.peer_certificate is not None)
+    return Authorizer(settings.operators, nodes_need_name(settings), settings.peer_certificate is not None, is_revoked)
 
 
 def nodes_need_name(settings: ServerSettings) -> bool:

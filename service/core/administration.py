@@ -11,8 +11,7 @@ from tallymq.service.core.admin.access.tenants import TenantAdmin
 from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.core.admin.cluster.joining import JoinAdmin
 from tallymq.service.core.admin.cluster.membership import MembershipAdmin
-from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
-from tallymq.service.core.admin.cluster.nodes import NodeAdmin
+from tallymq.service.core.admin.cluster.nodes import NodeAdmin, ReportSources
 from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
 from tallymq.service.core.admin.groups.group_lags import GroupLags
@@ -47,12 +46,12 @@ class Administration:
         draining: Draining,
         absences: Absences,
         group_lags: GroupLags,
+        sources: ReportSources,
     ) -> None:
         identity, add, is_standalone = join_identity(settings), dispatcher.add, not settings.members
         self.groups = add(GroupAdmin(cluster, authorizer, consumers, group_lags))
         self.tenants = add(TenantAdmin(cluster, authorizer))
-        self.nodes = add(NodeAdmin(cluster, authorizer, settings, group_lags, can_sign=identity.can_sign))
-        self.monitoring = add(MonitoringAdmin(cluster.node, settings.data))
+        self.nodes = add(NodeAdmin(cluster, authorizer, settings, group_lags, sources, can_sign=identity.can_sign))
         self.membership = add(MembershipAdmin(cluster, identity, absences, is_standalone=is_standalone))
         self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority))
         add(self.groups.filter_claims)

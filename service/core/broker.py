@@ -50,10 +50,11 @@ class Broker:
         checks: Checks,
         consumers: Consumers,
         leases: Leases,
+        filter_holds: FilterHolds,
         metrics: Metrics,
         draining: Draining,
     ) -> None:
-        self._handlers = dispatcher.add(Messaging(cluster, authorizer, frames, consumers))
+        self._handlers = dispatcher.add(Messaging(cluster, authorizer, frames, consumers, filter_holds))
         for handlers in (leases, QueueReads(cluster, consumers.watches), DeadLetterReads(cluster, authorizer)):
             dispatcher.add(handlers)
         self.node = cluster.node
@@ -82,10 +83,6 @@ class Broker:
         self._metadata_wait = self._handlers.metadata_wait
         self._checks = checks
         self._consumers = consumers
-
-    def use_filter_holds(self, holds: FilterHolds) -> None:
-        """Take the holds of the forwarding broker, which reach the metadata shard's leader."""
-        self._handlers.filter_holds = holds
 
     # Produce without a task per frame, for pipelined streams
 

@@ -22,6 +22,7 @@ from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.operations.model import Arguments, Handler, Operation, Permission, Quota, Servers, Table
 from tallymq.service.core.operations.table import OPERATIONS
+from tallymq.service.core.signals import Signal
 from tallymq.service.observability.metrics import Metrics
 
 _Step = Callable[[Arguments], Awaitable[object]]
@@ -41,8 +42,8 @@ class Dispatcher:
         draining: Draining,
     ) -> None:
         self.call = Calls(cluster.node, self.run)
-        self.load: Callable[[str], object] = lambda _subject: None
-        """Adds the feature that has operations on a subject, such as `admin.mirrors`, if any. Set by the server."""
+        self.missing = Signal[[str]]()
+        """Announces the subject of an unknown operation, such as `admin.mirrors`. A subscriber may still add it."""
         self._cluster = cluster
         self._authorizer = authorizer
         self._verifier = verifier
@@ -78,7 +79,7 @@ class Dispatcher:
         return signature_of(operation.handler), partial(self._forwarded, operation.short_name, step)
 
     def _find(self, name: str) -> tuple[Operation, _Step]:
-        self.load(name.rpartition(".")[0])
+        self.missing(name.rpartition(".")[0])
         if name not in self._served:
             not_served(name)
         return self._served[name]

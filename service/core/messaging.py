@@ -33,9 +33,10 @@ _Frame = TypeVar("_Frame", bound=Frame)
 class Messaging:
     """Their rows in `operations.table` have authorized the caller."""
 
-    filter_holds: FilterHolds
-
-    def __init__(self, cluster: Cluster, authorizer: Authorizer, frames: Frames, consumers: Consumers) -> None:
+    def __init__(
+        self, cluster: Cluster, authorizer: Authorizer, frames: Frames, consumers: Consumers, filter_holds: FilterHolds
+    ) -> None:
+        self.filter_holds = filter_holds
         self.pace = Pace()
         self.metadata_wait = MetadataWait(cluster)
         self._cluster = cluster

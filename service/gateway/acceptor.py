@@ -41,12 +41,14 @@ class _Linked:
 class GatewayAcceptor:
     """The gRPC service that gateways link to."""
 
-    def __init__(self, settings: ServerSettings, cluster: Cluster, broker: Broker, reloader: Reloader) -> None:
+    def __init__(
+        self, settings: ServerSettings, cluster: Cluster, broker: Broker, reloader: Reloader, addresses: set[str]
+    ) -> None:
         files = peer_files(settings)
         self._tls = accepting_context(files) if files is not None else None
         self._admission = Admission(settings)
         self._gateways_max = settings.gateways_max
-        self.addresses: set[str] = set()
+        self._addresses = addresses
         """Where the linked gateways connect from."""
         self._cluster = cluster
         self._make_backend = partial(Backend, broker, cluster, settings.sessions_max)
@@ -102,7 +104,7 @@ class GatewayAcceptor:
             if self._cluster.node in hello.linked_nodes:
                 await link.send_hello(NodeHello(self._cluster.node, self._cluster.name))
             else:
-                self.addresses.add(address_of_peer(address))
+                self._addresses.add(address_of_peer(address))
                 await self._run(link, hello, has_certificate=is_tls)
         except GatewayRejected as rejection:
             self._failures.note_unaccepted(address, f"as a gateway, {rejection}")
@@ -113,7 +115,7 @@ class GatewayAcceptor:
             # gRPC raises this if the gateway disconnects during a write.
             return
         finally:
-            self.addresses.discard(address_of_peer(address))
+            self._addresses.discard(address_of_peer(address))
 
     async def _handshake(self, link: Link, address: str, *, is_tls: bool) -> GatewayHello:
         """Return the hello of an acceptable gateway. Raises GatewayRejected, LinkClosed."""

@@ -36,9 +36,8 @@ class Backend:
         self._gateway = hello.name
         self._clients = hello.clients
         self._has_certificate = has_certificate
-        rpc = self.rpc = Rpc(lambda _peer, message: send(message))
+        rpc = self.rpc = Rpc(lambda _peer, message: send(message), self._operation)
         held = sessions.HeldSessions(broker, rpc, hello.name, sessions_max)
-        rpc.serve_others = self._operation
         self._serve(directory.METHOD, directory.POLL, directory.RouteSource(cluster).poll)
         self._serve(sessions.HOLD, sessions.HOLD_SIGNATURE, held.hold)
         self._serve(sessions.ANSWER, sessions.ANSWER_SIGNATURE, held.answer)

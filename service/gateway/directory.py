@@ -18,6 +18,7 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.routing import find_route
+from tallymq.service.core.signals import Signal
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.draft import encode
 
@@ -73,7 +74,7 @@ class GatewayDirectory:
     """Implements `forwarding.directory.Directory`. `on_nodes` gets the client address of every node, by name."""
 
     def __init__(self, rpc: Rpc, on_nodes: Callable[[Mapping[str, str]], None]) -> None:
-        self.on_revocations: Callable[[Revocations], None] = lambda _revocations: None
+        self.revoked = Signal[[Revocations]]()
         self.nodes: dict[str, str] = {}
         self.leaders: dict[int, str] = {}
         """The leader of each shard as the nodes report it, linked or not; "" if there is none."""
@@ -158,7 +159,7 @@ class GatewayDirectory:
         versions = {name: version_of(topic) for name, topic in self._topics.items()}
         update: RouteUpdate = await self._rpc.call(node, METHOD, POLL, versions, self.is_fresh and not self._failed)
         self._polled_s = time.monotonic()
-        self.on_revocations(update.revocations)
+        self.revoked(update.revocations)
         self.learn(update.route, node)
         for name in update.stale_topics:
             self.forget(name)

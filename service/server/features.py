@@ -8,19 +8,23 @@ from functools import partial
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.features import FEATURES
 from tallymq.service.features.interface import Feature, Loops, Node
+from tallymq.service.server.events import Events
 from tallymq.txn.model.keys import end_of
 
 
 class LoadedFeatures:
     """A component that runs the loops of the features in use. A feature stays loaded until the node stops."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, events: Events) -> None:
         self.loops: dict[Feature, Loops | None] = {}
         self._node = node
         self._is_running = False
         for feature in FEATURES:
             if feature.add_metrics is not None:
                 feature.add_metrics(node.core.metrics, partial(self.loops.get, feature))
+        node.broker.dispatcher.missing.subscribe(self.load)
+        events.leadership.subscribe(lambda shard, _: self.wake(shard))
+        events.metadata_changed.subscribe(lambda _: self.wake(METADATA_SHARD))
 
     def start(self) -> None:
         """Start the features that are loaded or have stored state."""

@@ -60,7 +60,7 @@ class Gateway:
         self._links = NodeLinks(settings, self._hello, self)
         self._rpc = Rpc(self._links.send)
         self._directory = GatewayDirectory(self._rpc, self._links.set_nodes)
-        self._directory.on_revocations = self._links.revoke
+        self._directory.revoked.subscribe(self._links.revoke)
         self._sessions = ClientSessions(settings.node, self._rpc)
         self._standing = RemoteStanding(
             lambda principal: cast("Core", self.core).forwarding.call(AccessAdmin.get_auth_status, principal)
@@ -92,7 +92,7 @@ class Gateway:
         Raises StartFailedError, or SettingsError, also if the nodes reject this gateway.
         """
         memory = MemoryAlarm(self.settings.memory_alarm_bytes, self._pools, self._metrics)
-        memory.on_growth = lambda tenants: self.core.clients.shed(tenants) if self.core else None
+        memory.grew.subscribe(lambda tenants: self.core.clients.shed(tenants) if self.core else None)
         self._components = Components(
             Step(self._serving.bind, self._serving.stop),
             Step(self._follow_certificates),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from importlib.metadata import version
 from random import SystemRandom
@@ -15,7 +15,7 @@ from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.raftlog.node.host import Host, HostListener
 from tallymq.raftlog.settings import HostSettings, Member
 from tallymq.raftlog.transport.tls import accepting_context, check_own, dialling_context
-from tallymq.service.auth.authority import Authority, AuthorityUnusable, open_authority, signs_clients
+from tallymq.service.auth.authority import Authority, AuthorityUnusable, open_authority
 from tallymq.service.auth.certificates import peer_files
 from tallymq.service.auth.join_identity import JoinIdentity, join_identity
 from tallymq.service.auth.reloading import Reloader
@@ -26,13 +26,12 @@ from tallymq.service.controllers.access import Recovery
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.fronts.listening import StartFailedError
-from tallymq.service.gateway.acceptor import GatewayAcceptor
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.components import Component, Components, Step, in_background
+from tallymq.service.server.events import Events
 from tallymq.service.server.gauges import add_log_gauges, add_scrub_gauges
 from tallymq.service.server.serving import Serving
 from tallymq.service.server.wiring import Parts
-from tallymq.txn.model.types import Effect
 
 READY_S_MAX = 2.5
 """How long a standalone node waits to lead its shards before it reports that it is ready."""
@@ -51,6 +50,8 @@ class Node:
         self.failed: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.host: Any = None
         self.parts: Parts | None = None
+        self.events = Events()
+        self.events.stopped.subscribe(self._fail)
         self.reloader = Reloader(settings)
         self._authority: Authority | None = None
         self.renewal: Renewal | None = None
@@ -83,44 +84,9 @@ class Node:
         shard = None if self.host is None else self.host.shards.get(number)
         return None if shard is None else shard.term
 
-    # HostListener
-
-    def effects(self, shard: int, effects: Sequence[Effect]) -> None:
-        """Forward the effects of an applied entry. Before the components exist, nothing waits for them."""
-        if self.parts is not None:
-            self.parts.effects(shard, effects)
-
-    def leadership(self, shard: int, is_leader: bool) -> None:
-        """Forward a leadership change."""
-        if self.parts is not None:
-            self.parts.leadership(shard, is_leader)
-
-    def peer_connected(self, peer: str) -> None:
-        """Forward a new connection to a peer's service."""
-        if self.parts is not None:
-            self.parts.peer_connected(peer)
-
-    def peer_disconnected(self, peer: str) -> None:
-        """Forward the loss of that connection."""
-        if self.parts is not None:
-            self.parts.peer_disconnected(peer)
-
-    def peer_message(self, peer: str, payload: bytes | memoryview) -> None:
-        """Forward a message from a peer's service."""
-        if self.parts is not None:
-            self.parts.peer_message(peer, payload)
-
-    def membership_changed(self, shard: int) -> None:
-        """Forward a membership change."""
-        if self.parts is not None:
-            self.parts.membership_changed(shard)
-
-    def stopped(self, reason: str) -> None:
-        """Note that the node must exit."""
+    def _fail(self, reason: str) -> None:
         if not self.failed.done():
             self.failed.set_result(reason)
-
-    # Internals
 
     def _check_certificates(self) -> None:
         if (files := peer_files(self.settings)) is not None:
@@ -136,7 +102,7 @@ class Node:
         self.address, self.api_url = self._serving.grpc.address, self._serving.http.api_url
 
     async def _open_host(self) -> None:
-        self.host = await self._start_host(host_settings(self.settings), self, version("tallymq"))
+        self.host = await self._start_host(host_settings(self.settings), self.events, version("tallymq"))
         await self._wait_for_leadership()
 
     async def _close_host(self) -> None:
@@ -168,17 +134,15 @@ class Node:
         )
         add_log_gauges(self._metrics, self.host.reclaiming)
         add_scrub_gauges(self._metrics, self.host.scrubbing, self.host.snapshots)
-        self.parts = Parts(cluster, self.settings, self._metrics, SystemRandom(), self._authority)
+        self.parts = Parts(
+            cluster, self.settings, self._metrics, SystemRandom(), self.events, self.reloader, self._authority
+        )
         self._service = self._list_service(self.parts)
         await self._service.start()
 
     def _list_service(self, parts: Parts) -> Components:
         """Return the components that need the host."""
-        gateways = GatewayAcceptor(self.settings, parts.cluster, parts.broker, self.reloader)
-        parts.admin.nodes.gateways = gateways.statuses
-        parts.remote_clients.links = gateways.links
-        parts.core.clients.links = gateways.addresses
-        self._serving.grpc.add_unlisted(gateways.handler())
+        self._serving.grpc.add_unlisted(parts.gateways.handler())
         return Components(
             parts.components,
             in_background(Recovery(self.settings.data, parts.core.forwarding.call).run),
@@ -189,7 +153,6 @@ class Node:
     def _follow_certificates(self, parts: Parts) -> list[Component]:
         """Return the components that keep the certificates in use current."""
         admin, reloader = parts.admin, self.reloader
-        admin.nodes.expiry_ms = reloader.expiry_ms
 
         def use_identity(identity: JoinIdentity) -> None:
             admin.membership.identity = identity
@@ -206,21 +169,8 @@ class Node:
         reloader.peer.add(partial(join_identity, self.settings), use_identity)
         self.renewal = Renewal(self.settings, parts.cluster, parts.rpc, self._authority)
         reloader.authority.add(partial(open_authority, self.settings), use_authority)
-        self._refuse_removed_nodes_as_clients(parts)
+        parts.nodes.registry.revoked.subscribe(parts.access.authorizer.open_calls.recheck)
         return [self.renewal, reloader]
-
-    def _refuse_removed_nodes_as_clients(self, parts: Parts) -> None:
-        """If the nodes' CA also signs for clients, a node's certificate is a client certificate too."""
-
-        def use(is_shared: bool) -> None:
-            parts.authorizer.is_revoked = lambda name, at_ms: (
-                is_shared and parts.cluster.revocations.covers(name, at_ms)
-            )
-
-        use(signs_clients(self.settings))
-        for files in (self.reloader.server, self.reloader.peer):
-            files.add(partial(signs_clients, self.settings), use)
-        parts.registry.on_revocations = parts.authorizer.open_calls.recheck
 
     def _nodes(self) -> list[NodeAddress]:
         settings = self.settings
@@ -248,7 +198,7 @@ class Node:
         ]
         host = cluster.host
         is_healthy = not host.is_removed and all(_health(shard, cluster) == HEALTHY for shard in cluster.held())
-        is_healthy = is_healthy and self.parts.authorizer.has_started()
+        is_healthy = is_healthy and self.parts.access.authorizer.has_started()
         error = None if host.write_error is None else str(host.write_error)
         details = {"node": self.settings.node, "cluster": self.settings.cluster, "refusal": error, "shards": shards}
         return is_healthy, details | ({"state": "removed"} if host.is_removed else {})

@@ -17,12 +17,12 @@ log = structlog.get_logger("tallymq.service.server.peer_dispatch")
 
 
 def dispatch_peer_message(
-    node: str,
-    payload: bytes | memoryview,
     relay: Relay,
     resolution_rpc: ResolutionRpc,
     remote_shards: RemoteShards,
     rpc: Rpc,
+    node: str,
+    payload: bytes | memoryview,
 ) -> None:
     """Handle a peer's message. Invalid messages and those from a disconnected peer are dropped."""
     if not relay.is_connected(node):

@@ -134,7 +134,7 @@ class _Node:
 
     def receive(self, message: bytes) -> None:
         """Handle a message from the peer."""
-        dispatch_peer_message(PEER, message, self.checks.relay, self.rpc, self.remote_shards, self.forwarded)
+        dispatch_peer_message(self.checks.relay, self.rpc, self.remote_shards, self.forwarded, PEER, message)
 
     async def end(self) -> None:
         """Wait for all work that the message triggered, then close the service."""

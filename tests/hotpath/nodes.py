@@ -22,8 +22,8 @@ from tallymq.raftlog.transport.handshake import Greeting, Identity
 from tallymq.service.config.loading import load
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.observability.metrics import Metrics
+from tallymq.service.server.events import Events
 from tallymq.service.server.wiring import Parts
-from tallymq.txn.model.types import Effect
 from tests.hotpath.loop import CROSSING_S, VirtualCpuMonitor, VirtualWorker
 
 NAMES = ("node-1", "node-2", "node-3")
@@ -126,7 +126,9 @@ class HotNode:
         self.settings = settings
         self.parts: Parts | None = None
         self._opened = open_node(settings)
-        self.host = Host(settings, self, self._opened, "")
+        self._events = Events()
+        self._events.stopped.subscribe(self.stopped)
+        self.host = Host(settings, self._events, self._opened, "")
         self.links = cast("VirtualLinks", self.host._links)
         self.syncer = cast("VirtualWorker", self.host._syncer)
         self.processor = cast("VirtualCpuMonitor", self.host._committer._cpu)
@@ -137,33 +139,22 @@ class HotNode:
         self.host._committer.wake()
         addresses = [NodeAddress(name, f"{name}:7070", f"{name}:7071") for name in NAMES]
         cluster = Cluster(node=self.settings.node, name="hot", host=self.host, nodes=addresses, now_ms=wall_ms)
-        self.parts = Parts(cluster, load(None, {}, {}), Metrics(), random.Random(SEED))
-        self.parts.checks.shards.start()
-        self.parts.timers.start()
-        self.parts.reconcile.start()
+        self.parts = Parts(cluster, load(None, {}, {}), Metrics(), random.Random(SEED), self._events)
+        self.parts.data.checks.shards.start()
+        self.parts.shards.timers.start()
+        self.parts.shards.reconcile.start()
 
     def close(self) -> None:
         if self.parts is not None:
-            for each in (self.parts.reconcile, self.parts.timers, self.parts.checks.shards, self.parts.admission):
+            for each in (
+                self.parts.shards.reconcile,
+                self.parts.shards.timers,
+                self.parts.data.checks.shards,
+                self.parts.data.admission,
+            ):
                 each.stop()
         self.host._halt(host_module.ShardStopped("done"))
         close(self._opened)
-
-    # Callbacks from the host
-
-    def effects(self, shard: int, effects: Sequence[Effect]) -> None:
-        if self.parts is not None:
-            self.parts.effects(shard, effects)
-
-    def leadership(self, shard: int, is_leader: bool) -> None:
-        if self.parts is not None:
-            self.parts.leadership(shard, is_leader)
-
-    def membership_changed(self, shard: int) -> None:
-        """Do nothing: the membership is fixed."""
-
-    def peer_disconnected(self, peer: str) -> None:
-        """Do nothing: the services exchange no messages here."""
 
     def stopped(self, reason: str) -> None:
         raise AssertionError(f"{self.settings.node} stopped: {reason}")

@@ -82,7 +82,7 @@ async def somebody_waits(leader: HotNode, queue: int) -> tuple[list[Delivered], 
         deliveries.extend,
     )
     topic = leader.parts.cluster.topic(TOPIC)
-    leader.parts.delivery.join(member, topic)
+    leader.parts.data.delivery.join(member, topic)
     member.add_credit(1_000, 1 << 20)
     # Let the group's position on the queue be created.
     await asyncio.sleep(QUIET_S)

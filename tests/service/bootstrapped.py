@@ -29,7 +29,7 @@ async def settle(node: Running) -> None:
     shards = node.host.shards
     for shard in shards:
         # Otherwise the node would retry only a second later.
-        node.node.parts.resolvers.began_to_lead(shard)
+        node.node.parts.shards.resolvers.began_to_lead(shard)
     await until(
         lambda: all(
             cross_shard.recorded_version(shard.view) == STATE_MACHINE_VERSION_RECORDED for shard in shards.values()
@@ -42,7 +42,7 @@ def connect(node: Running, *names: str) -> None:
     """Mark these peers as connected."""
     node.host.connected |= {*names}
     for name in names:
-        node.node.peer_connected(name)
+        node.node.events.peer_connected(name)
 
 
 async def until(is_so: Callable[[], bool]) -> None:

@@ -70,7 +70,7 @@ async def running(data: Path, *, instant: bool, log_ahead_ms: int = 0, **options
     node = Node(load(None, {}, plain | options), start_instant if instant else Host.start)
     await node.start()
     # Tests compare the state before and after rejected calls, so denials are stored only when a test flushes them.
-    node.parts.audit.denials.flush_s = 3_600
+    node.parts.access.audit.denials.flush_s = 3_600
     try:
         async with grpc.aio.insecure_channel(str(node.address)) as channel:
             yield Running(node, channel)

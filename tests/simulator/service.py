@@ -77,35 +77,35 @@ class Service:
         self._asked: set[asyncio.Task[object]] = set()
         self._loop.run(self._build_parts)
         self._loop.call_soon(self._reconcile.start)
-        self._loop.call_soon(self._parts.resets.alarm.start)
+        self._loop.call_soon(self._parts.shards.resets.alarm.start)
 
     def _build_parts(self) -> None:
         parts = self._parts = Parts(self._cluster, SETTINGS, Metrics(), self._chance)
-        self.admin, self.consumers = Admin(parts.core, parts.broker.call), parts.consumers
+        self.admin, self.consumers = Admin(parts.core, parts.broker.call), parts.data.consumers
         self.broker, self.cluster = parts.broker, self._cluster
-        self._reconcile = parts.reconcile
+        self._reconcile = parts.shards.reconcile
 
     def metadata_changed(self, changed: MetadataChanged) -> None:
         """Reconcile the shards with the changed metadata."""
         self._cluster.metadata_changed(changed)
         self._reconcile.metadata_changed(changed)
-        self._parts.resets.wake()
+        self._parts.shards.resets.wake()
 
     def leadership(self, shard: int, is_leader: bool) -> None:
         """Reconcile a shard that this node now leads, and notify the nodes that have no replica of it."""
-        self._parts.leadership(shard, is_leader)
+        self._parts.events.leadership(shard, is_leader)
 
     def peer_connected(self, peer: str) -> None:
         """Tell a peer which shards this node leads."""
-        self._parts.peer_connected(peer)
+        self._parts.events.peer_connected(peer)
 
     def peer_disconnected(self, peer: str) -> None:
         """Discard what the peer reported."""
-        self._parts.peer_disconnected(peer)
+        self._parts.events.peer_disconnected(peer)
 
     def told(self, peer: str, payload: bytes) -> None:
         """Handle a report or query about shards from a peer's service."""
-        self._parts.peer_message(peer, payload)
+        self._parts.events.peer_message(peer, payload)
 
     def ask(self, call: Callable[["Service"], Coroutine[Any, Any, object]], answered: "Answered") -> None:
         """Run a call and answer with its reply. A definite error other than NOT_LEADER also counts as a reply."""

@@ -15,10 +15,10 @@ class OtherNode:
         self._name = name
         self._read = 0
         self.heard = node.host.services_told.setdefault(name, [])
-        node.node.peer_connected(name)
+        node.node.events.peer_connected(name)
 
     def says(self, what: relay_pb2.Relay) -> None:
-        self._node.node.peer_message(self._name, what.SerializeToString())
+        self._node.node.events.peer_message(self._name, what.SerializeToString())
 
     def opens(self, session: int, instance: int, checks_max: int = 64) -> None:
         opened = relay_pb2.Opened(

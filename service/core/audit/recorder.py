@@ -30,7 +30,7 @@ class Recorder:
     ) -> None:
         outbox = self.outbox = Outbox(cluster, rpc, settings)
         self.denials = Denials(outbox)
-        authorizer.on_denial = self.denials.note
+        authorizer.on_denial.subscribe(self.denials.note)
         self._cluster = cluster
         queued, dropped = "Audit records that wait to be stored", "Audit records that did not fit the queue"
         metrics.gauge("tallymq_audit_records_queued", queued, lambda: [({}, outbox.queued)])

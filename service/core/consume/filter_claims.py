@@ -17,6 +17,7 @@ import structlog
 from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of, needs_version_13
 from tallymq.proto.broker_logic.scanning import filter_update, group_filter
 from tallymq.proto.broker_logic.validation import check_name
+from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
@@ -49,9 +50,10 @@ class FilterClaims:
         self._locks = WeakValueDictionary[_Key, asyncio.Lock]()
         self._complete_s = 0.0
 
-    def began_to_lead(self) -> None:
-        """Note that the holds are still on their way from the previous leader."""
-        self._complete_s = asyncio.get_running_loop().time() + RESERVED_S
+    def leadership(self, shard: int, is_leader: bool) -> None:
+        """On a new metadata leader, note that the holds are still on their way from the previous one."""
+        if is_leader and shard == METADATA_SHARD:
+            self._complete_s = asyncio.get_running_loop().time() + RESERVED_S
 
     async def claim_filter(self, principal: Principal, group: str, topic: str, wanted: Filter) -> None:
         """Return once `wanted` is the group's filter on every shard that has a leader. Raises Refused."""

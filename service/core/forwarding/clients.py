@@ -24,11 +24,10 @@ def serve_clients(rpc: Rpc, clients: Clients) -> None:
 
 
 class RemoteClients:
-    """The `OtherServers` of a node. `peers` reaches the other nodes."""
+    """The `OtherServers` of a node. `peers` reaches the other nodes, and `links` its gateways, by name."""
 
-    def __init__(self, peers: Rpc) -> None:
-        self.links: Callable[[], Mapping[str, Rpc]] = dict
-        """Returns the links to this node's gateways, by name. Set by the server."""
+    def __init__(self, peers: Rpc, links: Callable[[], Mapping[str, Rpc]]) -> None:
+        self.links = links
         self._peers = peers
 
     def gateways(self) -> list[str]:

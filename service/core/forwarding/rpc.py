@@ -92,15 +92,20 @@ class _Peer:
     shares: TenantShares = field(default_factory=lambda: TenantShares(BACKLOG_BYTES_MAX, "bytes of forwarded calls"))
 
 
+def not_served(method: str) -> NoReturn:
+    """Raise the error for an unknown method, which a newer node may serve."""
+    raise Refused(Error.UPGRADE_UNFINISHED, f"a node does not serve {method}")
+
+
 class Rpc:
     """One process's end of all its links. The transport reports `connected`, `received` and `disconnected`."""
 
-    def __init__(self, send: Callable[[str, bytes], bool]) -> None:
+    def __init__(self, send: Callable[[str, bytes], bool], serve_others: Callable[[str], Served] = not_served) -> None:
         """`send(peer, message)` returns False, and sends nothing, while the link is congested."""
         self._send = send
         self._peers: dict[str, _Peer] = {}
         self._handlers: dict[str, Served] = {}
-        self.serve_others: Callable[[str], Served] = not_served
+        self.serve_others = serve_others
         """Serves the methods that are not registered, or raises Refused."""
         # From a random start, so that a late reply to an earlier process matches no call of this one.
         self._ids = count(randbits(62))
@@ -238,11 +243,6 @@ class Rpc:
             link.backlog_bytes -= size
             for _ in frames:
                 link.backlog.popleft()
-
-
-def not_served(method: str) -> NoReturn:
-    """Raise the error for an unknown method, which a newer node may serve."""
-    raise Refused(Error.UPGRADE_UNFINISHED, f"a node does not serve {method}")
 
 
 def _failure_of(number: int, error: Refused) -> _Failure:

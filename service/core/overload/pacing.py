@@ -36,8 +36,10 @@ class Position(NamedTuple):
 class Pacing:
     """Its state outlives dispatchers, which a fetch creates anew. `wake` is called when a position may lease again."""
 
-    def __init__(self, cluster: Cluster, metrics: Metrics, policy: OverloadPolicy) -> None:
-        self.wake: Callable[[Position], None] = lambda _: None
+    def __init__(
+        self, cluster: Cluster, metrics: Metrics, policy: OverloadPolicy, wake: Callable[[Position], None]
+    ) -> None:
+        self._wake = wake
         self._cluster = cluster
         self._metrics = metrics
         self._policy = policy
@@ -95,9 +97,9 @@ class Pacing:
 
     def _resume(self, position: Position) -> None:
         self._slowed.discard(position)
-        self.wake(position)
+        self._wake(position)
 
     def _wake_group(self, group: str) -> None:
         # In the order in which they began to wait, so that a queue with a long backlog does not starve the others.
         for position in self._throttled.pop(group):
-            self.wake(position)
+            self._wake(position)

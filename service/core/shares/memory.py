@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
-from collections.abc import Callable
 from contextlib import suppress
 from io import FileIO
 from pathlib import Path, PurePosixPath
@@ -14,6 +13,7 @@ import structlog
 
 from tallymq.service.config.settings import SUPERVISOR_SECRET
 from tallymq.service.core.shares.pools import Pools
+from tallymq.service.core.signals import Signal
 from tallymq.service.observability.metrics import Metrics
 
 INTERVAL_S = 0.1
@@ -74,9 +74,9 @@ def _resident_bytes(pid: int) -> int:
 
 
 class MemoryAlarm:
-    """While it is raised, the pools that take memory are cut to a sixteenth. `on_change` gets each new state.
+    """While it is raised, the pools that take memory are cut to a sixteenth. `changed` gets each new state.
 
-    If memory still grows by a step, `on_growth` gets the number of tenants to shed. Memory that is high but steady
+    If memory still grows by a step, `grew` gets the number of tenants to shed. Memory that is high but steady
     sheds none, so that consumers can go on.
     """
 
@@ -84,10 +84,10 @@ class MemoryAlarm:
         """A threshold of 0 means `DEFAULT_PART` of the available memory."""
         self.threshold_bytes = threshold_bytes or int(DEFAULT_PART * available_bytes())
         self.is_raised = False
-        self.on_change: Callable[[bool], None] = lambda _: None
-        self.on_growth: Callable[[int], None] = lambda _: None
+        self.changed = Signal[[bool]]()
+        self.grew = Signal[[int]]()
         self._lowest_bytes = 0
-        """The least use since the last call of `on_growth`."""
+        """The least use since the last call of `grew`."""
         self._pools = pools
         self._timer: asyncio.TimerHandle | None = None
         self._trim_s = 0.0
@@ -104,7 +104,7 @@ class MemoryAlarm:
         if used and is_short != self.is_raised:
             self.is_raised = is_short
             self._pools.cut(DIVISOR if is_short else 1)
-            self.on_change(is_short)
+            self.changed(is_short)
             if is_short:
                 log.warning("memory alarm: shedding load", used_bytes=used, memory_alarm_bytes=self.threshold_bytes)
             else:
@@ -126,7 +126,7 @@ class MemoryAlarm:
         if used >= max(self._lowest_bytes, self.threshold_bytes) + step:
             self._lowest_bytes = used
             steps = min(int((used - self.threshold_bytes) / step), STEPS_MAX)
-            self.on_growth(TENANTS_FACTOR ** max(steps - 1, 0))
+            self.grew(TENANTS_FACTOR ** max(steps - 1, 0))
             # Until the freed memory is returned, a tenant that connects again could grow by another step.
             self._trim_s = asyncio.get_running_loop().time() + INTERVAL_S
 

@@ -34,6 +34,6 @@ async def test_wildcards_in_members_and_in_a_stored_registry_are_not_given_out(t
         assert len(wildcard_warnings(served.node.settings)) == 2
         await until(lambda: lookup.nodes(cluster.metadata.view))
         await cluster.ask(cluster.metadata, PutNode("node-1", "0.0.0.0:19", "::", 18, ""))
-        served.node.parts.registry.refresh()
+        served.node.parts.nodes.registry.refresh()
         (listed,) = (await served.admin.ListNodes(admin_pb2.ListNodesRequest(), timeout=SECONDS)).nodes
         assert (listed.client_address, listed.peer_address) == ("localhost:19", "localhost:18")

@@ -38,7 +38,7 @@ def test_the_target_leads_the_fewest_shards_and_improves_the_balance(
 
 async def look(node: Running) -> dict[str, int]:
     """Run one balancing pass, and return how many shards each node then leads."""
-    await node.node.parts.balancing._balance()
+    await node.node.parts.nodes.balancing._balance()
     return Counter(shard.leader for shard in node.host.shards.values())
 
 
@@ -58,7 +58,7 @@ async def test_a_node_that_leads_all_keeps_its_share(leading: Running) -> None:
 
 
 async def test_a_flapping_node_gets_nothing(leading: Running) -> None:
-    leading.node.peer_disconnected("node-2")
+    leading.node.events.peer_disconnected("node-2")
     assert await look(leading) == {"node-1": 2, "node-3": 2}
 
 
@@ -68,7 +68,7 @@ async def test_a_node_that_disconnects_during_a_balancing_pass_gets_nothing(
     for shard in leading.host.shards.values():
 
         def going(to_node: str, transfer: Callable[[str], object] = shard.transfer) -> object:
-            leading.node.peer_disconnected("node-3")
+            leading.node.events.peer_disconnected("node-3")
             return transfer(to_node)
 
         monkeypatch.setattr(shard, "transfer", going)

@@ -64,7 +64,7 @@ async def fail_next(node: Running, record: int = 0) -> None:
 
 def metric(node: Running, name: str) -> float:
     """Return the sum of a metric's samples."""
-    lines = node.node.parts.metrics.page().decode().splitlines()
+    lines = node.node.parts.core.metrics.page().decode().splitlines()
     return sum(float(line.split()[-1]) for line in lines if line.startswith((f"{name} ", f"{name}{{")))
 
 
@@ -98,7 +98,7 @@ def later(node: Running, by_ms: int) -> None:
 
 async def look(node: Running) -> None:
     """Run the periodic expiry pass on every led shard."""
-    for shard in node.node.parts.dead_letters.values():
+    for shard in node.node.parts.shards.dead_letters.values():
         await shard._scan()
 
 
@@ -157,7 +157,7 @@ async def test_a_transactions_dead_letter_is_kept_and_each_expiry_is_announced(i
 async def test_a_groups_expiry_is_announced_only_once_it_is_unused(
     instant: Running, days: int, quiet_hours: int, warned_hours: int
 ) -> None:
-    group_expiry = instant.node.parts.group_expiry
+    group_expiry = instant.node.parts.shards.group_expiry
     # The test runs the scan that finds the group in use.
     group_expiry.alarm.stop()
     await instant.create_topic(TOPIC, QUEUES)
@@ -262,7 +262,7 @@ async def test_a_large_deletion_pauses_between_commands(instant: Running, monkey
         pauses.append(pause_s)
 
     (shard,) = (
-        each for each in instant.node.parts.dead_letters.values() if each._shard.number == topic.queue_shards[0]
+        each for each in instant.node.parts.shards.dead_letters.values() if each._shard.number == topic.queue_shards[0]
     )
     monkeypatch.setattr(asyncio, "sleep", noted)
     await shard._scan()
@@ -280,7 +280,7 @@ async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest
         await give_up(node, first)
         await give_up(node, second)
         later(node, 15 * DAY_MS)
-        (shard,) = (each for each in node.node.parts.dead_letters.values() if each._shard.number == 1)
+        (shard,) = (each for each in node.node.parts.shards.dead_letters.values() if each._shard.number == 1)
         visit, tried = shard._visit, list[int]()
 
         async def refused_once(seat: GroupPosition) -> int:
@@ -317,7 +317,7 @@ async def test_one_shard_is_scanned_per_loop_iteration(instant: Running, monkeyp
     now = [0]
     monkeypatch.setattr(dead_letters.dead_letters, "positions", look)
     ticking = asyncio.create_task(tick())
-    await asyncio.gather(*(shard._scan() for shard in instant.node.parts.dead_letters.values()))
+    await asyncio.gather(*(shard._scan() for shard in instant.node.parts.shards.dead_letters.values()))
     ticking.cancel()
     assert len(looked) == len({*looked}) >= len(instant.host.shards)
 

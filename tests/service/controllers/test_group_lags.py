@@ -31,7 +31,7 @@ async def fetch(node: Running, group: str, records_max: int) -> None:
 
 
 async def shown(node: Running) -> list[tuple[str, int]]:
-    lags = node.node.parts.group_lags
+    lags = node.node.parts.monitors.group_lags
     await lags.refresh()
     return [(lag.group, lag.messages) for lag in lags.shown]
 

@@ -54,9 +54,14 @@ async def settle(node: Running) -> None:
     parts = node.node.parts
     await node.create_topic("last", 1)
     await node.admin.PutGroup(pb.PutGroupRequest(name="last"), timeout=SECONDS)
-    parts.reconcile.removal._swept_ms = parts.cluster.now_ms()
-    scans = parts.group_lags, parts.dead_letter_counts, parts.group_expiry
-    for each in (parts.retention, parts.dead_letters, parts.reconcile._alarm, *(scan.alarm for scan in scans)):
+    parts.shards.reconcile.removal._swept_ms = parts.cluster.now_ms()
+    scans = parts.monitors.group_lags, parts.shards.dead_letter_counts, parts.shards.group_expiry
+    for each in (
+        parts.shards.retention,
+        parts.shards.dead_letters,
+        parts.shards.reconcile._alarm,
+        *(scan.alarm for scan in scans),
+    ):
         each.stop()
 
 
@@ -140,7 +145,7 @@ async def test_the_lag_scan_ranks_each_lag_once_and_passes_groups_that_have_caug
     compared, is_less, asked, visible_ms = [], GroupLag.__lt__, [], lookup.visible_ms
     monkeypatch.setattr(GroupLag, "__lt__", lambda *both: compared.append(both) or is_less(*both))
     monkeypatch.setattr(lookup, "visible_ms", lambda *each: asked.append(each) or visible_ms(*each))
-    lags = instant.node.parts.group_lags
+    lags = instant.node.parts.monitors.group_lags
     await lags.refresh()
     assert len(lags.shown) == len(asked) == OTHERS
     assert len(compared) < OTHERS * OTHERS // 3
@@ -157,14 +162,14 @@ async def test_after_a_snapshot_everything_counts_as_changed(instant: Running) -
     # The host reports changes in the next iteration, and a snapshot has no such reports.
     await asyncio.sleep(0)
     instant.host.listener = listener
-    parts.effects(0, [MetadataChanged(everything=True)])
+    parts.events.effects(0, [MetadataChanged(everything=True)])
     assert parts.cluster.find_topic("gone") is None
     view = instant.host.shards[1].view
     await until(lambda: lookup.queue(view, "created", 0) is not None and lookup.group(view, "deleted") is None)
 
 
 async def test_a_change_ends_only_the_watches_of_its_topic_or_group(instant: Running) -> None:
-    watches, metadata = instant.node.parts.consumers.watches, instant.host.shards[0]
+    watches, metadata = instant.node.parts.data.consumers.watches, instant.host.shards[0]
     pairs = [("new", "old"), ("old", "new"), ("old", "old")]
     *changed, unchanged = [asyncio.ensure_future(watches.wait(*pair, [0], 30_000)) for pair in pairs]
     await until(lambda: watches.count("old") == 2)

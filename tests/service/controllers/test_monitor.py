@@ -25,8 +25,8 @@ async def test_history_and_flows_count_what_was_stored_acknowledged_and_failed(i
     await instant.messaging.Acknowledge(messaging.AcknowledgeRequest(consumer_group="bank", ranges=ranges[:1]))
     nack = messaging.NegativeAcknowledgeRequest(consumer_group="bank", ranges=ranges[1:], dead_letter=True)
     await instant.messaging.NegativeAcknowledge(nack)
-    await parts.dead_letter_counts.refresh()
-    await parts.monitor.sample()
+    await parts.shards.dead_letter_counts.refresh()
+    await parts.monitors.monitor.sample()
 
     history = await instant.admin.GetHistory(admin.GetHistoryRequest())
     totals = [
@@ -50,7 +50,7 @@ async def test_history_and_flows_count_what_was_stored_acknowledged_and_failed(i
 
 async def test_only_the_last_hour_is_kept(instant):
     for _ in range(SAMPLES_MAX + 1):
-        await instant.node.parts.monitor.sample()
+        await instant.node.parts.monitors.monitor.sample()
     assert len((await instant.admin.GetHistory(admin.GetHistoryRequest())).samples) == SAMPLES_MAX
     assert len((await instant.admin.GetHistory(admin.GetHistoryRequest(limit=2))).samples) == 2
 

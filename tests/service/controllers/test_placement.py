@@ -154,7 +154,7 @@ async def test_a_node_removed_from_the_metadata_transfers_all_leadership(first: 
         place for place in metadata.configuration.voters if place.node != "node-1"
     )
     first.host.lead(0, "node-2")
-    first.node.parts.membership_changed(0)
+    first.node.parts.events.membership_changed(0)
     await until(lambda: not any(shard.is_leader for shard in first.host.shards.values()))
     assert all(shard.changes == [] for shard in first.host.shards.values())
 
@@ -173,7 +173,7 @@ async def test_a_sole_voter_transfers_leadership_once_there_is_another(first: Ru
     first.host.lead(0, "node-2")
     first.host.connected = frozenset({"node-4"})
     shard.caught_up.add("node-4")
-    first.node.parts.membership_changed(1)
+    first.node.parts.events.membership_changed(1)
     await until(lambda: not shard.is_leader)
     assert shard.changes == [Promote("node-4+9")]
 
@@ -185,7 +185,7 @@ async def test_no_shard_adds_a_node_before_its_storage_id_is_known(first: Runnin
     await add(first)
     await join(first)
     connect(first, "node-4")
-    first.node.parts.placing.wake()
+    first.node.parts.nodes.placing.wake()
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(1):
             await until(lambda: any(shard.changes for shard in first.host.shards.values()))
@@ -218,7 +218,7 @@ async def test_a_node_that_lost_its_disk_rejoins_after_its_old_replicas_are_remo
     assert error_info(caught.value).reason == "COPIES_LEAVING"
     for shard in first.host.shards.values():
         shard.is_configuration_applied = True
-    first.node.parts.placing.wake()
+    first.node.parts.nodes.placing.wake()
     await until(lambda: voters(first) == {frozenset({"node-1", "node-2"})})
     first.host.connected -= {"node-3"}
     await first.admin.Join(request, timeout=SECONDS)
@@ -238,7 +238,7 @@ async def test_an_unhealthy_replica_changes_no_members_and_ends_no_operation(fir
         async with asyncio.timeout(1):
             await until(lambda: any(shard.changes for shard in shards.values()))
     shards[0].health, shards[2].health = "ok", "damaged"
-    first.node.parts.placing.wake()
+    first.node.parts.nodes.placing.wake()
     await until(lambda: voters(first) == {frozenset({"node-1", "node-2"})})
     asked = admin_pb2.GetOperationRequest(operation=operation)
     shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
@@ -294,7 +294,7 @@ async def test_nothing_moves_before_the_first_operation(first: Running) -> None:
     shard.configuration = initial_configuration(
         (*shard.configuration.voters, Place("node-9", "node-9", "127.0.0.1", 1))
     )
-    first.node.parts.placing.wake()
+    first.node.parts.nodes.placing.wake()
     await first.create_topic()
     assert shard.changes == []
 

@@ -33,7 +33,7 @@ async def test_bootstrap_members_are_registered_once_all_nodes_support_it(
         host = node.host
         host.rules = {"node-2": 0, "node-3": 2}
         host.connected |= {"node-2", "node-3"}
-        registry = node.node.parts.registry
+        registry = node.node.parts.nodes.registry
 
         async def looks() -> None:
             await asyncio.wait_for(registry._register(), SECONDS)
@@ -51,7 +51,7 @@ async def test_bootstrap_members_are_registered_once_all_nodes_support_it(
         await until(lambda: len(lookup.nodes(view(node))) == 3)
     async with running(tmp_path / "dead", instant=True, members=MEMBERS) as node:
         node.host.connected |= {"node-2"}
-        assert node.node.parts.registry._blockers(3) == ["node-3"]
+        assert node.node.parts.nodes.registry._blockers(3) == ["node-3"]
         monkeypatch.setattr(registry_module, "ABSENT_S_MAX", 0.0)
         await until(lambda: len(lookup.nodes(view(node))) == 3)
 
@@ -65,11 +65,11 @@ async def test_an_advertised_address_is_registered(first: Running) -> None:
 
     advertised["node-1"] = ("127.0.0.1:7170", "127.0.0.1:7171")
     advertised["node-2"] = ("node-2.example.org:7270", "10.0.0.2:7299")
-    first.node.parts.registry.wake()
+    first.node.parts.nodes.registry.wake()
     await until(lambda: known("node-2") == ("node-2.example.org:7270", "10.0.0.2:7299"))
     assert {peer.node: peer.port for peer in first.host.peers}["node-2"] == 7299
     before = first.host.digest()
-    registry = first.node.parts.registry
+    registry = first.node.parts.nodes.registry
     for wrong in (
         ("node-1:7370", "10.0.0.3:7371"), ("10.0.0.3:7370", "node-2.example.org:7371"), ("x:0", "x:1"), ("x", "y"),
         ("0.0.0.0:7370", "10.0.0.3:7371"), ("b nk:7370", "10.0.0.3:7371"), ("", "10.0.0.3:7371"),

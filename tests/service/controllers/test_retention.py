@@ -70,7 +70,7 @@ async def test_messages_that_a_slow_group_has_not_finished_are_kept_and_counted(
         await shard.propose(leased)
         for number in range(5):
             await publish(node, f"{number}")
-        retention = node.node.parts.retention
+        retention = node.node.parts.shards.retention
         await until(lambda: retention[shard.number].held == 5)
         assert first_offset(node) == 0
         (piece,) = (await shard.propose(leased)).runs

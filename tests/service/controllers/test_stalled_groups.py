@@ -12,8 +12,8 @@ from tests.support.waiting import until
 
 
 async def report(node):
-    await node.node.parts.group_lags.refresh()
-    await node.node.parts.stalled_groups.refresh()
+    await node.node.parts.monitors.group_lags.refresh()
+    await node.node.parts.monitors.stalled_groups.refresh()
     return (await node.admin.GetNode(admin.GetNodeRequest())).report
 
 
@@ -29,7 +29,7 @@ async def test_a_producer_group_is_silent_from_its_first_unanswered_check_until_
     (silent,) = (await report(node)).silent_producers
     assert silent.group == "bank-a"
     assert 400_000 <= silent.duration_ms <= 500_000
-    assert b'tallymq_producer_group_unanswered_seconds{group="bank-a"}' in node.node.parts.metrics.page()
+    assert b'tallymq_producer_group_unanswered_seconds{group="bank-a"}' in node.node.parts.core.metrics.page()
     producer = await Producer(node, instance=8).start()
     await producer.answer(await producer.check(), roll_back=b"\x01")
     await until(lambda: not halves(node))
@@ -42,7 +42,7 @@ def halves(node):
 
 
 async def test_a_lagging_group_is_idle_once_its_consumers_have_been_gone_for_a_while(instant, monkeypatch):
-    presence = instant.node.parts.consumers.presence
+    presence = instant.node.parts.data.consumers.presence
     now_s = presence._now_s()
     monkeypatch.setattr(presence, "_now_s", lambda: now_s)
     clock = Clock(instant)
@@ -55,11 +55,13 @@ async def test_a_lagging_group_is_idle_once_its_consumers_have_been_gone_for_a_w
     clock.put(500_000)
     now_s += 400
     # Keep the periodic scan from measuring the lag again.
-    instant.node.parts.group_lags.alarm.stop()
-    await instant.node.parts.stalled_groups.refresh()
-    assert not instant.node.parts.stalled_groups.idle_consumers, "the lag was measured before the consumer left"
+    instant.node.parts.monitors.group_lags.alarm.stop()
+    await instant.node.parts.monitors.stalled_groups.refresh()
+    assert not instant.node.parts.monitors.stalled_groups.idle_consumers, (
+        "the lag was measured before the consumer left"
+    )
     assert [*(await report(instant)).idle_consumers] == [admin.StalledGroup(group="bank", duration_ms=400_000)]
-    assert b'tallymq_group_without_consumers_seconds{group="bank"} 400.0' in instant.node.parts.metrics.page()
+    assert b'tallymq_group_without_consumers_seconds{group="bank"} 400.0' in instant.node.parts.core.metrics.page()
     with presence.present("bank"):
         assert not (await report(instant)).idle_consumers
 
@@ -74,7 +76,7 @@ async def test_no_group_is_idle_while_a_node_of_the_first_release_may_have_its_c
     await instant.messaging.Fetch(
         messaging.FetchRequest(consumer_group="bank", topic="transfers", consumer=1, records_max=1)
     )
-    monkeypatch.setattr(instant.node.parts.stalled_groups._router, "call_node", outdated)
+    monkeypatch.setattr(instant.node.parts.monitors.stalled_groups._router, "call_node", outdated)
     clock.put(500_000)
     found = await report(instant)
     assert ([each.group for each in found.group_lags], [*found.idle_consumers]) == (["bank"], [])

@@ -55,7 +55,7 @@ async def delete(node: Running, name: str = GROUP) -> int:
 
 async def forget(node: Running) -> None:
     for _pass in ("notes the index", "acts on it"):
-        await node.node.parts.reconcile.tombstones._forget_all()
+        await node.node.parts.shards.reconcile.tombstones._forget_all()
 
 
 async def test_old_tombstones_are_removed_from_all_shards(instant, monkeypatch):
@@ -118,7 +118,7 @@ async def test_a_leader_with_stale_metadata_does_not_bring_back_a_forgotten_grou
     deletion = parts.cluster.metadata.applied_index + 1_000
     shard._apply(DropGroup(GROUP, deletion, 9), ())
     shard._apply(ForgetGroups(deletion, (DeletedGroup(GROUP, deletion),)), ())
-    await parts.reconcile._compare_all()
+    await parts.shards.reconcile._compare_all()
     with pytest.raises(Refused, match="METADATA_BEHIND"):
         await copy_to_shard(parts.cluster, shard, GROUP)
     assert 1 not in holders(instant)

@@ -198,7 +198,7 @@ async def test_a_group_shows_only_the_topics_that_the_caller_may_see(secured):
         await admin.groups.update_group(ROOT, update, GroupSettings(3))
         reset = admin_pb2.ResetGroupRequest(group="acme/g", topic=topic, to=admin_pb2.RESET_TO_EARLIEST)
         await admin.replay.reset_group(ROOT, resets.request_of(reset))
-    await secured.parts.group_lags.refresh()
+    await secured.parts.monitors.group_lags.refresh()
     for caller in (ROOT, boss):
         for reply in (
             await admin.groups.get_group(caller, "acme/g"),
@@ -337,7 +337,7 @@ async def test_a_revocation_ends_every_stream_and_long_poll(secured, monkeypatch
     caller = caller._replace(credential="jwt", expires_ms=now_ms() + 3_600_000) if cause == "token" else caller
     ending, staying = ([asyncio.create_task(each) for each in streams(secured, who)] for who in (caller, other))
     # The two kinds of forwarded fetch have a watch each, and the last three are held by no node.
-    await until(lambda: len(secured.parts.authorizer.open_calls._open) == 2 * 7)
+    await until(lambda: len(secured.parts.access.authorizer.open_calls._open) == 2 * 7)
     if cause == "grant":
         await secured.access.remove_grants(ROOT, "ann", grants(*PRODUCER, CONSUMER[0]))
     elif cause == "key":
@@ -388,7 +388,7 @@ async def test_a_key_that_expires_ends_its_streams_and_signs_in_no_more(secured,
     await secured.access.add_key(ROOT, "ann", AccessKey(key_id, digest_of(secret), expires_ms=expires_ms))
     sign_in = partial(secured.core.authenticator.authenticate, Caller("127.0.0.1"))
     ending = [asyncio.create_task(each) for each in streams(secured, await sign_in([f"Bearer {key_id}:{secret}"]))]
-    await until(lambda: len(secured.parts.authorizer.open_calls._open) == 7)
+    await until(lambda: len(secured.parts.access.authorizer.open_calls._open) == 7)
     for module in ("access", "identity.verifier"):
         monkeypatch.setattr(f"tallymq.service.core.{module}.time", SimpleNamespace(time=lambda: expires_ms / 1_000 + 1))
     async with asyncio.timeout(SECONDS / 2):
@@ -429,8 +429,8 @@ def test_a_lone_node_accepts_streams_and_ends_them_if_it_meets_a_peer_before_it_
 
 
 async def test_a_node_is_healthy_only_once_its_policy_has_been_current(first):
-    authorizer, found = first.node.parts.authorizer, []
-    first.node.parts.policy_keeper.stop()
+    authorizer, found = first.node.parts.access.authorizer, []
+    first.node.parts.access.policy_keeper.stop()
     authorizer.await_confirmation(lambda: False)
     for revision in (1, 0, 1):
         authorizer.confirm(revision)
@@ -449,18 +449,21 @@ async def test_without_a_metadata_leader_a_starting_node_asks_its_peers(first, m
             raise peers[peer]
         return peers[peer]
 
-    parts.policy_keeper.stop()
-    parts.authorizer.await_confirmation(lambda: False)
+    parts.access.policy_keeper.stop()
+    parts.access.authorizer.await_confirmation(lambda: False)
     first.host.connected |= {*peers}
     first.host.rules |= {peer: 10 for peer in peers if peers[peer] == "released"}
-    monkeypatch.setattr(parts.policy_keeper, "_rpc", SimpleNamespace(peers=peers.keys, call=call))
-    await parts.policy_keeper._ask_peers()
-    assert (await parts.policy_keeper.known_revision(), parts.authorizer.has_started()) == (expected, expected == 0)
+    monkeypatch.setattr(parts.access.policy_keeper, "_rpc", SimpleNamespace(peers=peers.keys, call=call))
+    await parts.access.policy_keeper._ask_peers()
+    assert (await parts.access.policy_keeper.known_revision(), parts.access.authorizer.has_started()) == (
+        expected,
+        expected == 0,
+    )
 
 
 async def test_a_node_that_would_ignore_grants_cannot_join(first):
     await add(first)
-    first.node.parts.authorizer.policy = Policy(revision=1)
+    first.node.parts.access.authorizer.policy = Policy(revision=1)
     with pytest.raises(Exception, match="users and grants"):
         await join(first)
     assert (await join(first, machine_version=12)).nodes

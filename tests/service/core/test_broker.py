@@ -32,7 +32,8 @@ OPTIONS = ConsumerOptions("readers", "orders", consumer=1)
 async def broker():
     host = InstantHost("node-1", 2, now_ms)
     cluster = Cluster(node="node-1", name="tests", host=host, nodes=(), now_ms=now_ms)
-    host.listener = parts = Parts(cluster, load(None, {}, {}), Metrics(), Random(1))
+    parts = Parts(cluster, load(None, {}, {}), Metrics(), Random(1))
+    host.listener = parts.events
     await parts.components.start()
     yield parts.broker
     await parts.components.stop()
@@ -143,7 +144,7 @@ CALLS = {
 async def test_every_call_is_authorized_before_it_acts(denied, broker):
     public = {name for name in (*vars(type(broker)), *BY_NAME) if not name.startswith("_") and "." not in name}
     # Enabling shipments needs only an identity, which the security matrix tests.
-    assert public - {"use_filter_holds", "enable_shipments"} == set(CALLS)
+    assert public - {"enable_shipments"} == set(CALLS)
     for name, (action, resource, arguments, keywords) in CALLS.items():
         denied.clear()
         with pytest.raises(Refused, match="NOT_AN_OPERATOR"):

@@ -42,9 +42,9 @@ async def test_followers_keep_their_scan_position(
 
     monkeypatch.setattr(shard.view, "range", read)
     if work == "checks":
-        instant.node.parts.checks.due(shard.number, ("bank-a", ""), shard.clock_ms)
+        instant.node.parts.data.checks.due(shard.number, ("bank-a", ""), shard.clock_ms)
     else:
-        instant.node.parts.resolvers.due(shard.number, shard.clock_ms)
+        instant.node.parts.shards.resolvers.due(shard.number, shard.clock_ms)
     await until(lambda: prefix in looked_at)
 
 
@@ -54,7 +54,7 @@ async def test_followers_scan_periodically_and_not_per_entry(instant: Running, m
     instant.host.lead(shard.number, "node-2")
     monkeypatch.setattr(cross_shard, "shards_with_undelivered", lambda view: (looks.append(view), plain(view))[1])
     for _ in range(100):
-        instant.node.parts.resolvers.due(shard.number, shard.clock_ms)
+        instant.node.parts.shards.resolvers.due(shard.number, shard.clock_ms)
         for _ in range(10):
             await asyncio.sleep(0)
     assert 1 <= looks.count(shard.view) < 10
@@ -81,7 +81,7 @@ async def test_a_new_leader_scans_few_producer_groups_per_loop_iteration(
         loop.call_soon(turn)
 
     monkeypatch.setattr(shard.view, "range", read)
-    instant.node.parts.checks.began_to_lead(shard.number)
+    instant.node.parts.data.checks.began_to_lead(shard.number)
     turn()
     await until(lambda: sum(looks) > len(opened))
     assert max(looks) < len(opened) // 4
@@ -109,5 +109,5 @@ async def test_checks_of_several_groups_are_stored_together(instant: Running) ->
     OtherNode(instant).says(relay_pb2.Relay(session_changes=relay_pb2.SessionChanges(opened=opened)))
     later_ms = shard.clock_ms + 60_000
     instant.host.now_ms = lambda: later_ms
-    instant.node.parts.checks.began_to_lead(number)
+    instant.node.parts.data.checks.began_to_lead(number)
     await until(lambda: len(waiting) == len(groups))

@@ -97,7 +97,7 @@ async def test_a_leaderless_remote_shard_does_not_affect_readiness(lacking: Runn
 async def test_a_blocked_deletion_backs_off_and_does_not_flood_the_log(
     lacking: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    removal = lacking.node.parts.reconcile.removal
+    removal = lacking.node.parts.shards.reconcile.removal
     await lacking.host.shards[0].propose(DeleteTopic(TOPIC))
     removal.alarm.stop()
     removal.wake()
@@ -115,7 +115,7 @@ async def test_a_blocked_deletion_backs_off_and_does_not_flood_the_log(
 
 
 async def test_groups_are_not_compared_each_second_for_a_shard_that_has_none(lacking: Running) -> None:
-    reconcile = lacking.node.parts.reconcile
+    reconcile = lacking.node.parts.shards.reconcile
     reconcile._alarm._cancel()
     await reconcile._try_to_adopt(lacking.host.shards[AWAY])
     assert reconcile._alarm._timer is None

@@ -65,7 +65,7 @@ async def test_a_node_is_added_once_it_has_the_metadata_and_a_vote_moves_on(seve
     )
     await seven.admin.Join(joining, timeout=SECONDS)
     await until(lambda: members(seven) == ("12345", "678"))
-    await seven.node.parts.placing._end()
+    await seven.node.parts.nodes.placing._end()
     assert stage_of(seven, reply.operation.operation) is OperationStage.RUNNING, "it lacks most of the log"
     shard.caught_up |= {"node-8"}
     await until(lambda: stage_of(seven, reply.operation.operation) is OperationStage.DONE)
@@ -86,7 +86,7 @@ async def test_a_readded_node_is_placed_by_its_new_zone(seven: Running) -> None:
 
 async def test_no_vote_is_moved_to_a_node_that_may_be_dead(seven: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leaderless, "AWAY_MS", 0)
-    step = seven.node.parts.placing.shards[0]._step
+    step = seven.node.parts.nodes.placing.shards[0]._step
     seven.host.connected -= {"node-5"}
     are(seven, "12346", "57")
     await step()
@@ -109,7 +109,7 @@ async def bootstrapped(folder: Path, count: int, copies: int = 3) -> AsyncIterat
     members = ",".join(MEMBERS.split(",")[:count])
     async with running(folder, instant=True, members=members, copies=str(copies), shards="1") as node:
         node.host.connected |= set(NAMES[1:count])
-        node.node.parts.resolvers.began_to_lead(0)
+        node.node.parts.shards.resolvers.began_to_lead(0)
         await until(lambda: cross_shard.recorded_version(view(node)) >= 8)
         await until(lambda: len(lookup.nodes(view(node))) == count)
         yield node

@@ -168,7 +168,7 @@ async def test_the_fast_path_and_the_streams_need_what_their_operations_need(ins
         with suppress(Refused):
             direct(ann, *arguments)
         by_direct, asked[:] = asked[:], []
-        BY_NAME[name].needs(instant.node.parts.authorizer, **BY_NAME[name].bind([ann, *arguments], {}))
+        BY_NAME[name].needs(instant.node.parts.access.authorizer, **BY_NAME[name].bind([ann, *arguments], {}))
         assert by_direct == asked != []
         asked.clear()
 

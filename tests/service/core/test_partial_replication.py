@@ -46,7 +46,7 @@ async def spread(tmp_path: Path) -> AsyncIterator[Running]:
 
 async def test_a_replica_stays_until_its_replacement_is_ready(spread: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     assert wished(*NAMES) == {"node-1", "node-2", "node-4"}
-    shard, step = spread.host.shards[SHARD], spread.node.parts.placing.shards[SHARD]._step
+    shard, step = spread.host.shards[SHARD], spread.node.parts.nodes.placing.shards[SHARD]._step
     shard.voters = before = ("node-1", "node-2", "node-3")
     spread.host.connected -= {"node-4"}
     await step()
@@ -65,7 +65,7 @@ async def test_replicas_kept_for_a_down_node_are_rechecked_seldom_until_it_retur
 ) -> None:
     """With thousands of shards, this would take much of the event loop's time for days."""
     monkeypatch.setattr(placement, "IDLE_POLL_MS", HOUR_MS)
-    shard, alarm = spread.host.shards[SHARD], spread.node.parts.placing.shards[SHARD].alarm
+    shard, alarm = spread.host.shards[SHARD], spread.node.parts.nodes.placing.shards[SHARD].alarm
     shard.voters = before = ("node-1", "node-2", "node-3")
     spread.host.connected -= {"node-4"}
     alarm.ring()
@@ -87,7 +87,7 @@ async def test_a_lost_nodes_replica_is_removed_before_its_replacement_is_ready(
     shard.caught_up |= {"node-2"}
     expires_ms = spread.host.shards[0].clock_ms + HOUR_MS
     await begin(spread, commands.BeginReplace("node-3", "node-3", "", bytes(32), expires_ms, "ops"))
-    spread.node.parts.placing.wake()
+    spread.node.parts.nodes.placing.wake()
     await until(lambda: shard.voters == ("node-1", "node-2"))
     await until(lambda: shard.learners)
     assert (shard.voters, shard.learners) == (("node-1", "node-2"), ("node-4",))
@@ -97,10 +97,10 @@ async def test_a_leaving_node_waits_a_limited_time_for_a_down_node(
     spread: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert "node-2" in wished("node-1", "node-2", "node-4")
-    shard, step = spread.host.shards[SHARD], spread.node.parts.placing.shards[SHARD]._step
+    shard, step = spread.host.shards[SHARD], spread.node.parts.nodes.placing.shards[SHARD]._step
     shard.voters = before = ("node-1", "node-3", "node-4")
     spread.host.connected -= {"node-2"}
-    spread.node.parts.peer_disconnected("node-2")
+    spread.node.parts.events.peer_disconnected("node-2")
     await begin(spread, commands.BeginRemove("node-3", "ops"))
     await step()
     assert shard.voters == before
@@ -117,8 +117,8 @@ async def test_a_node_without_space_loses_its_replica_first_and_early(
     shard.voters = ("node-1", "node-4", "node-5", "node-6")
     shard.caught_up |= {"node-4", "node-5", "node-6"}
     spread.host.connected = frozenset({"node-3", "node-4", "node-5", "node-6"})
-    spread.node.parts.peer_disconnected("node-2")
-    step = spread.node.parts.placing.shards[SHARD]._step
+    spread.node.parts.events.peer_disconnected("node-2")
+    step = spread.node.parts.nodes.placing.shards[SHARD]._step
     for _ in range(3):
         await step()
         assert shard.voters == ("node-1", "node-4", "node-5"), "node-2 is still to come"
@@ -153,7 +153,7 @@ def lose(node: Running, shard: int, *away: str) -> None:
     copy.voters = ("node-2", "node-3", "node-4")
     node.host.connected -= set(away)
     for each in away:
-        node.node.parts.peer_disconnected(each)
+        node.node.parts.events.peer_disconnected(each)
     node.host.lead(shard, "")
 
 
@@ -202,13 +202,13 @@ async def test_a_possibly_sole_replica_is_removed_only_once_its_node_is_stopped(
     connect(spread, "node-3")
     request = admin_pb2.GetOperationRequest(operation=operation)
 
-    await until(lambda: spread.node.parts.placing.absences.leaderless() == {1})
+    await until(lambda: spread.node.parts.nodes.placing.absences.leaderless() == {1})
     told = await spread.admin.GetOperation(request, timeout=SECONDS)
     assert "node-4 may have the last replica" in told.operation.text
     await until(lambda: all("node-4" not in spread.host.shards[shard].voters for shard in (0, 2, 3)))
     assert stage_of(spread, operation) is OperationStage.RUNNING
     spread.host.connected -= {"node-4"}
-    spread.node.parts.peer_disconnected("node-4")
+    spread.node.parts.events.peer_disconnected("node-4")
     await until(lambda: stage_of(spread, operation) is OperationStage.DONE)
 
 

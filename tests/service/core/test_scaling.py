@@ -95,7 +95,7 @@ async def test_an_impossible_resize_changes_nothing(five):
 async def test_a_lower_replication_factor_makes_room_for_a_sixth_node_which_alone_gets_copies(five):
     for shard in five.host.shards.values():
         # Hold back the moves, because this node would stop leading some shards.
-        five.node.parts.placing.shards[shard.number].alarm.stop()
+        five.node.parts.nodes.placing.shards[shard.number].alarm.stop()
     sixth = pb.AddNodeRequest(node="node-6")
     assert await error_of(five.admin.AddNode(sixth)) == "TOO_MANY_NODES"
     steps = (await resize(five, replication_factor=3)).steps

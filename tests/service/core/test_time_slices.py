@@ -97,7 +97,7 @@ async def test_large_requests_that_begin_together_are_parsed_one_at_a_time(insta
 
 
 async def test_groups_are_compared_on_one_shard_at_a_time(instant: Running, looked: Looked) -> None:
-    comparing = instant.node.parts.reconcile
+    comparing = instant.node.parts.shards.reconcile
     # Stop the background task, which would do the same work concurrently.
     comparing.stop()
     groups = [replace(GROUP, name=f"group-{number}") for number in range(GROUPS)]
@@ -121,7 +121,7 @@ async def test_topics_are_reconciled_one_at_a_time_and_seldom_if_unchanged(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
     monkeypatch.setattr(reconcile, "SLICE_S", 0)
-    comparing, compared = instant.node.parts.reconcile, looked(reconcile, "is_in_sync")
+    comparing, compared = instant.node.parts.shards.reconcile, looked(reconcile, "is_in_sync")
     for number in range(9):
         await instant.create_topic(f"topic-{number}", queue_count=2)
     # At most twice, because creating a queue does not change the topics.
@@ -142,7 +142,7 @@ async def test_the_lag_of_many_groups_is_read_in_slices(
         await publish(instant, text)
     for number in range(GROUPS):
         await instant.messaging.Fetch(fetch(consumer_group=f"group-{number}", records_max=1), timeout=SECONDS)
-    lags, places = instant.node.parts.group_lags, looked(lookup, "visible_ms")
+    lags, places = instant.node.parts.monitors.group_lags, looked(lookup, "visible_ms")
     lags.alarm.stop()
     assert await most_in_one_iteration(places, lags.refresh()) == 2
     assert len(lags.shown) == GROUPS
@@ -157,7 +157,7 @@ async def test_the_positions_of_a_queues_groups_are_read_in_slices(
     for number in range(GROUPS):
         await instant.messaging.Fetch(fetch(consumer_group=f"group-{number}"), timeout=SECONDS)
     # Stop the background task, which would do the same work concurrently.
-    instant.node.parts.retention.stop()
+    instant.node.parts.shards.retention.stop()
     shard, places = instant.host.shards[topic.queue_shards[0]], looked(trimming, "watermark_of")
     cluster, watermarks = instant.node.parts.cluster, {f"group-{number}": 0 for number in range(GROUPS)}
     asking = asyncio.ensure_future(cluster.query(replica_queries.group_watermarks, shard, topic.topic, 0))
@@ -173,7 +173,7 @@ async def test_the_positions_of_a_queues_groups_are_read_in_slices(
 async def test_peer_queries_are_answered_in_time_slices_and_only_by_the_leader(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked, turn_s: float, answered_at_once: int
 ) -> None:
-    instant.node.parts.reconcile.stop()
+    instant.node.parts.shards.reconcile.stop()
     other, pages = OtherNode(instant), looked(lookup, "group_records")
 
     async def refusals() -> list[str]:
@@ -201,7 +201,7 @@ async def test_groups_are_listed_in_slices_however_many_were_deleted(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
     monkeypatch.setattr("tallymq.service.core.admin.groups.handlers.LIMIT_MAX", 2)
-    instant.node.parts.reconcile.stop()
+    instant.node.parts.shards.reconcile.stop()
     for number in range(9):
         await instant.host.shards[0].propose(replace(GROUP, name=f"group-{number}"))
         if number != 7:
@@ -228,7 +228,7 @@ async def test_new_credit_does_not_rescan_empty_queues(instant: Running, looked:
     queues, taken = 100, 10
     await instant.create_topic(queue_count=queues)
     consumer = await Subscriber(instant).start(records=1)
-    dispatchers = instant.node.parts.delivery._dispatchers
+    dispatchers = instant.node.parts.data.delivery._dispatchers
     await until(
         lambda: (
             len(dispatchers) == queues
@@ -279,7 +279,7 @@ async def test_retention_looks_at_one_queue_at_a_time(
     instant: Running, monkeypatch: pytest.MonkeyPatch, looked: Looked
 ) -> None:
     # Stop the background task, which would do the same work concurrently.
-    instant.node.parts.retention.stop()
+    instant.node.parts.shards.retention.stop()
     await instant.create_topic(queue_count=40)
     monkeypatch.setattr("tallymq.service.controllers.retention.SLICE_S", 0)
     trimmed = looked(ShardRetention, "_is_due")

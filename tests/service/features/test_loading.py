@@ -92,7 +92,7 @@ async def test_a_new_leader_ends_the_mqtt_sessions_of_a_dead_server_without_any_
         await metadata.propose(OpenMqttSession(b"s" * 32, "", 7, 1, True, 0, b"", 0))
         assert metadata.view.get(server) is not None
         assert not node.node.parts.features.loops
-        node.node.leadership(0, True)
+        node.node.events.leadership(0, True)
         await until(lambda: metadata.view.get(server) is None)
 
 
@@ -105,11 +105,11 @@ async def test_a_new_leader_takes_over_its_duties_even_if_a_feature_cannot_be_im
         await node.host.shards[0].propose(OpenMqttSession(b"s" * 32, "", 7, 1, True, 0, b"", 0))
         with monkeypatch.context() as patch:
             patch.setattr(Feature, "load", fail)
-            patch.setattr(parts.checks, "began_to_lead", led.append)
+            patch.setattr(parts.data.checks, "began_to_lead", led.append)
             with pytest.raises(OSError, match="open files"):
-                node.node.leadership(0, True)
+                node.node.events.leadership(0, True)
         assert led == [0]
-        node.node.leadership(0, True)
+        node.node.events.leadership(0, True)
         assert [each.package for each in parts.features.loops] == [PACKAGE + "mqtt"]
 
 

@@ -52,7 +52,7 @@ async def test_a_brief_disconnect_does_not_abort_restoring_a_nodes_replicas(firs
     first.host.connected -= {"node-3"}
     await shards[0].propose(commands.CancelOperation(operation, "ops"))
     await until(lambda: stage_of(first, operation) is OperationStage.CANCELLING)
-    await first.node.parts.placing._end()
+    await first.node.parts.nodes.placing._end()
     connect(first, "node-3")
     for shard in shards.values():
         shard.caught_up.add("node-3")
@@ -90,7 +90,7 @@ async def test_a_restored_node_without_space_gets_its_replicas_later(
     monkeypatch.setattr(shards[0], "peer_progress", lambda: (full,))
     await shards[0].propose(commands.CancelOperation(operation, "ops"))
     for _ in range(3):
-        await first.node.parts.placing._end()
+        await first.node.parts.nodes.placing._end()
     assert stage_of(first, operation) is OperationStage.CANCELLING, "a disk may hang for a moment"
     monkeypatch.setattr(placement, "DISK_FULL_MS_MAX", 0)
     await until(lambda: stage_of(first, operation) is OperationStage.CANCELLED)
@@ -113,7 +113,7 @@ async def test_a_dead_nodes_replacement_that_is_cancelled_ends_without_the_dead_
         "no node is removed before its replacement has joined"
     )
     connect(first, "node-4")
-    first.node.parts.placing.wake()
+    first.node.parts.nodes.placing.wake()
     await until(lambda: set(shards[1].voters) == {"node-1", "node-2", "node-4"})
     await shards[0].propose(commands.CancelOperation(operation, "ops"))
     await until(lambda: stage_of(first, operation) is OperationStage.CANCELLED)

@@ -139,7 +139,7 @@ async def test_a_gateway_beyond_the_limit_waits_for_a_free_place(tmp_path):
             starting = asyncio.ensure_future(second.start(print))
             await until(lambda: "gateways_max" in str(second._report()))
         await asyncio.wait_for(starting, SECONDS)
-        assert [each.gateway for each in node.node.parts.admin.nodes.gateways()] == ["gateway-2"]
+        assert [each.gateway for each in node.node.parts.gateways.statuses()] == ["gateway-2"]
         await second.stop(grace_s=0)
 
 

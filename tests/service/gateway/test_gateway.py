@@ -113,7 +113,7 @@ async def test_a_check_reaches_the_client_and_its_answer_decides_each_message(in
     assert [record.body for each in (await fetch(through)).deliveries for record in each.records.records] == [b"79"]
     await session.write(pb.SessionRequest(answer=pb.CheckAnswer(check=99)))
     assert await error_name(session.read()) == "UNKNOWN_CHECK"
-    await until(lambda: not instant.node.parts.checks.sessions)
+    await until(lambda: not instant.node.parts.data.checks.sessions)
 
 
 async def test_the_http_api_serves_a_transaction_and_a_polled_check_keeps_its_backoff(instant):
@@ -129,17 +129,17 @@ async def test_the_http_api_serves_a_transaction_and_a_polled_check_keeps_its_ba
 
 async def test_sessions_and_the_listing_end_with_the_link(instant, through):
     session, parts = await open_session(through), instant.node.parts
-    await until(lambda: len(parts.checks.sessions) == 1)
+    await until(lambda: len(parts.data.checks.sessions) == 1)
     await through.gateway._links.stop()
     assert await error_name(session.read()) == "NOT_LEADER"
-    await until(lambda: not parts.checks.sessions and not parts.admin.nodes.gateways())
-    assert parts.draining.in_flight == 0
+    await until(lambda: not parts.data.checks.sessions and not parts.gateways.statuses())
+    assert parts.data.draining.in_flight == 0
 
 
 async def test_the_sessions_of_a_gateway_are_limited_by_the_node(tmp_path):
     async with running(tmp_path, instant=True, sessions_max="1") as node, linked(node.node.address) as through:
         first = await open_session(through)
-        await until(lambda: len(node.node.parts.checks.sessions) == 1)
+        await until(lambda: len(node.node.parts.data.checks.sessions) == 1)
         assert await error_name((await open_session(through, 6)).read()) == "TOO_MANY_STREAMS"
         assert not first.done()
 
@@ -147,8 +147,8 @@ async def test_the_sessions_of_a_gateway_are_limited_by_the_node(tmp_path):
 async def test_draining_ends_long_polls_and_sessions_on_both_sides(instant, through):
     await instant.create_topic()
     session, poll = await open_session(through), fetch(through)
-    await until(lambda: through.gateway.core.draining.in_flight == 2 and instant.node.parts.checks.sessions)
+    await until(lambda: through.gateway.core.draining.in_flight == 2 and instant.node.parts.data.checks.sessions)
     await through.gateway.stop(SECONDS)
     assert not (await poll).deliveries
     assert await error_name(session.read()) == "SHUTTING_DOWN"
-    await until(lambda: instant.node.parts.draining.in_flight == 0)
+    await until(lambda: instant.node.parts.data.draining.in_flight == 0)

@@ -104,7 +104,7 @@ async def test_undelivered_decisions_alert_until_they_are_delivered(instant: Run
 
 
 async def test_a_lagging_group_alerts_until_it_catches_up(instant: Running) -> None:
-    clock, lags = Clock(instant), instant.node.parts.group_lags
+    clock, lags = Clock(instant), instant.node.parts.monitors.group_lags
     await instant.create_topic(queue_count=2)
     for queue in range(2):
         batches = [batch("transfers", bodies("a", "b"), queue, 2)]
@@ -123,7 +123,7 @@ async def test_a_lagging_group_alerts_until_it_catches_up(instant: Running) -> N
 
 
 async def test_dead_letters_are_counted_by_their_shards_leader(instant: Running) -> None:
-    counts = instant.node.parts.dead_letter_counts
+    counts = instant.node.parts.shards.dead_letter_counts
     topic = await instant.create_topic(queue_count=1)
     await instant.messaging.Publish(messaging_pb2.PublishRequest(batches=[batch("transfers", bodies("a", "b"), 0, 1)]))
     fetch = messaging_pb2.FetchRequest(consumer_group="bank", topic="transfers", consumer=1)

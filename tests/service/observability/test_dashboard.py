@@ -30,6 +30,6 @@ def test_every_query_parses_and_treats_its_metrics_by_their_type(tmp_path):
 
 
 async def test_promtool_finds_no_fault_in_the_metrics(instant):
-    page = instant.node.parts.metrics.page()
+    page = instant.node.parts.core.metrics.page()
     ran = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True, check=False)  # noqa: ASYNC221 - brief
     assert ran.returncode == 0, ran.stderr

@@ -116,7 +116,7 @@ async def test_a_node_announces_its_shards_on_connection(spread: Running) -> Non
     assert spread.host.shards[AWAY].leader_hint.leader == "", "it stopped leading, and stays connected"
     other.says(leads((AWAY, 8)))
     assert spread.host.shards[AWAY].leader_hint.leader == "node-2"
-    spread.node.peer_disconnected("node-2")
+    spread.node.events.peer_disconnected("node-2")
     assert spread.host.shards[AWAY].leader_hint.leader == ""
     other.says(leads((AWAY, 9)))
     assert spread.host.shards[AWAY].leader_hint.leader == "", "it is gone: that would be believed for long"
@@ -256,7 +256,7 @@ async def test_open_queries_fail_when_the_peer_disconnects(spread: Running) -> N
     spread.host.shards[AWAY].leader = "node-2"
     waiting = spread.admin.ListTransactions(admin_pb2.ListTransactionsRequest(), timeout=SECONDS)
     await asked(other, "totals")
-    spread.node.peer_disconnected("node-2")
+    spread.node.events.peer_disconnected("node-2")
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await waiting
     assert error_info(caught.value).reason == "NOT_LEADER"
@@ -359,7 +359,7 @@ async def test_an_unreachable_shard_does_not_hide_groups_of_the_others(spread: R
     spread.host.shards[1].voters = NAMES[1:]
     spread.host.lead(1, "node-2")
     await spread.host.shards[2].propose(GROUP)
-    spread.node.parts.reconcile.wake()
+    spread.node.parts.shards.reconcile.wake()
     query = await asked(other, "group_page")
     assert query.shard == 1
     other.says(relay_pb2.Relay(query_reply=relay_pb2.QueryReply(query=query.query, error="NOT_LEADER")))

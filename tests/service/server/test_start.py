@@ -23,7 +23,7 @@ async def test_a_bootstrap_member_of_a_grown_cluster_learns_the_leaders(
         host = InstantHost(node, shard_count, now_ms, [Member(each, "127.0.0.1", 7071) for each in (node, "node-2")])
         for shard in host.shards.values():
             shard.leader = "node-2"
-        asyncio.get_running_loop().call_soon(lambda: is_heard.append(host.listener.parts is not None))
+        asyncio.get_running_loop().call_soon(lambda: is_heard.append(bool(host.listener.peer_message.subscribers)))
         return host
 
     monkeypatch.setattr("tests.service.running.InstantHost", grown)

@@ -32,7 +32,7 @@ class Links:
             if peer is not node and (name, peer.name) not in self._open:
                 self._open[name, peer.name] = self._open[peer.name, name] = next(self._numbers)
                 for one, other in ((node, peer), (peer, node)):
-                    one.do(one.life, one.parts.peer_connected, other.name)
+                    one.do(one.life, one.parts.events.peer_connected, other.name)
 
     def disconnect(self, name: str) -> None:
         """End the connections of a node."""
@@ -40,7 +40,7 @@ class Links:
         for peer in map(self._world.nodes.__getitem__, sorted(self.peers_of(name))):
             del self._open[name, peer.name], self._open[peer.name, name]
             for one, other in ((node, peer), (peer, node)):
-                one.do(one.life, one.parts.peer_disconnected, other.name)
+                one.do(one.life, one.parts.events.peer_disconnected, other.name)
 
     def send(self, name: str, peer: str, payload: bytes) -> bool:
         """Send a message, and return whether there is a connection."""
@@ -54,4 +54,4 @@ class Links:
     def _arrive(self, way: tuple[str, str], number: int, payload: bytes) -> None:
         if self._open.get(way) == number:
             node = self._world.nodes[way[1]]
-            node.do(node.life, node.parts.peer_message, way[0], payload)
+            node.do(node.life, node.parts.events.peer_message, way[0], payload)

@@ -135,10 +135,10 @@ class Node(Machine):
             self._stamps[shard].lead(self.replicas[shard].stamped_ms, lambda: (self.wall_ms(),))
         else:
             self.handles[shard].lost_leadership()
-        self.loop.call_soon(self.parts.leadership, shard, is_leader)
+        self.loop.call_soon(self.parts.events.leadership, shard, is_leader)
 
     def _notices(self, shard: int, effects: Sequence[Any]) -> None:
-        self.parts.effects(shard, effects)
+        self.parts.events.effects(shard, effects)
 
     # What a shard handle uses of the host
 

@@ -83,11 +83,11 @@ class Flows:
 
 
 class MonitoringAdmin:
-    """History and flow use cases. The monitor fills `samples` and sets `flows`."""
+    """History and flow use cases. `samples` and `flows` are the monitor's."""
 
-    def __init__(self, node: str, data: Path) -> None:
-        self.samples = deque[Sample](maxlen=SAMPLES_MAX)
-        self.flows: Callable[[], Flows] = lambda: Flows(node, [], [])
+    def __init__(self, node: str, data: Path, samples: deque[Sample], flows: Callable[[], Flows]) -> None:
+        self._samples = samples
+        self._flows = flows
         self._node = node
         self._data = data
 
@@ -96,8 +96,8 @@ class MonitoringAdmin:
         check_range(limit, 1, SAMPLES_MAX, "limit", zero=True)
         cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
         disk_bytes = total_bytes(self._data) if self._data.is_dir() else 0
-        return History(self._node, list(self.samples)[-limit:], cores, disk_bytes)
+        return History(self._node, list(self._samples)[-limit:], cores, disk_bytes)
 
     async def get_flows(self, principal: Principal) -> Flows:
         """Return the rates of about the last half minute."""
-        return self.flows()
+        return self._flows()

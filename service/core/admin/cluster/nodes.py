@@ -149,6 +149,17 @@ class ClusterStatus:
     shards: list[ShardStatus]
 
 
+@dataclass(frozen=True)
+class ReportSources:
+    """What other parts contribute to a node's report."""
+
+    gateways: Callable[[], list[GatewayStatus]]
+    overload_stage: Callable[[], int]
+    warnings: Callable[[], Warnings]
+    expiry_ms: Mapping[str, int]
+    """When the certificates in use expire, by setting."""
+
+
 class NodeAdmin:
     """Node and shard status use cases."""
 
@@ -158,17 +169,11 @@ class NodeAdmin:
         authorizer: Authorizer,
         settings: ServerSettings,
         group_lags: GroupLags,
+        sources: ReportSources,
         *,
         can_sign: bool,
     ) -> None:
-        self.gateways: Callable[[], list[GatewayStatus]] = list
-        """Returns the linked gateways. Set by the server."""
-        self.overload_stage: Callable[[], int] = int
-        """Returns the stage of overload protection. Set by the wiring."""
-        self.warnings: Callable[[], Warnings] = Warnings
-        """Returns the results of the background scans. Set by the wiring."""
-        self.expiry_ms: Mapping[str, int] = {}
-        """When the certificates in use expire, by setting. Set by the server."""
+        self._sources = sources
         self._cluster = cluster
         self._authorizer = authorizer
         self._group_lags = group_lags
@@ -241,7 +246,7 @@ class NodeAdmin:
 
     def _node_report(self) -> NodeReport:
         host = self._cluster.host
-        admits_anyone = self._admits_anyone or any(each.admits_anyone for each in self.gateways())
+        admits_anyone = self._admits_anyone or any(each.admits_anyone for each in self._sources.gateways())
         return NodeReport(
             version=version("tallymq"),
             time_ms=self._cluster.now_ms(),
@@ -250,7 +255,9 @@ class NodeAdmin:
             free_bytes_min=self._free_bytes_min,
             log_bytes=host.log_bytes,
             write_error=clipped(str(host.write_error or ""), TEXT_BYTES_MAX),
-            certificate_expiry_ms={to: self.expiry_ms[key] for key, to in SHOWN_TO.items() if self.expiry_ms.get(key)},
+            certificate_expiry_ms={
+                to: self._sources.expiry_ms[key] for key, to in SHOWN_TO.items() if self._sources.expiry_ms.get(key)
+            },
             connected_nodes=sorted(host.connected_peers()),
             shards=len(self._cluster.shards),
             shards_led=len(self._cluster.led()),
@@ -258,11 +265,11 @@ class NodeAdmin:
             removed=host.is_removed,
             rejects_new_replicas=host.rejects_new_replicas,
             group_lags=[replace(lag, age_ms=max(0, lag.age_ms)) for lag in self._group_lags.shown],
-            gateways=self.gateways(),
-            overload_stage=self.overload_stage(),
+            gateways=self._sources.gateways(),
+            overload_stage=self._sources.overload_stage(),
             cpu_ms=time.process_time_ns() // 1_000_000,
             is_open=admits_anyone and self._authorizer.policy.mode is not AuthMode.ENFORCING,
-            warnings=self.warnings(),
+            warnings=self._sources.warnings(),
         )
 
     def _shard_status(self, shard: Shard) -> ShardStatus:

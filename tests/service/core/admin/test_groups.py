@@ -154,10 +154,10 @@ async def test_a_group_with_consumers_is_not_deleted(instant: Running) -> None:
     await instant.create_topic(TOPIC, QUEUES)
 
     subscription = instant.messaging.Subscribe(consumer())
-    await until(lambda: instant.node.parts.consumers.count(GROUP) == 1)
+    await until(lambda: instant.node.parts.data.consumers.count(GROUP) == 1)
     assert await refused(instant) == "GROUP_IN_USE"
     subscription.cancel()
-    await until(lambda: instant.node.parts.consumers.count(GROUP) == 0)
+    await until(lambda: instant.node.parts.data.consumers.count(GROUP) == 0)
     await delete(instant)
 
 
@@ -168,7 +168,7 @@ async def test_a_leaderless_shard_only_delays_a_deletion(instant: Running) -> No
     deleting = [asyncio.ensure_future(delete(instant)) for _ in range(5)]
     await until(lambda: sum(held(instant)) == 1)
     deleting.append(asyncio.ensure_future(delete(instant)))
-    await until(lambda: instant.node.parts.draining.in_flight == len(deleting))
+    await until(lambda: instant.node.parts.data.draining.in_flight == len(deleting))
     assert not any(each.done() for each in deleting)
     instant.host.lead(2, "node-1")
     await asyncio.gather(*deleting)
@@ -235,7 +235,7 @@ async def compared(node: Running, name: str = "another") -> None:
 
 async def test_reverted_settings_reach_every_shard_at_once(instant: Running) -> None:
     # A full reconciliation runs only occasionally.
-    instant.node.parts.reconcile._alarm.stop()
+    instant.node.parts.shards.reconcile._alarm.stop()
     shards = instant.host.shards
     for lease_ms in (30_000, 5_000, 30_000):
         await shards[0].propose(replace(SETTINGS, lease_ms=lease_ms))
@@ -256,7 +256,7 @@ async def settled_at_once(_shard: object) -> None:
 async def test_settings_reverted_during_a_sweep_reach_every_shard(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    reconcile, shards = instant.node.parts.reconcile, instant.host.shards
+    reconcile, shards = instant.node.parts.shards.reconcile, instant.host.shards
     compare = reconcile._compare
     other = replace(SETTINGS, lease_ms=5_000)
     reconcile._alarm.stop()

@@ -76,7 +76,7 @@ async def test_only_a_group_without_consumers_expires(instant, monkeypatch):
     monkeypatch.setattr(group_expiry, "SETTLE_MS", 0)
     monkeypatch.setattr(presence, "KEEP_ALIVE_S", 0.02)
     parts = instant.node.parts
-    parts.group_expiry._settled_ms = 1
+    parts.shards.group_expiry._settled_ms = 1
     await instant.create_topic(queue_count=1)
     streams = {}
     for name, metadata in (("subscribed", ()), ("forwarded", FORWARDED)):

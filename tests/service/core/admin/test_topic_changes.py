@@ -129,7 +129,7 @@ async def test_a_consumer_that_waits_for_a_resume_gets_the_urgent_message_first(
     options = ConsumerOptions("workers", "jobs", 1, lease_ms=60_000, records_max=1)
     member = Member(options, Unsent(), lambda found: priorities.extend(each.queue for each in found))
     member.add_credit(1, 1 << 20)
-    parts.delivery.join(member, parts.cluster.topic("jobs"))
+    parts.data.delivery.join(member, parts.cluster.topic("jobs"))
     await until(lambda: not any(each.is_candidate for each in member.dispatchers))
     await pause(UpdateGroup("workers", GroupOptions(), ("paused",)))
     await until(lambda: priorities)

@@ -121,7 +121,7 @@ async def test_a_queue_that_cannot_be_marked_triggers_no_comparison(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The step is retried every second, possibly for days, while a deletion waits for a leaderless shard."""
-    node, removal = instant, instant.node.parts.reconcile.removal
+    node, removal = instant, instant.node.parts.shards.reconcile.removal
     await node.create_topic(TOPIC, QUEUES)
     await prepare_on(node, 1)
     compared: list[str] = []
@@ -241,7 +241,7 @@ async def test_a_lagging_replica_does_not_free_a_name_too_early(instant: Running
     await metadata.propose(ConfirmDelete(TOPIC, found.topic_id, found.deletion))
     await until(lambda: queue_infos(node) == [])
     # Run one more full reconciliation.
-    await node.node.parts.reconcile.removal._remove()
+    await node.node.parts.shards.reconcile.removal._remove()
     assert topic(node).confirmed
     behind.view = copy
     node.host.lead(3, "node-1")

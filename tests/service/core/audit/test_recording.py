@@ -36,7 +36,7 @@ def summary(records):
 
 
 async def flushed(node):
-    recorder = node.node.parts.audit
+    recorder = node.node.parts.access.audit
     recorder.denials.flush()
     await until(lambda: not recorder.outbox.queued)
     return stored(node)
@@ -83,7 +83,7 @@ async def test_repeats_dry_runs_invalid_requests_and_redirects_leave_no_record(i
         instant.host.lead(0, leader)
         with pytest.raises(grpc.aio.AioRpcError):
             await instant.create_topic(name)
-    assert (len(before), stored(instant), instant.node.parts.audit.outbox.queued) == (3, before, 0)
+    assert (len(before), stored(instant), instant.node.parts.access.audit.outbox.queued) == (3, before, 0)
 
 
 async def test_a_change_of_the_metadata_is_refused_if_its_record_is(instant):
@@ -182,13 +182,13 @@ async def test_denials_and_failed_logins_are_counted_without_their_secrets(insta
 
 async def test_audit_only_mode_records_what_would_be_denied(instant):
     await instant.host.shards[0].propose(SetAuthMode(AuthMode.AUDIT_ONLY, "root", AccessKey("TMQ" + "A" * 16, b"")))
-    await until(lambda: instant.node.parts.authorizer.policy.mode)
+    await until(lambda: instant.node.parts.access.authorizer.policy.mode)
     await instant.admin.PutGroup(pb.PutGroupRequest(name="g"))
     assert {each.result for each in await flushed(instant)} == {"WOULD_BE_DENIED", "OK"}
 
 
 async def test_a_flood_of_denials_makes_few_records_and_hides_no_other_caller(instant):
-    note = instant.node.parts.audit.denials.note
+    note = instant.node.parts.access.audit.denials.note
     with capture_logs() as lines:
         for number in range(3_000):
             for caller in (Principal("eve"), Principal(f"acme/{number}"), Principal(source=f"host-{number}")):
@@ -206,7 +206,7 @@ async def test_a_flood_of_denials_makes_few_records_and_hides_no_other_caller(in
 async def test_a_tenant_sees_only_its_own_records(instant):
     await Users(instant).enforce()
     await instant.host.shards[0].propose(ChangeGrants("acme/admin", add=(Grant("administer", "tenant", "acme"),)))
-    await until(lambda: instant.node.parts.authorizer.policy.grants("acme/admin"))
+    await until(lambda: instant.node.parts.access.authorizer.policy.grants("acme/admin"))
     admin, acme = admin_of(instant.node.parts.broker), Principal("acme/admin", source="here")
     for caller, name in ((acme, "acme/own"), (ROOT._replace(source="there"), "acme/given"), (ROOT, "globex/secret")):
         await admin.topics.create_topic(caller, name, 1)

@@ -83,7 +83,7 @@ async def test_a_consumer_that_reads_no_replies_gets_backpressure(instant: Runni
     for request in (too_much, empty, done):
         client: Any = Deaf([start.SerializeToString(), *[request] * 3 * REQUESTS_MAX])
         serving = asyncio.create_task(SubscribeStream(instant.node.parts.broker, client, Principal()).run())
-        await until(lambda: instant.node.parts.consumers.count() == 1)
+        await until(lambda: instant.node.parts.data.consumers.count() == 1)
         await turns()
         assert client.read_count <= REQUESTS_MAX + 3
         client.listens.set()
@@ -123,7 +123,7 @@ async def test_stalled_consumers_share_a_memory_limit_and_are_disconnected(
     for _ in range(count):
         made = batch("transfers", bodies("m" * size))
         await instant.messaging.Publish(M.PublishRequest(batches=[made]))
-    consumers = instant.node.parts.consumers
+    consumers = instant.node.parts.data.consumers
     unsent = consumers._unsent = Unsent(most)
 
     def subscribe(number: int) -> tuple[Any, asyncio.Task[None]]:

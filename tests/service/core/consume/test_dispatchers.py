@@ -37,8 +37,8 @@ def joined(node: Running, group: str, given: list[str]) -> Delivery:
 
     member = Member(ConsumerOptions(group, TOPIC, 1, lease_ms=60_000, records_max=10), Unsent(), take)
     member.add_credit(1_000, 1 << 20)
-    parts.delivery.join(member, parts.cluster.topic(TOPIC))
-    return parts.delivery
+    parts.data.delivery.join(member, parts.cluster.topic(TOPIC))
+    return parts.data.delivery
 
 
 def dispatchers_of(found: Delivery) -> list[Dispatcher]:

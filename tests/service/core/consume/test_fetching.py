@@ -46,7 +46,7 @@ def events_awaited() -> int:
 async def test_a_fetch_whose_caller_goes_leaves_nothing_behind(instant: Running) -> None:
     await instant.create_topic(queue_count=1)
     await instant.messaging.Fetch(fetch())
-    fetches = instant.node.parts.consumers._fetches
+    fetches = instant.node.parts.data.consumers._fetches
     before = events_awaited()
     waiting = instant.messaging.Fetch(fetch(wait_ms=60_000))
     await until(lambda: fetches)

@@ -111,7 +111,7 @@ async def test_a_broadcast_read_waits_pages_by_count_and_size_and_stores_nothing
     await publish(node, "a")
     reply = await read(node)
     waiting = asyncio.ensure_future(read(node, reply.cursor, max_messages=2, wait_ms=20_000))
-    await until(lambda: node.node.parts.consumers.watches.count("*") == 2)
+    await until(lambda: node.node.parts.data.consumers.watches.count("*") == 2)
     await publish(node, "aaa", queue=1)
     reply = await waiting
     assert (numbers(reply.messages), reply.more, reply.messages[0].receipt) == ([0, 1], True, "")

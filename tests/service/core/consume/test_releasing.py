@@ -43,7 +43,7 @@ async def begin_attempt(node, delivery):
 
 def expire_leases(node, shard):
     shard.stamped_ms = shard.clock_ms + 2 * LONG_MS
-    node.node.leadership(shard.number, True)
+    node.node.events.leadership(shard.number, True)
 
 
 def hold_leases(shard):
@@ -147,7 +147,7 @@ async def test_a_half_closed_subscription_is_sent_what_was_being_leased(instant)
     answer = hold_leases(shard)
     await publish(instant, "b")
     await consumer.stream.done_writing()
-    (subscription,) = instant.node.parts.consumers._subscriptions
+    (subscription,) = instant.node.parts.data.consumers._subscriptions
     await until(lambda: subscription.member.is_paused)
     await publish(instant, "c")
     answer.set()
@@ -159,7 +159,7 @@ async def test_a_half_closed_subscription_is_sent_what_was_being_leased(instant)
 @pytest.mark.parametrize("ending", ["cancelled fetch", "cancelled subscription", "drain"])
 async def test_a_lease_in_flight_is_released_when_its_call_ends(instant, ending):
     shard = await one_queue(instant)
-    consumers = instant.node.parts.consumers
+    consumers = instant.node.parts.data.consumers
     await instant.messaging.JoinGroup(M.JoinGroupRequest(consumer_group=GROUP, topic=TOPIC, shard=shard.number))
     await publish(instant, "a")
     answer = hold_leases(shard)
@@ -169,7 +169,7 @@ async def test_a_lease_in_flight_is_released_when_its_call_ends(instant, ending)
         call = (await Subscriber(instant, lease_ms=LONG_MS).start()).stream
     await until(lambda: standing(shard) == (1, 0))
     if ending == "drain":
-        instant.node.parts.draining.begun.set()
+        instant.node.parts.data.draining.begun.set()
     else:
         call.cancel()
     await until(lambda: not consumers._subscriptions and not consumers._fetches)
@@ -192,7 +192,7 @@ async def test_deliveries_behind_a_blocked_write_are_released(instant, monkeypat
     consumer = await Subscriber(instant, lease_ms=LONG_MS, delivery_records_max=1).start()
     await until(lambda: standing(shard) == (3, 0))
     if ending == "drain":
-        instant.node.parts.draining.begun.set()
+        instant.node.parts.data.draining.begun.set()
     else:
         consumer.stream.cancel()
     await until(lambda: standing(shard) == (still_leased, 3 - still_leased))

@@ -30,7 +30,7 @@ async def idle_member(node, given):
     parts = node.node.parts
     member = Member(ConsumerOptions("bank-b", TOPIC, 1, lease_ms=600_000), Unsent(), given.extend)
     member.add_credit(CREDIT, 16 << 20)
-    parts.delivery.join(member, parts.cluster.topic(TOPIC))
+    parts.data.delivery.join(member, parts.cluster.topic(TOPIC))
     await until(lambda: not any(each.is_candidate or each._task for each in member.dispatchers))
     return member
 
@@ -49,7 +49,7 @@ async def test_stored_messages_of_all_queues_are_leased_together(node):
 async def test_leases_of_all_queues_are_piggybacked(node):
     member = await idle_member(node, [])
     for queue in range(4):
-        node.node.parts.delivery.expect(TOPIC, queue, 2)
+        node.node.parts.data.delivery.expect(TOPIC, queue, 2)
     assert member.in_flight == 4
     await until(lambda: member.in_flight == 0 and member.credit_records == CREDIT)
 

@@ -38,7 +38,7 @@ def bodies(found):
 
 
 def watches(instant):
-    return instant.node.parts.consumers.watches.count("readers")
+    return instant.node.parts.data.consumers.watches.count("readers")
 
 
 async def test_idle_fetches_share_one_watch_and_are_served_oldest_first(broker, instant):

@@ -31,7 +31,7 @@ async def tally(instant):
 
 def overload(node, monkeypatch, stage):
     """Hold the node in a stage, with a long queue."""
-    found = node.node.parts.admission.policy
+    found = node.node.parts.data.admission.policy
     found.started(1_000_000)
     monkeypatch.setattr(found, "tick", lambda _: None)
     found.stage = stage
@@ -65,7 +65,7 @@ async def test_a_standing_queue_begins_one_episode_that_ends_by_itself(instant, 
         assert (await instant.admin.GetNode(admin_pb2.GetNodeRequest())).report.overload_stage
         await asyncio.gather(*calls)
         monkeypatch.setattr(policy, "CALM_S", 0.05)
-        await until(lambda: not instant.node.parts.admission.policy.stage)
+        await until(lambda: not instant.node.parts.data.admission.policy.stage)
     assert [each["event"] for each in logs] == ["node is overloaded", "overload has ended"]
 
 
@@ -84,7 +84,7 @@ async def test_the_retry_time_reaches_grpc_and_http_through_a_gateway(instant, t
         await publish(through, "normal", 100)
         reply = await Http(session, through.gateway.api_url, instant).send("POST /v1/topics/normal/messages", data="x")
         assert (reply.problem, reply.headers["Retry-After"]) == ((429, "TOPIC_THROTTLED"), "5")
-    assert b'rejected_total{class="bulk",reason="LOAD_SHED"} 2.0' in instant.node.parts.metrics.page()
+    assert b'rejected_total{class="bulk",reason="LOAD_SHED"} 2.0' in instant.node.parts.core.metrics.page()
 
 
 async def test_the_sdk_holds_back_only_the_shed_topic_and_keeps_its_order(instant, tally, monkeypatch):
@@ -158,7 +158,7 @@ async def test_a_long_poll_through_a_gateway_gets_a_groups_rate(instant, tally, 
     async with linked(instant.node.address) as through:
         assert [await fetched(through, "normal", records_max=100) for _ in range(2)] == [10, 0]
         waiting = asyncio.ensure_future(fetched(through, "normal", 50_000, 100))
-        await until(lambda: instant.node.parts.consumers.watches.count("g"))
+        await until(lambda: instant.node.parts.data.consumers.watches.count("g"))
         now_s[0] += 0.5
         assert await waiting == 5
 

@@ -99,7 +99,7 @@ async def test_messages_delayed_until_one_moment_are_released_in_chunks(ordered:
     assert reply.batches
     clock.put(60_000)
     for number in ordered.host.shards:
-        ordered.node.parts.timers[number].alarm.ring()
+        ordered.node.parts.shards.timers[number].alarm.ring()
 
     def come() -> int:
         found = (lookup.queue(shard.view, "rows", 0) for shard in ordered.host.shards.values())

@@ -31,7 +31,7 @@ async def an_idle_dispatcher(node: Running, order: int = admin_pb2.TOPIC_ORDER_N
     assert reply is not grpc.aio.EOF
     assert reply.delivery.count == 1
     assert node.node.parts is not None
-    dispatcher = node.node.parts.delivery._dispatchers[TOPIC, 0]["bank-b"]
+    dispatcher = node.node.parts.data.delivery._dispatchers[TOPIC, 0]["bank-b"]
     await until(lambda: dispatcher._task is None)
     return dispatcher
 

@@ -80,7 +80,7 @@ async def test_a_rate_stops_only_new_frames_of_its_tenant(instant, acme, quota):
     assert "tenant acme: 1 " in await exceeded(publish(instant, "acme/t"))
     await publish(instant, "acme/t", 500, identity=identity)
     await publish(instant, "other/t")
-    page = instant.node.parts.metrics.page().decode()
+    page = instant.node.parts.core.metrics.page().decode()
     assert f'tallymq_quota_rejections_total{{quota="{quota}",scope="tenant"}} 1.0' in page
     assert f'tallymq_tenant_quota{{quota="{quota}",tenant="acme"}} 1.0' in page
     assert 'tallymq_tenant_usage{quota="topics",tenant="acme"} 1.0' in page
@@ -314,7 +314,7 @@ async def test_a_cluster_without_tenants_measures_nothing(instant, acme):
     await instant.admin.DeleteTenant(admin_pb2.DeleteTenantRequest(name="acme"))
     work = instant.node.parts.quotas
     await until(lambda: work._measuring._timer is None and work._reporting._timer is None)
-    assert b"acme" not in instant.node.parts.metrics.page()
+    assert b"acme" not in instant.node.parts.core.metrics.page()
 
 
 async def test_quotas_are_in_force_after_a_restart(tmp_path):

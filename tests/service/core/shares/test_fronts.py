@@ -147,7 +147,7 @@ async def test_all_fronts_count_against_one_byte_budget(node_server):
 
 async def test_a_tenant_has_a_share_of_proposals_of_a_link_and_of_mqtt_connections(node_server, gateway_server):
     parts = node_server.http.node.node.parts
-    queues = [parts.admission._queues[number] for number in parts.cluster.shards]
+    queues = [parts.data.admission._queues[number] for number in parts.cluster.shards]
     link = gateway_server.core.forwarding.router._rpc._peers["node-1"].shares
     for server, pools in ((node_server, queues), (gateway_server, [link])):
         for pool in pools:

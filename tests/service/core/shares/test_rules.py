@@ -159,7 +159,7 @@ async def test_the_memory_alarm_cuts_the_budget_and_ends_below_a_lower_level(mon
 
 async def test_tenants_are_shed_only_when_memory_grows_in_spite_of_the_alarm(monkeypatch):
     alarm, shed = memory.MemoryAlarm(1_600, Pools(), Metrics()), []
-    alarm.on_growth = lambda tenants: shed.append((memory.used_bytes(), tenants))
+    alarm.grew.subscribe(lambda tenants: shed.append((memory.used_bytes(), tenants)))
     for used in (1_000, 1_699, 1_700, 1_700, 1_799, 1_800, 1_900, 0, 1_900, 1_650, 1_749, 1_750, 900, 1_700):
         monkeypatch.setattr(memory, "used_bytes", lambda used=used: used)
         alarm.start()

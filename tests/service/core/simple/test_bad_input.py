@@ -177,7 +177,7 @@ async def test_long_polls_and_check_streams_are_limited(tmp_path):
         await create_topic(node.admin)
         stream = checks(node.simple)
         poll = node.simple.Receive(pb.ReceiveRequest(topic="orders", consumer_group="readers", wait_ms=60_000))
-        await until(lambda: node.node.parts.draining.in_flight == 2)
+        await until(lambda: node.node.parts.data.draining.in_flight == 2)
         for call in (checks(node.simple).read(), receive(node.simple)):
             assert await failure(call) == ("TOO_MANY_STREAMS", True)
         assert stream.cancel()

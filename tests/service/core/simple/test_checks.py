@@ -104,7 +104,7 @@ async def test_answers_free_the_slots_so_that_a_backlog_drains(node, stub, monke
     stream = checks(stub)
     await asyncio.gather(*[commit(stub, await stream.read()) for _ in range(500)])
     assert halves(node) == []
-    await until(lambda: node.node.parts.metrics.checks_answered.labels("commit")._value.get() == 500)
+    await until(lambda: node.node.parts.core.metrics.checks_answered.labels("commit")._value.get() == 500)
 
 
 async def test_a_silent_client_gets_every_check_with_backoff_and_shows_as_unanswered(node, stub, monkeypatch):
@@ -114,7 +114,7 @@ async def test_a_silent_client_gets_every_check_with_backoff_and_shows_as_unansw
     prepared = await prepare_apart(stub, 200)
     stream = checks(stub)
     assert {(await stream.read()).id for _ in prepared} == {each.id for each in prepared}
-    await until(lambda: not node.node.parts.checks.producers._open)
+    await until(lambda: not node.node.parts.data.checks.producers._open)
     # A check that came due before the stream opened was counted too.
     assert {(half.unanswered, half.unknown) for half in halves(node)} <= {(1, 0), (2, 0)}
     assert all(half.next_check_ms > half.prepared_ms + 3_600_000 for half in halves(node))
@@ -155,5 +155,5 @@ async def test_only_its_producers_can_read_a_half_batch(node, stub, principal, g
 async def test_a_stream_ends_when_its_node_drains(node, stub):
     stream = checks(stub)
     await stream.initial_metadata()
-    node.node.parts.draining.begun.set()
+    node.node.parts.data.draining.begun.set()
     assert await failure(stream.read()) == ("SHUTTING_DOWN", True)

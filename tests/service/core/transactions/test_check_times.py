@@ -39,7 +39,7 @@ class Clock:
         clock_ms = self.begun_ms + after_ms
         self._node.host.now_ms = lambda: clock_ms
         for shard in self._node.host.shards:
-            self._node.node.parts.checks.began_to_lead(shard)
+            self._node.node.parts.data.checks.began_to_lead(shard)
         return clock_ms
 
 

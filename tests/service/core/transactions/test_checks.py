@@ -188,7 +188,7 @@ async def test_a_returning_producer_is_not_flooded(instant_eager: Running) -> No
     await until(lambda: sum(check.counted for command in recorded(node) for check in command.checks) >= 8)
     producer = await Producer(node, instance=8).start()
     open_checks = [await producer.check(), await producer.check()]
-    assert node.node.parts.checks.producers.next_ready(("bank-a", "")) is None
+    assert node.node.parts.data.checks.producers.next_ready(("bank-a", "")) is None
     for answered in range(1, 9):
         await producer.answer(open_checks.pop(0), commit=b"\x01")
         if answered <= 6:
@@ -327,7 +327,7 @@ async def test_unreadable_half_messages_are_logged_periodically_with_a_count(ins
 
     def look_after(hours: int) -> None:
         node.host.now_ms = lambda: begun_ms + hours * 3_600_000
-        node.node.parts.checks.began_to_lead(number)
+        node.node.parts.data.checks.began_to_lead(number)
 
     node.host.shards[number].read = read
     look_after(hours=1)

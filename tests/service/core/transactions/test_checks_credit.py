@@ -78,6 +78,6 @@ async def test_sessions_that_go_all_at_once_are_not_searched_for_among_the_other
 
 async def test_a_group_whose_last_producer_left_while_being_served_is_forgotten(instant: Running) -> None:
     """Some programs use a new group name on every start."""
-    checks = instant.node.parts.checks.shards[1]
+    checks = instant.node.parts.data.checks.shards[1]
     await checks._send_checks(("bank-a", ""))
     assert not checks._full

@@ -35,7 +35,7 @@ def checks(node: Running) -> list[CheckSent]:
 
 def age_sessions(node: Running) -> None:
     """Make all open sessions a day old, so that the backoff for their unanswered checks is minutes long."""
-    producers = node.node.parts.checks.producers
+    producers = node.node.parts.data.checks.producers
     now_s = producers._now_s
     producers._now_s = lambda: now_s() + DAY_MS / 1_000
 
@@ -77,7 +77,7 @@ async def test_an_answer_is_resent_until_a_slow_connection_accepts_it(instant_ea
     await producer.answer(asked, commit=b"\x01")
     # The producer leaves while its answer is in flight. If the node sees the departure first, it drops the answer.
     await producer.leave()
-    await until(lambda: refused and not len(node.node.parts.checks.sessions))
+    await until(lambda: refused and not len(node.node.parts.data.checks.sessions))
     node.host.send_to_service = tell
     reply = (await elsewhere.hears()).reply
     assert (reply.question, reply.outcome, reply.commit_bits) == (3, relay_pb2.OUTCOME_ANSWERED, b"\x01")
@@ -86,7 +86,7 @@ async def test_an_answer_is_resent_until_a_slow_connection_accepts_it(instant_ea
 
 def half_a_minute_passes(node: Running) -> None:
     """Time out all open checks, on this node and on others."""
-    parts = node.node.parts.checks
+    parts = node.node.parts.data.checks
     for session in [parts.sessions.get(number) for number in parts.sessions.numbers()]:
         waited(session, session._open)
     waited(parts.relay, parts.relay._questions)
@@ -113,7 +113,7 @@ async def test_a_producer_that_connects_during_an_unanswered_check_is_asked_with
     assert checks(node)[-1].next_check_ms - clock_ms > PROMISED_MS
     own = await Producer(node, instance=7).start()
     # The producer would be asked now if the check were not still open.
-    await until(lambda: not any(shard._rescans for shard in node.node.parts.checks.shards.values()))
+    await until(lambda: not any(shard._rescans for shard in node.node.parts.data.checks.shards.values()))
     half_a_minute_passes(node)
     await moved(node, at_least=2)
     assert checks(node)[-1].next_check_ms - clock_ms <= PROMISED_MS
@@ -141,7 +141,7 @@ async def test_an_answer_that_comes_after_half_a_minute_counts(instant_eager: Ru
         asked = (await elsewhere.hears()).question if producer is None else await producer.check()
         await until(lambda: sum(check.counted for check in checks(node)) == number)  # noqa: B023 - waited for here
         # The clock is frozen, so the producer would be asked again if the check were not still open.
-        await until(lambda: not any(shard._rescans for shard in node.node.parts.checks.shards.values()))
+        await until(lambda: not any(shard._rescans for shard in node.node.parts.data.checks.shards.values()))
         half_a_minute_passes(node)
         if isinstance(asked, relay_pb2.Question):
             elsewhere.answers(asked, commit=commit)
@@ -227,7 +227,7 @@ async def test_checks_forwarded_to_other_nodes_use_bounded_memory(
 ) -> None:
     monkeypatch.setattr("tallymq.service.core.transactions.relay.LATE_MAX", 3)
     OtherNode(instant).opens(session=5, instance=7)
-    relay = instant.node.parts.checks.relay
+    relay = instant.node.parts.data.checks.relay
     (session,) = relay._peers["node-2"].sessions.values()
     for index in range(5):
         assert session.ask(OpenCheck(0, index, 0, 7, 1, 1), CHECK)

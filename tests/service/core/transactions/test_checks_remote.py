@@ -86,7 +86,7 @@ async def test_a_disconnected_nodes_sessions_are_dropped_and_others_are_asked(in
     await elsewhere.hears()
     await prepare(node, "a")
     assert (await elsewhere.hears()).HasField("question")
-    node.node.peer_disconnected("node-2")
+    node.node.events.peer_disconnected("node-2")
     check = await other.check()
     await other.answer(check, commit=b"\x01")
     await wait_for_state(node, id_of(0), COMMITTED)
@@ -98,7 +98,7 @@ async def test_others_are_asked_only_after_the_preparing_instance_was_down_for_i
 ) -> None:
     """The default wait is three seconds. Without it, other producers would be asked as soon as the check is due."""
     node, grace_ms = instant, 3_000
-    clock, producers = Clock(node), node.node.parts.checks.producers
+    clock, producers = Clock(node), node.node.parts.data.checks.producers
     left_s = producers._now_s()
     producers._now_s = lambda: left_s
     await node.create_topic(queue_count=1)
@@ -134,7 +134,7 @@ async def test_a_check_of_another_node_is_asked_here_and_its_answer_goes_back(in
         elsewhere.says(relay_pb2.Relay(question=question))
     # The producer takes two checks at a time, from whichever node they come.
     first, second = await producer.check(), await producer.check()
-    assert node.node.parts.checks.producers.next_ready(("bank-a", "")) is None
+    assert node.node.parts.data.checks.producers.next_ready(("bank-a", "")) is None
     await producer.answer(first, commit=b"\x01", roll_back=b"\x02")
     reply = (await elsewhere.hears()).reply
     assert (reply.question, reply.outcome) == (1, relay_pb2.OUTCOME_ANSWERED)
@@ -158,7 +158,7 @@ async def test_a_congested_peer_later_gets_the_current_sessions(instant: Running
     passing = await Producer(node, instance=8).start()
     staying = await Producer(node, instance=9).start()
     await passing.leave()
-    await until(lambda: len(node.node.parts.checks.sessions) == 1)
+    await until(lambda: len(node.node.parts.data.checks.sessions) == 1)
     node.host.send_to_service = lambda peer, payload: heard.append(payload) or True
     await until(lambda: heard)
     session_changes = relay_pb2.Relay.FromString(heard[0]).session_changes
@@ -170,10 +170,10 @@ async def test_an_invalid_peer_message_changes_nothing(instant: Running) -> None
     node = instant
     elsewhere = OtherNode(node)
     for payload in (b"\xff\xff", b"", relay_pb2.Relay(reply=relay_pb2.Reply(question=4)).SerializeToString()):
-        node.node.peer_message("node-2", payload)
-    node.node.peer_message("node-3", b"whatever")
+        node.node.events.peer_message("node-2", payload)
+    node.node.events.peer_message("node-3", b"whatever")
     elsewhere.opens(session=5, instance=7)
-    await until(lambda: node.node.parts.checks.producers.has(("bank-a", "")))
+    await until(lambda: node.node.parts.data.checks.producers.has(("bank-a", "")))
 
 
 async def test_a_session_closed_twice_does_not_discard_the_rest_of_the_message(instant: Running) -> None:
@@ -181,7 +181,7 @@ async def test_a_session_closed_twice_does_not_discard_the_rest_of_the_message(i
     elsewhere.opens(session=5, instance=7)
     opened = relay_pb2.Opened(session=6, producer_group="bank-x", instance=8)
     elsewhere.says(relay_pb2.Relay(session_changes=relay_pb2.SessionChanges(closed=[5, 5], opened=[opened])))
-    producers = instant.node.parts.checks.producers
+    producers = instant.node.parts.data.checks.producers
     assert (producers.has(("bank-a", "")), producers.has(("bank-x", ""))) == (False, True)
 
 
@@ -196,7 +196,7 @@ async def test_a_peer_message_with_too_many_sessions_is_ignored(instant: Running
             )
         )
     )
-    producers = instant.node.parts.checks.producers
+    producers = instant.node.parts.data.checks.producers
     assert producers.has(("bank-x", ""))
     elsewhere.says(relay_pb2.Relay(session_changes=relay_pb2.SessionChanges(replaces_all=True)))
     elsewhere.says(relay_pb2.Relay(session_changes=relay_pb2.SessionChanges(opened=opened)))
@@ -251,7 +251,7 @@ async def test_after_a_day_without_a_producer_all_transactions_remain_and_are_ch
         # The clock moves only when the test moves it, so any check that is sent now was sent without waiting.
         clock_ms = begun_ms + hours * HOUR_MS
         node.host.now_ms = lambda clock_ms=clock_ms: clock_ms
-        node.node.parts.checks.began_to_lead(shard.number)
+        node.node.parts.data.checks.began_to_lead(shard.number)
         await until(lambda: lookup.next_check_ms(shard.view) > shard.clock_ms)
     assert lookup.in_doubt_total(shard.view) == lookup.unanswered_total(shard.view) == halves
     listed = await node.admin.ListTransactions(A.ListTransactionsRequest(unanswered=True, older_ms=23 * HOUR_MS))
@@ -273,9 +273,9 @@ async def test_a_returning_producer_resets_the_check_backoff(instant_eager: Runn
     await prepare(node, "a")
     later_ms = now_ms() + 24 * HOUR_MS
     node.host.now_ms = lambda: later_ms
-    node.node.parts.checks.began_to_lead(0)
+    node.node.parts.data.checks.began_to_lead(0)
     for shard in node.host.shards:
-        node.node.parts.checks.began_to_lead(shard)
+        node.node.parts.data.checks.began_to_lead(shard)
     await until(lambda: any(check.counted for command in recorded(node) for check in command.checks))
     away = recorded(node)[-1].checks[0]
     assert away.next_check_ms - later_ms > 200_000

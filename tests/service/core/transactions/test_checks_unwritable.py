@@ -160,11 +160,11 @@ async def test_a_check_that_was_sent_but_not_stored_is_repeated_if_unanswered(in
     overload.lasts = False
     overload.later()
     # Another pass finds the check open and leaves it alone.
-    await until(lambda: not any(shard._rescans for shard in node.node.parts.checks.shards.values()))
+    await until(lambda: not any(shard._rescans for shard in node.node.parts.data.checks.shards.values()))
     assert len(recorded(node)) == 1
     half_a_minute_passes(node)
     await moved(node, at_least=2)
     overload.later(PROMISED_MS)
-    node.node.parts.checks.due(half.shard, ("bank-a", ""), 1)
+    node.node.parts.data.checks.due(half.shard, ("bank-a", ""), 1)
     await producer.answer(await producer.check(), commit=b"\x01")
     await wait_for_state(node, id_of(0), COMMITTED)

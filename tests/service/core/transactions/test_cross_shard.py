@@ -229,7 +229,7 @@ async def test_once_all_members_support_it_a_down_node_does_not_block_it(first: 
 async def unwritten(tmp_path: Path) -> AsyncIterator[Running]:
     """Like `first`, but the members' state machine version is not stored, and will not be."""
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
-        node.node.parts.resolvers.stop()
+        node.node.parts.shards.resolvers.stop()
         node.host.connected |= {"node-2", "node-3"}
         yield node
 
@@ -260,7 +260,7 @@ async def test_a_members_reported_version_is_forgotten_on_removal(unwritten: Run
     for nodes in ({number: tuple(set(voters) - {"node-2"}) for number, voters in members.items()}, members):
         for number, shard in first.host.shards.items():
             shard.voters = nodes[number]
-            first.node.membership_changed(number)
+            first.node.events.membership_changed(number)
         await asyncio.sleep(0)
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await transaction.take_part()
@@ -275,13 +275,13 @@ async def test_members_are_checked_once_however_many_shards_differ(
     monkeypatch.setattr(cluster, "held", lambda: looks.append(1) or held())
     for looked in (1, 2):
         for number in cluster.shards:
-            instant.node.membership_changed(number)
+            instant.node.events.membership_changed(number)
         await asyncio.sleep(0)
         assert len(looks) == looked
 
 
 def metrics_of(node: Running) -> list[str]:
-    return node.node.parts.metrics.page().decode().splitlines()
+    return node.node.parts.core.metrics.page().decode().splitlines()
 
 
 def report(of: relay_pb2.ResolutionRequest, *outcomes: int, **other: int) -> relay_pb2.ResolutionReply:
@@ -338,7 +338,7 @@ async def test_a_participant_of_what_stays_in_doubt_asks_once_an_hour(instant: R
 
     later_ms = transaction.now_ms + 86_400_000
     instant.host.now_ms = lambda: later_ms
-    instant.node.parts.resolvers.began_to_lead(transaction.away)
+    instant.node.parts.shards.resolvers.began_to_lead(transaction.away)
     await until(lambda: next_check_ms() > later_ms)
     assert 0.8 * 3_600_000 <= next_check_ms() - later_ms <= 3_600_000
 

@@ -199,7 +199,7 @@ async def test_mutual_tls_verifies_the_source_and_stores_the_key_encrypted(tmp_p
         assert "MIRROR_SOURCE_FAILED" in await rejection(tokyo, source, **pem | {"tls_ca": other.path.read_text()})
         assert "not the key" in await rejection(tokyo, source, **pem | {"tls_key": server.key.read_text()})
         await mirror(tokyo, source, **pem)
-        await until(lambda: b'outcome="OK",rpc="BrowseForMirror"' in source.node.parts.metrics.page())
+        await until(lambda: b'outcome="OK",rpc="BrowseForMirror"' in source.node.parts.core.metrics.page())
     assert "PRIVATE KEY" not in repr(tokyo.state())
 
 

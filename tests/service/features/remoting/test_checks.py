@@ -71,7 +71,7 @@ async def test_a_commit_after_the_hold_is_counted_and_its_message_is_named(node,
     with capture_logs() as lines:
         assert "ALREADY_ROLLED_BACK" in (await decide(client, sent, COMMIT)).remark
     assert [each["message_id"] for each in lines if each["log_level"] == "error"] == ["LATE"]
-    assert b"tallymq_rocketmq_commits_rejected_total 1.0" in node.node.parts.metrics.page()
+    assert b"tallymq_rocketmq_commits_rejected_total 1.0" in node.node.parts.core.metrics.page()
 
 
 @pytest.mark.long
@@ -82,7 +82,7 @@ async def test_a_new_leader_gives_the_sender_time_to_appear(node, client, connec
     sender.close()
     check, (half,) = await client.next(Code.CHECK_TRANSACTION), in_doubt(node)
     await until(lambda: parts.cluster.clock_ms > half.prepared_ms + 3_000)
-    parts.checks.shards[parts.cluster.topic("orders").queue_shards[0]].began_to_lead()
+    parts.data.checks.shards[parts.cluster.topic("orders").queue_shards[0]].began_to_lead()
     await decide(client, check, ROLLBACK)
     assert (await decide(client, sent, COMMIT)).code == Reply.OK
 

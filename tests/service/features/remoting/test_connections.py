@@ -110,7 +110,7 @@ async def test_an_operator_sees_and_closes_a_connection_and_its_pulls_end(node, 
     await client.ok(Code.HEARTBEAT, {"clientID": client.id, "unknown": "x" * 20_000})
     assert parts.core.pools.request_bytes.used > 20_000
     pull = asyncio.create_task(client.pull(0, 20_000, where=""))
-    await until(lambda: parts.consumers.count("readers"))
+    await until(lambda: parts.data.consumers.count("readers"))
     assert await parts.core.clients.close(ConnectionFilter(protocol="remoting", client_id=client.id)) == 1
     with pytest.raises(EOFError):
         await pull
@@ -189,7 +189,7 @@ async def test_a_suspended_user_or_an_expired_key_is_refused_on_its_open_connect
     await client.beat()
     (message,), half = await client.read(), await client.send(**HALF)
     waiting = asyncio.create_task(client.pull(1, 20_000))
-    await until(lambda: node.node.parts.consumers.count("readers"))
+    await until(lambda: node.node.parts.data.consumers.count("readers"))
     if is_suspended:
         await admin.access.suspend_user(SYSTEM, "shop")
     else:

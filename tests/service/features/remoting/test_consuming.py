@@ -47,7 +47,7 @@ async def test_a_pull_waits_for_a_message_and_passes_those_that_its_filter_rejec
     assert (await client.pull()).code == Reply.NO_SUBSCRIPTION
     await client.beat(tags="paid ||")
     waiting = asyncio.create_task(client.pull(0, 20_000))
-    await until(lambda: node.node.parts.consumers.count("readers"))
+    await until(lambda: node.node.parts.data.consumers.count("readers"))
     await client.fill(b"other", TAGS="new")
     assert ((await waiting).code, (await waiting).fields["nextBeginOffset"]) == (Reply.PULL_AGAIN, "1")
     await client.fill(b"first", b"second", TAGS="paid", n="2")
@@ -155,7 +155,7 @@ async def test_a_paused_group_gets_nothing_until_it_is_resumed(node, admin, clie
     await client.fill(b"a")
     assert (await client.pull()).code == Reply.NOTHING_NEW
     waiting = asyncio.create_task(client.read())
-    await until(lambda: node.node.parts.consumers.count("readers"))
+    await until(lambda: node.node.parts.data.consumers.count("readers"))
     await set_options(admin, paused=False)
     assert len(await waiting) == 1
 
@@ -172,7 +172,7 @@ async def test_a_reset_moves_a_waiting_consumer_whatever_it_commits_meanwhile(no
     await client.fill(b"a", b"b", b"c")
     await client.beat()
     waiting = asyncio.create_task(client.pull(3, 20_000))
-    await until(lambda: node.node.parts.consumers.count("readers"))
+    await until(lambda: node.node.parts.data.consumers.count("readers"))
     await client.commit(3)
     await admin.replay.reset_group(
         SYSTEM, ResetRequest("readers", "orders", admin_pb2.RESET_TO_OFFSET, offset=1, queue=0)
@@ -215,10 +215,10 @@ async def test_an_idle_subscription_of_the_sdk_keeps_its_group(node, client, cap
     async with AsyncTally(f"tally://{node.node.address}") as tally:
         await tally.admin.create_topic("idle", queues=1)
         async with tally.receive("idle", group="readers"):
-            await until(lambda: node.node.parts.consumers.is_subscribed("readers", "idle"))
+            await until(lambda: node.node.parts.data.consumers.is_subscribed("readers", "idle"))
             await client.beat(topic="idle")
             assert "is subscribed" in (await client.pull(topic="idle")).remark
-        await until(lambda: not node.node.parts.consumers.count())
+        await until(lambda: not node.node.parts.data.consumers.count())
         assert (await client.pull(topic="idle")).code == Reply.NOTHING_NEW
         async with tally.receive("idle", group="readers"):
             await until(lambda: "consumes idle by offsets" in caplog.text)

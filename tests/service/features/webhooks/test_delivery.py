@@ -45,7 +45,7 @@ async def test_a_message_arrives_as_a_signed_cloud_event_and_is_acknowledged(hoo
     assert (event.get_data(), event.get_extension("tallymqtag")) == ({"name": "李雷"}, "paid")
     assert json.loads(event.get_extension("tallymqheaders")) == {"région": "a\nb"}
     sample = b'tallymq_webhook_requests_total{group="billing",kind="messages",outcome="ok"} 1.0'
-    assert sample in hooks.node.node.parts.metrics.page()
+    assert sample in hooks.node.node.parts.core.metrics.page()
 
 
 @pytest.mark.long
@@ -74,7 +74,7 @@ async def test_410_disables_a_webhook_until_it_is_updated_and_spends_no_attempt(
         lambda found: found.webhook.disabled_ms and found.status.server,
     )
     assert (described.status.state, described.status.last_error[:8], receiver.data) == ("disabled", "HTTP 410", [1])
-    assert b'tallymq_webhook_up{group="billing",kind="messages"} 0.0' in hooks.node.node.parts.metrics.page()
+    assert b'tallymq_webhook_up{group="billing",kind="messages"} 0.0' in hooks.node.node.parts.core.metrics.page()
     receiver.answer = lambda _: 204
     await hooks.update()
     await hooks.until_settled()
@@ -246,13 +246,13 @@ async def test_deletion_lets_the_request_in_flight_finish_and_sends_no_more(hook
     receiver.answer = lambda _: answer
     await hooks.publish(1)
     await hooks.create()
-    consumers = hooks.node.node.parts.consumers
+    consumers = hooks.node.node.parts.data.consumers
     await until(lambda: receiver.requests and consumers.count("billing"))
     await hooks.admin.webhooks.delete_webhook(SYSTEM, "billing")
     await until(lambda: not consumers.count("billing"))
     answer.set_result(200)
     await hooks.until_settled()
-    await until(lambda: b"tallymq_webhook_up{" not in hooks.node.node.parts.metrics.page())
+    await until(lambda: b"tallymq_webhook_up{" not in hooks.node.node.parts.core.metrics.page())
     assert receiver.data == [1]
 
 

@@ -149,7 +149,7 @@ async def test_a_call_ends_at_its_deadline(http: Http, monkeypatch: pytest.Monke
 async def test_long_polls_fill_the_limit_and_lock_out_nobody_from_health(tmp_path: Path) -> None:
     async with http_node(tmp_path, http_requests_max="100") as http, AsyncExitStack() as stack:
         await http.ok("PUT /v1/topics/orders")
-        draining = http.node.node.parts.draining
+        draining = http.node.node.parts.data.draining
         for _ in range(100):
             _, writer = await asyncio.open_connection("127.0.0.1", http.port)
             stack.callback(writer.close)

@@ -136,7 +136,7 @@ async def test_leases_are_extended_returned_and_dead_lettered(http: Http) -> Non
 
 @pytest.mark.parametrize("path", ["topics/orders/groups/billing/receive", "producer-groups/shop/checks"])
 async def test_a_client_that_disconnects_cancels_its_long_poll(http: Http, path: str) -> None:
-    draining = http.node.node.parts.draining
+    draining = http.node.node.parts.data.draining
     _, writer = await asyncio.open_connection("127.0.0.1", http.port)
     writer.write(f"POST /v1/{path}?wait_ms=60000 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
     await until(lambda: draining.in_flight)
@@ -148,7 +148,7 @@ async def test_a_client_that_disconnects_cancels_its_long_poll(http: Http, path:
 
 async def test_a_draining_node_ends_long_polls_and_rejects_new_calls(http: Http) -> None:
     poll = asyncio.ensure_future(http.send(f"{RECEIVE}?wait_ms=60000"))
-    await until(lambda: http.node.node.parts.draining.in_flight)
+    await until(lambda: http.node.node.parts.data.draining.in_flight)
     await http.node.node.drain(grace_s=30)
     assert (await poll).status in (200, 503)
     assert (await http.send(PUBLISH, data=b"a")).problem == (503, "SHUTTING_DOWN")

@@ -165,7 +165,7 @@ async def test_a_check_goes_to_the_original_producer_and_then_to_the_topics_othe
             await others.write(pb.TelemetryCommand(settings={"publishing": {}}))
             assert (await others.read()).HasField("settings")
         stream.cancel()
-    await until(lambda: not node.node.parts.checks.sessions.numbers())
+    await until(lambda: not node.node.parts.data.checks.sessions.numbers())
 
 
 async def test_producers_take_turns_at_the_checks_of_one_that_is_gone(node, client):

@@ -20,7 +20,7 @@ async def set_policy(client: Client) -> None:
 @action("group settings", 0.3, c.ExpireGroup)
 async def let_expire(client: Client) -> None:
     await client.admin("UpdateGroup", name=client.group(), create=True, options={"expires_after_ms": 3_600_000})
-    client.world.wake_controllers(lambda parts: [parts.group_expiry])
+    client.world.wake_controllers(lambda parts: [parts.shards.group_expiry])
 
 
 @action("pauses", 0.3, c.UpdateGroup)
@@ -38,7 +38,7 @@ async def delete_group(client: Client) -> None:
 
 @action("deletion", 2, c.ForgetGroups)
 async def remove_tombstones(client: Client) -> None:
-    client.world.wake_controllers(lambda parts: [parts.reconcile.tombstones])
+    client.world.wake_controllers(lambda parts: [parts.shards.reconcile.tombstones])
 
 
 @action("resets", 1.2, c.BeginReset, c.ResetQueue, c.EndReset)
@@ -69,7 +69,7 @@ async def delete_old_dead_letters(client: Client) -> None:
 
 @action("retention", 1, c.CompactDeadLetters)
 async def scan_dead_letters(client: Client) -> None:
-    client.world.wake_controllers(lambda parts: parts.dead_letters.values())
+    client.world.wake_controllers(lambda parts: parts.shards.dead_letters.values())
 
 
 @action("redelivery", 0.7, c.Redeliver)

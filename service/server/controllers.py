@@ -1,0 +1,129 @@
+"""Builds the controllers of a node, and subscribes them to the events that give them work."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+
+from tallymq.raftlog.settings import METADATA_SHARD
+from tallymq.service.config.settings import ServerSettings
+from tallymq.service.controllers.balancing import LeaderBalancer
+from tallymq.service.controllers.dead_letter_counts import DeadLetterCounts
+from tallymq.service.controllers.dead_letters import Expiry, ShardDeadLetters, expiring_samples
+from tallymq.service.controllers.group_expiry import GroupExpiry
+from tallymq.service.controllers.monitor import Monitor, disk_full_ms
+from tallymq.service.controllers.node_drain import NodeDrain
+from tallymq.service.controllers.placement import PlacementController
+from tallymq.service.controllers.reconcile import Reconciler
+from tallymq.service.controllers.registry import Registry
+from tallymq.service.controllers.resets import Resets
+from tallymq.service.controllers.retention import ShardRetention
+from tallymq.service.controllers.stalled_groups import StalledGroups
+from tallymq.service.controllers.timers import ShardTimers
+from tallymq.service.core.admin.cluster.nodes import Warnings
+from tallymq.service.core.admin.groups.group_lags import GroupLags
+from tallymq.service.core.alarm import PerShard
+from tallymq.service.core.api import Core
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.leaderless import Absences
+from tallymq.service.core.transactions.cross_shard import Resolvers
+from tallymq.service.server.components import Components
+from tallymq.service.server.data_path import DataPath
+from tallymq.service.server.events import Events
+from tallymq.service.server.gauges import add_gauges
+
+
+class ShardControllers:
+    """Those that keep the messages and groups of the led shards in order."""
+
+    def __init__(
+        self, cluster: Cluster, settings: ServerSettings, core: Core, resolvers: Resolvers, events: Events
+    ) -> None:
+        self.resolvers = resolvers
+        self.timers = PerShard(cluster.shards, partial(ShardTimers, cluster))
+        self.reconcile = Reconciler(cluster)
+        interval_ms, batches_max = settings.retention_interval_ms, settings.trim_batches_max
+        self.retention = PerShard(
+            cluster.shards, lambda shard: ShardRetention(cluster, shard, interval_ms, batches_max)
+        )
+        expiry = Expiry(settings.dead_letters_kept_ms, "dead_letters_kept_ms" in settings.explicit_keys)
+        self.dead_letters = PerShard(cluster.shards, lambda shard: ShardDeadLetters(cluster, shard, expiry))
+        core.metrics.total("tallymq_dead_letters_expired", "Dead letters that expired", lambda: expiry.expired)
+        expiring = partial(expiring_samples, self.dead_letters)
+        core.metrics.gauge("tallymq_dead_letters_expiring", "Dead letters that expire within three days", expiring)
+        self.dead_letter_counts = DeadLetterCounts(cluster)
+        counts = self.dead_letter_counts.samples
+        core.metrics.gauge("tallymq_dead_letters", "Dead letters on the shards that this node leads", counts)
+        self.resets = Resets(cluster)
+        self.group_expiry = GroupExpiry(cluster, core.forwarding.router, expiry)
+        per_shard = resolvers, self.timers, self.retention, self.dead_letters
+        alarms = self.dead_letter_counts.alarm, self.resets.alarm, self.group_expiry.alarm
+        self.components = Components(*per_shard, self.reconcile, *alarms)
+        events.shard_added.subscribe(*(each.add_shard for each in per_shard))
+        events.leadership.subscribe(self._leadership)
+        events.metadata_changed.subscribe(self.reconcile.metadata_changed, lambda _: self._wake_groups())
+        events.peer_disconnected.subscribe(resolvers.peer_disconnected)
+
+    def _leadership(self, shard: int, is_leader: bool) -> None:
+        if is_leader:
+            self.timers[shard].alarm.ring()
+            self.dead_letter_counts.began_to_lead()
+            self.resolvers.began_to_lead(shard)
+            self.reconcile.wake()
+            self._wake_groups()
+
+    def _wake_groups(self) -> None:
+        self.resets.wake()
+        self.group_expiry.wake()
+
+
+class NodeControllers:
+    """Those that register nodes, and place replicas and leaders on them."""
+
+    def __init__(self, cluster: Cluster, settings: ServerSettings, random: Random, events: Events) -> None:
+        self.absences = Absences(cluster)
+        self.registry = Registry(cluster, cluster.nodes, has_members=bool(settings.members))
+        self.placing = PlacementController(cluster, self.absences)
+        self.balancing = LeaderBalancer(cluster, settings.balance_interval_ms, settings.election_ms_min, random)
+        self.node_drain = NodeDrain(cluster, has_ca_key=settings.peer_ca_key is not None)
+        placing, drain = self.placing, self.node_drain.alarm
+        self.components = Components(placing.shards, self.registry, placing, self.balancing, drain)
+        events.shard_added.subscribe(placing.shards.add_shard)
+        events.layout_changed.subscribe(placing.wake, drain.ring)
+        events.leadership.subscribe(self._leadership)
+        events.membership_changed.subscribe(self._membership_changed)
+        events.metadata_changed.subscribe(lambda _: self.registry.wake(), lambda _: placing.metadata_changed())
+        events.peer_connected.subscribe(lambda _: placing.peer_connected())
+        events.peer_disconnected.subscribe(self.absences.left, self.balancing.peer_disconnected)
+
+    def _leadership(self, shard: int, is_leader: bool) -> None:
+        if is_leader:
+            self.registry.wake()
+            self.placing.wake_shard(shard)
+            self.node_drain.alarm.ring()
+
+    def _membership_changed(self, shard: int) -> None:
+        if shard == METADATA_SHARD:
+            self.placing.wake()
+        else:
+            self.placing.wake_shard(shard)
+
+
+class Monitors:
+    """Those that only observe, for metrics and for the node's report."""
+
+    def __init__(
+        self, cluster: Cluster, settings: ServerSettings, core: Core, data: DataPath, shards: ShardControllers
+    ) -> None:
+        self._free_bytes_min = settings.free_bytes_min
+        self.group_lags = lags = GroupLags(cluster)
+        self.monitor = Monitor(cluster, data.traffic, lags, shards.dead_letter_counts)
+        router = core.forwarding.router
+        self.stalled_groups = StalledGroups(cluster, data.checks.producers, lags, router, core.metrics, data.traffic)
+        self.components = Components(lags.alarm, self.monitor.alarm, self.stalled_groups.alarm)
+        add_gauges(core.metrics, cluster, data.checks.sessions, data.consumers, lags, shards.retention)
+
+    def warnings(self) -> Warnings:
+        """Return what the latest scans found."""
+        full_ms = disk_full_ms(self.monitor.samples, self._free_bytes_min)
+        return Warnings(self.stalled_groups.silent_producers, self.stalled_groups.idle_consumers, full_ms)
