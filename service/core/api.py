@@ -36,7 +36,7 @@ class Core:
         """Turns anonymous callers away before a front reads their requests."""
         self.pools = forwarding.pools
         """The bounded resources that tenants share, among them the budget of request bytes."""
-        self.clients = Clients(forwarding.node)
+        self.clients = Clients(forwarding.node, self.pools.request_bytes)
         """The connections, for operators to list and close."""
         self.admin_handlers = admin_handlers
         """Returns the class that handles a method of the Admin service, if that belongs to a feature."""

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from tallymq.service.core.access import Principal
 from tallymq.service.core.clients import sockets
-from tallymq.service.core.shares.pool import holder_of
+from tallymq.service.core.shares.pool import Shares, holder_of
 from tallymq.service.core.tasks import Tasks
 from tallymq.txn.metadata.tenant import is_tenant
 
@@ -88,12 +88,13 @@ class _Client:
 class Clients:
     """The connections of the node or gateway `server`. Each shows its latest principal."""
 
-    def __init__(self, server: str) -> None:
+    def __init__(self, server: str, request_bytes: Shares) -> None:
         self.grpc_limits: dict[sockets.ListenAddress, int] = {}
         """The limit of connections of each gRPC port."""
         self.links: set[str] = set()
         """The addresses of gateways, which connect to a gRPC port but are no clients."""
         self._server = server
+        self._request_bytes = request_bytes
         self._open: dict[tuple[str, str], _Client] = {}
         """By the client's address, and its protocol or `GRPC`: a host uses one source port for several destinations."""
         self._unidentified: set[str] = set()
@@ -122,6 +123,7 @@ class Clients:
         """Close the connections with open gRPC calls of the tenants that have the most such calls.
 
         gRPC does not tell what it buffers for a call, and an error status would wait behind the unread replies.
+        If there is no such tenant, or one was not enough, also bring what it may buffer within the byte budget.
         """
         counts = Counter(holder for holder, _ in self._calls.values())
         if busiest := {holder for holder, calls in counts.most_common(tenants) if calls > SPARED_CALLS}:
@@ -129,6 +131,8 @@ class Clients:
             names = sorted(holder[:-1] for holder in busiest)
             log.warning("memory alarm: closing connections", tenants=names, connections=len(keys))
             self._shedding.start(self._close(keys))
+        if not busiest or tenants > 1:
+            self._shedding.start(self._close_senders())
 
     def remove(self, address: str, protocol: str) -> None:
         """Forget a connection that has ended. Those of gRPC need no such call."""
@@ -192,6 +196,21 @@ class Clients:
         if closing:
             log.warning("closing connections, because a port is near connections_max", connections=len(closing))
             await self._close([(address, GRPC) for address in closing])
+
+    async def _close_senders(self) -> None:
+        """Close the gRPC connections that have sent the most, until all that the others have sent fits the budget.
+
+        That is an upper bound of their partly sent messages, which gRPC neither reports nor limits.
+        """
+        sent = await asyncio.to_thread(sockets.received_bytes, list(self.grpc_limits))
+        room, closing = self._request_bytes.limit, []
+        for address in sorted(sent.keys() - self.links, key=sent.__getitem__):
+            room -= sent[address]
+            if room < 0:
+                closing.append((address, GRPC))
+        if closing:
+            log.warning("memory alarm: closing connections", largest_sender=closing[-1][0], connections=len(closing))
+            await self._close(closing)
 
     def _newest_of_busiest(self, addresses: set[str], most: int) -> set[str]:
         by_tenant = defaultdict[str, list[str]](list)

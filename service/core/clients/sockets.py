@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import socket
 import stat
-from collections.abc import Collection, Container
+import sys
+from collections.abc import Collection, Container, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from typing import NamedTuple
@@ -14,6 +15,8 @@ from urllib.parse import unquote
 from tallymq.service.config.addresses import ANYWHERE
 
 _OPEN_FILES = "/dev/fd"
+_BYTES_RECEIVED = slice(128, 136)
+"""Where Linux's `struct tcp_info` has `tcpi_bytes_received`."""
 
 
 class ListenAddress(NamedTuple):
@@ -64,6 +67,26 @@ def scan(listeners: Collection[ListenAddress], closing: Container[str] = ()) -> 
     It takes a few system calls for each open file, so run it in a thread. gRPC takes a shutdown for a lost client.
     """
     found = {}
+    for address, listener, opened in _accepted(listeners):
+        if address in closing:
+            with suppress(OSError):
+                opened.shutdown(socket.SHUT_RDWR)
+        else:
+            found[address] = listener
+    return found
+
+
+def received_bytes(listeners: Collection[ListenAddress]) -> dict[str, int]:
+    """Return all that has arrived on each connection, by the client's address. Linux only; run it in a thread."""
+    found = {}
+    for address, _, opened in _accepted(listeners):
+        with suppress(OSError, AttributeError):
+            info = opened.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_RECEIVED.stop)
+            found[address] = int.from_bytes(info[_BYTES_RECEIVED], sys.byteorder)
+    return found
+
+
+def _accepted(listeners: Collection[ListenAddress]) -> Iterator[tuple[str, ListenAddress, socket.socket]]:
     for number in map(int, os.listdir(_OPEN_FILES)):
         with suppress(OSError):
             if not stat.S_ISSOCK(os.fstat(number).st_mode):
@@ -80,8 +103,4 @@ def scan(listeners: Collection[ListenAddress], closing: Container[str] = ()) -> 
                     continue
                 local = opened.getsockname()[:2]
                 if listener := next((each for each in listeners if each.has_accepted(*local)), None):
-                    if (address := address_text(*opened.getpeername()[:2])) in closing:
-                        opened.shutdown(socket.SHUT_RDWR)
-                    else:
-                        found[address] = listener
-    return found
+                    yield address_text(*opened.getpeername()[:2]), listener, opened

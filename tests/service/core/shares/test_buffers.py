@@ -1,8 +1,11 @@
-"""What gRPC holds for a tenant: replies that it does not read, and the buffers of its open calls."""
+"""What gRPC holds for a client: replies that it does not read, and the buffers of its open calls."""
 
+import asyncio
 import sys
 
 import grpc
+from h2.connection import H2Connection
+from h2.events import PingAckReceived
 
 from tallymq.proto import admin_pb2, broker_pb2, messaging_pb2
 from tallymq.proto.admin_pb2_grpc import AdminStub
@@ -12,6 +15,7 @@ from tallymq.service.core.clients.registry import SPARED_CALLS
 from tallymq.service.core.shares import memory
 from tallymq.service.fronts.native.produce import ProduceStream
 from tests.service.core.shares.test_fronts import error_of
+from tests.service.running import SECONDS
 from tests.support.waiting import until
 
 BODY = bytes(1 << 20)
@@ -91,6 +95,41 @@ async def test_growth_under_the_alarm_closes_the_connections_of_the_tenant_with_
     for each in shed + kept:
         each.cancel()
     await until(lambda: not any(server.core.clients._calls for server in servers))
+
+
+async def send_partly(server, size):
+    """Open a connection, and send all but the last byte of a frame. Return once the server has received that."""
+    reader, writer = await asyncio.open_connection(*server.address.split(":"))
+    server.stack.callback(writer.close)
+    headers = {":method": "POST", ":scheme": "http", ":authority": "x", ":path": "/tallymq.v1.Messaging/Produce"}
+    headers |= {"content-type": "application/grpc", "te": "trailers"} | server.headers("admin")
+    http2 = H2Connection()
+    http2.initiate_connection()
+    http2.send_headers(1, list(headers.items()))
+    http2.send_data(1, size.to_bytes(5) + bytes(size - 1))
+    http2.ping(bytes(8))
+    writer.write(http2.data_to_send())
+    while not any(isinstance(each, PingAckReceived) for each in http2.receive_data(await reader.readexactly(1))):
+        pass
+    return reader
+
+
+async def test_growth_under_the_alarm_brings_partly_sent_messages_within_the_byte_budget(
+    node_server, gateway_server, monkeypatch
+):
+    servers, parts = (node_server, gateway_server), node_server.http.node.node.parts
+    await send(gateway_server, BrokerStub(await gateway_server.channel()), "acme")
+    links = set(parts.core.clients.links)
+    monkeypatch.setattr(memory, "DIVISOR", parts.core.pools.request_bytes.limit // 20_000)
+    async with asyncio.timeout(SECONDS):
+        large = [await send_partly(server, size) for server in servers for size in (15_000, 16_000)]
+        small = [await send_partly(server, 6_000) for server in servers]
+        monkeypatch.setattr(memory, "used_bytes", lambda: int(parts.memory.threshold_bytes * 1.1))
+        for reader in large:
+            await reader.read()
+    await until(lambda: all(server.core.pools.by_name["Messaging.Produce"].used == 1 for server in servers))
+    assert not any(reader.at_eof() for reader in small)
+    assert parts.core.clients.links == links
 
 
 async def test_an_idle_produce_stream_does_not_keep_its_last_frame(node_server, monkeypatch):

@@ -16,6 +16,7 @@ from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tallymq.service.core.access import Principal
 from tallymq.service.core.clients import sockets
 from tallymq.service.core.clients.registry import Clients, ConnectionFilter
+from tallymq.service.core.shares.pool import Shares
 from tallymq.service.features.mqtt.front.reasons import Reason
 from tests.service.features.mqtt.raw import Raw
 from tests.support.waiting import until
@@ -129,7 +130,7 @@ async def test_a_sweep_spares_another_listener_that_has_the_same_port_on_another
     silent, accepted = accept("127.0.0.1")
     port = accepted.getsockname()[1]
     peer, other = accept("127.0.0.2", port)
-    clients = Clients("node-1")
+    clients = Clients("node-1", Shares(1))
     clients.grpc_limits[sockets.listener_at("localhost", port)] = 1
     await clients.sweep()
     await clients.sweep()
@@ -141,7 +142,7 @@ async def test_a_sweep_spares_another_listener_that_has_the_same_port_on_another
 
 async def test_connections_from_one_source_port_to_two_listeners_are_told_apart(accept):
     client, accepted = accept("127.0.0.1")
-    clients, address, closed = Clients("node-1"), sockets.address_text(*client.getsockname()), []
+    clients, address, closed = Clients("node-1", Shares(1)), sockets.address_text(*client.getsockname()), []
     clients.grpc_limits[sockets.listener_at(*accepted.getsockname())] = 10
     clients.add(address, "mqtt", Principal("acme/app"), lambda: closed.append("mqtt"))
     clients.add(address, "grpc", Principal("bolt/app"), None)
@@ -151,7 +152,7 @@ async def test_connections_from_one_source_port_to_two_listeners_are_told_apart(
 
 
 async def test_a_tenant_gives_up_an_eighth_of_a_grpc_port_only_to_another_tenant(monkeypatch):
-    clients, listener = Clients("node-1"), sockets.listener_at("127.0.0.1", 1)
+    clients, listener = Clients("node-1", Shares(1)), sockets.listener_at("127.0.0.1", 1)
     clients.grpc_limits[listener], found, kept = 1_000, {}, []
     monkeypatch.setattr(sockets, "scan", lambda _, closing: {each: listener for each in found if each not in closing})
     for names in (["admin"] + ["acme/app"] * 989, ["bolt/app"]):
