@@ -465,8 +465,7 @@ class Tally(Registry):
         self._drive(flow)
 
     def _on_engine(self, call: EngineCall) -> object:
-        if self.settings.broker is not None:
-            # A test must see a SimulatedCrash from any call, and may inspect the broker as soon as it returns.
+        if not self.settings.transport.lingers:
             return self._host.run_and_send(call.on)
         if call.is_needed is not None and not call.is_needed(self._host.runtime()):
             return None

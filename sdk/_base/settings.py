@@ -7,11 +7,12 @@ import os
 import re
 from dataclasses import dataclass
 from numbers import Real
-from typing import Any, Literal, Protocol, cast, get_args
+from typing import Literal, cast, get_args
 
 from tallymq._base.compression import Compression, check_compression
 from tallymq._base.credential import CredentialSource, check_local, credential_source
 from tallymq._base.records import check_name
+from tallymq._base.transport import ADDRESS_HINT, NETWORK, Transport, transport_of
 from tallymq.exceptions import ConfigurationError, Refused
 from tallymq.types import Encoder, Tls, duration_ms
 
@@ -20,8 +21,6 @@ FORWARDING_MODES: tuple[str, ...] = get_args(Forwarding)
 Mode = Literal["half", "outbox"]
 OnRejected = Literal["wait", "skip"]
 FORWARDING_VARIABLE = "TALLYMQ_FORWARDING"
-MEMORY = "memory://"
-ADDRESS_HINT = "Write tally://host:port,host:port, or memory://."
 FALLBACKS = ("", "outbox")
 DEFAULT_PORT = 7070
 TIMEOUT_S_MAX = 600.0
@@ -37,16 +36,6 @@ _CLUSTER = re.compile(r"[A-Za-z0-9._-]{0,63}")
 _PADDING = re.compile(r"\A[\s\u200b\ufeff]+|[\s\u200b\ufeff]+\Z")
 
 
-class LocalBroker(Protocol):
-    """An in-process broker that takes the place of a cluster."""
-
-    def channels(self) -> Any:  # noqa: ANN401 - `_transport` depends on this module
-        """Return the `Channels` that connect one client to it."""
-
-    def now_ms(self) -> int:
-        """Return the time of its clock, which a test can move."""
-
-
 @dataclass(frozen=True, slots=True)
 class Settings:
     """Validated settings. `addresses` are host:port. `group` is empty for a client without transactions."""
@@ -58,8 +47,7 @@ class Settings:
     check_after_ms: int
     tls: Tls | None
     client: str
-    broker: LocalBroker | None = None
-    """The in-process broker, if the address is memory://."""
+    transport: Transport = NETWORK
     fallback: bool = False
     """Whether messages go to the outbox while the service is unavailable."""
     fallback_after_s: float = FALLBACK_AFTER_S
@@ -152,8 +140,8 @@ def _forwarding_of(given: object) -> Forwarding:
 
 
 def _credential_of(url: str, tls: Tls | None, credential: object, file: object) -> CredentialSource | None:
-    """Return the source of the credential; memory:// ignores it. Raises ConfigurationError."""
-    source = None if url.startswith(MEMORY) else credential_source(credential, file)
+    """Return the source of the credential. Raises ConfigurationError."""
+    source = credential_source(credential, file)
     if source is not None and tls is None:
         check_local(addresses_of(url), "Pass tls=Tls(CA_FILE).")
     return source
@@ -226,23 +214,24 @@ def settings_of(
     check_compression(compression)
     check_cluster(cluster)
     _check_encoder(encoder)
-    url = _trimmed(url)
+    url, forwarding = _trimmed(url), _forwarding_of(forwarding)
+    transport = transport_of(url)
     return Settings(
-        (url,) if url.startswith(MEMORY) else addresses_of(url),
+        transport.addresses or addresses_of(url),
         group or service,
         timeout_s,
         shutdown_timeout_s,
         check_after_ms,
         tls,
         client[:255],
-        None,
+        transport,
         fallback == "outbox",
         fallback_after_s,
         compression,
         cluster,
         encoder,
-        _forwarding_of(forwarding),
-        _credential_of(url, tls, credential, credential_file),
+        forwarding if transport.has_nodes else "never",
+        _credential_of(url, tls, credential, credential_file) if transport.has_nodes else None,
         mode,
         0 if inbox_keep is None else keep_ms_of("inbox_keep", inbox_keep),
         on_rejected,

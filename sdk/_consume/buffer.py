@@ -137,13 +137,12 @@ class Buffer:
         """Return whether a message's acknowledgement can wait for others.
 
         It cannot if the next message of its key waits for it, if a crash would cost it an attempt, or if its lease is
-        half over, since that is no longer extended. An in-memory broker has no entries to save, and a test may advance
-        its clock at any time.
+        half over, since that is no longer extended.
         """
         if work.suspect or not work.refundable:
             return False
         is_fresh = self._engine.loop.time() - work.extended_time < self._spec.lease_ms / 2000
-        return is_fresh and not work.message.attempt_token and self._engine.settings.broker is None
+        return is_fresh and not work.message.attempt_token and self._engine.settings.transport.lingers
 
     def _drop(self, work: Work) -> None:
         if self.held.pop(work.leased, None) is not None:

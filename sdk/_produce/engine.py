@@ -61,11 +61,10 @@ class Engine:
         self.loop = asyncio.get_running_loop()
         self.channels: Channels = (
             Channels(settings.tls, settings.cluster, settings.addresses, settings.credential)
-            if settings.broker is None
-            else settings.broker.channels()
+            if settings.transport.channels is None
+            else settings.transport.channels()
         )
-        forwarding = "never" if settings.broker else settings.forwarding
-        self.routes = Routes(settings.addresses, self.channels, forwarding, before_lookup, warns=not settings.broker)
+        self.routes = Routes(settings.addresses, self.channels, settings.forwarding, before_lookup, warns=True)
         self.instance = _new_instance()
         self.open_ids: set[str] = set()
         """Transactions of this process whose database transaction has not ended."""
@@ -313,8 +312,7 @@ class Engine:
 
     def _send_new(self, frame: Frame) -> None:
         """Assign a frame its identity, encode it and send it."""
-        # An in-memory broker has no entries to save, and a test may advance its clock at any time.
-        if frame.kind != "decide" and frame.accumulator.shard in self._lingers and self.settings.broker is None:
+        if frame.kind != "decide" and frame.accumulator.shard in self._lingers and self.settings.transport.lingers:
             self._lingers[frame.accumulator.shard].before_frame()
         self._correlation += 1
         frame.correlation = self._correlation

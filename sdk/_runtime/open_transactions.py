@@ -51,8 +51,7 @@ class OpenTransactions:
         expected: Expected,
         checked_topics: Container[str],
     ) -> None:
-        # The database of a test with an in-memory broker may be private to one connection.
-        self._expected = None if by_status or settings.broker else expected
+        self._expected = expected if settings.transport.identifies_database and not by_status else None
         self._checked_topics = () if settings.has_relay else checked_topics
         self._drive = drive
         self._timeout_s = settings.timeout_s

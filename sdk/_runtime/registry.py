@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack
 from tallymq._base.callables import check_function, name_of
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, check_name
-from tallymq._base.settings import MEMORY, Settings, check_seconds
+from tallymq._base.settings import Settings, check_seconds
 from tallymq._base.topics import topic_request
 from tallymq._consume.handlers import ConsumerSpec, Handler
 from tallymq._consume.interceptor import Interceptor
@@ -21,7 +21,6 @@ from tallymq._db.adapter import adapter_of, packages_of
 from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
-from tallymq._optional import load
 from tallymq._runtime.handles import BaseTransaction
 from tallymq._runtime.open_transactions import HandlerSender, OpenTransactions
 from tallymq._runtime.runtime import Runtime
@@ -65,7 +64,6 @@ class Registry(ABC):
             inbox = source if inbox is None else inbox
             if checker is None and settings.group:
                 checker, self._saga_inbox = without_sessions(source), source
-        settings = _with_broker(settings)
         self.by_status = _by_status(check_by, checker)
         self.settings = replace(settings, group=settings.group + GROUP_ENDING) if self.by_status else settings
         self.checker: Source | None = None if checker is None else source_of(checker)
@@ -452,17 +450,6 @@ def _no_transaction(connection: object, method: str) -> ConfigurationError:
         hint="Give it the db of one of this client's handlers while that runs, the connection of an open "
         "transaction() block, or a bound SQLAlchemy session.",
     )
-
-
-def _with_broker(settings: Settings) -> Settings:
-    """Resolve a memory:// address to its broker. The broker's package is imported only then."""
-    if not settings.addresses[0].startswith(MEMORY):
-        return settings
-    load("msgspec", "Struct", purpose="A broker in memory", install="msgspec")
-    from tallymq.memory.broker import broker_at
-
-    broker = broker_at(settings.addresses[0])
-    return replace(settings, addresses=(broker.url,), broker=broker)
 
 
 def _check_handler_options(concurrency: int, batch: int, group_commit: int, handler_timeout_s: float | None) -> None:

@@ -39,7 +39,7 @@ from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.home import Expected, Home
 from tallymq._transactions.markers import MarkerCleaner
 from tallymq._transactions.sessions import Sessions
-from tallymq.exceptions import ClosedError, ConfigurationError, SimulatedCrash, TallyError, Unavailable
+from tallymq.exceptions import ClosedError, ConfigurationError, TallyError, Unavailable
 from tallymq.proto.admin_pb2 import CreateTopicRequest
 
 Result = TypeVar("Result")
@@ -308,7 +308,7 @@ class Runtime:
         handle = await self.engine.prepare(outgoing, self.engine.loop.time() + timeout_s, claim)
         try:
             self.engine.channels.passed("prepared")
-        except SimulatedCrash:
+        except BaseException:
             self.engine.claims.drop(handle.id)
             raise
         return handle

@@ -94,9 +94,8 @@ class DeclaredTopics:
 
     async def _find_or_create(self, request: pb.CreateTopicRequest, deadline: float) -> pb.TopicSettings:
         routes = self._engine.routes
-        # Any node gives a route, also while the metadata has no leader. But a route does not show priorities, and a
-        # broker in memory would create the topic without its options.
-        if self._engine.settings.broker is None and not request.settings.priority:
+        # Any node gives a route, also while the metadata has no leader. But a route does not show priorities.
+        if not self._engine.settings.transport.creates_on_lookup and not request.settings.priority:
             with suppress(UnknownTopic):
                 await routes.look_up(request.name, deadline, lookups_max=1)
                 is_ordered = request.name in routes.ordered_by_key

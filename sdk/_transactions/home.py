@@ -62,7 +62,7 @@ class Home:
         self._probe: Callable[[], Awaitable[None]] | None = probe
         self._expected = expected
         self._by_status = by_status
-        self._has_lineage = settings.broker is None and not by_status
+        self._has_lineage = settings.transport.identifies_database and not by_status
         self._identity: Identity | None = None
         self.former: deque[Stamp] = deque(maxlen=FORMER_MAX)
         """The servers that held this database earlier in the life of this process."""
@@ -117,8 +117,7 @@ class Home:
         self._expected.identity = own
 
     def _brief_s(self, timeout_s: float) -> float:
-        # A test with an in-memory broker must not depend on the speed of its machine.
-        return timeout_s if self._settings.broker else min(WAIT_S_MAX, timeout_s / 4)
+        return timeout_s if self._settings.transport.waits_for_probes else min(WAIT_S_MAX, timeout_s / 4)
 
     def _tables(self, identity: Identity) -> str:
         has_outbox = self._settings.has_relay and identity.outbox_schema

@@ -584,7 +584,7 @@ class NodeChannel:
 
 
 class Channels:
-    """The channels of one engine, by address."""
+    """The channels of one client, by address."""
 
     cluster = ""
     """The expected cluster name: the configured one, or else that of the first node that answers."""
@@ -641,10 +641,10 @@ class Channels:
         self.cluster = cluster
 
     def watch(self, is_settled: Callable[[int], bool]) -> None:
-        """Register an idleness probe. Only the in-memory broker uses it."""
+        """Offer a test for whether the client is idle, given its number of listening streams."""
 
     def passed(self, step: str) -> None:
-        """Report that a transaction has passed a step. The in-memory broker may raise SimulatedCrash here."""
+        """Report that a transaction has passed a step. A transport that injects faults may raise here."""
 
     def close(self) -> None:
         """Close all channels."""

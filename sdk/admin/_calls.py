@@ -99,7 +99,7 @@ class Caller:
     ) -> Reply:
         """Like `_call`, but unless `secret` is empty only over TLS or loopback, also after a redirect."""
         settings = self._engine.settings
-        if not secret or settings.tls or settings.broker or self._engine.channels.sends_secrets:
+        if not secret or settings.tls or self._engine.channels.sends_secrets:
             return await self._call(request, reply_type, timeout_s)
         check_local(settings.addresses, "Pass tls= to the client.")
         channels = Channels(None, self._engine.channels.cluster, settings.addresses)
@@ -119,7 +119,7 @@ class Caller:
     def _nodes(self, timeout_s: float | None) -> Nodes:
         """Return the means to ask single nodes."""
         settings = self._engine.settings
-        if settings.broker is not None:
+        if not settings.transport.has_nodes:
             raise ConfigurationError(
                 "A broker in memory does not support calls to single nodes.", hint="Use a real node."
             )

@@ -47,7 +47,7 @@ class Endpoint:
                 f"broker_url is {self.url}, but the client of broker_transport_options connects to {addresses}.",
                 hint='Give both the same URL. With Django, the client\'s is settings.TALLYMQ["URL"].',
             )
-        if self.tls is not None and settings.tls is None and settings.broker is None:
+        if self.tls is not None and settings.tls is None and settings.transport.has_nodes:
             raise ConfigurationError(
                 "broker_use_ssl or broker_url demands TLS, but the client of broker_transport_options has none.",
                 hint='Give the client tls=. With Django, set settings.TALLYMQ["TLS"].',

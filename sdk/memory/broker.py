@@ -14,7 +14,8 @@ from typing import Literal, Protocol, Self
 
 from tallymq._base.compression import plain_body
 from tallymq._base.records import check_name
-from tallymq._base.settings import MEMORY, Settings
+from tallymq._base.settings import Settings
+from tallymq._base.transport import MEMORY, Transport
 from tallymq._consume.received import message_of
 from tallymq._transport.channel import Channels
 from tallymq.exceptions import ConfigurationError, DecodeError, Refused
@@ -415,22 +416,31 @@ def broker_of(client: _Client) -> Broker:
     Raises:
         ConfigurationError: The client is connected to a cluster.
     """
-    found = client.settings.broker
+    found = client.settings.transport.owner
     if not isinstance(found, Broker):
         raise ConfigurationError("This client uses a service, not a broker in memory.", hint=f"Use {MEMORY}.")
     return found
 
 
-def broker_at(url: str) -> Broker:
-    """Return the broker named in an address, or a new private one if the address has no name."""
+def transport_at(url: str) -> Transport:
+    """Return the transport to the broker named in an address, or to a new private one if the address has no name."""
     name = url.removeprefix(MEMORY).rstrip("/")
-    if name:
-        return broker(name)
-    private = Broker()
-    with _brokers_lock:
-        # Unregister it, so that it lives only as long as its client.
-        del _brokers[private.name]
-    return private
+    found = broker(name) if name else Broker()
+    if not name:
+        with _brokers_lock:
+            # Unregister it, so that it lives only as long as its client.
+            del _brokers[found.name]
+    return Transport(
+        (found.url,),
+        found.channels,
+        found.now_ms,
+        owner=found,
+        has_nodes=False,
+        lingers=False,  # A test may inspect the broker, or advance its clock, as soon as a call returns.
+        creates_on_lookup=True,
+        identifies_database=False,  # A test's database may be private to one connection.
+        waits_for_probes=True,  # A test must not depend on the speed of its machine.
+    )
 
 
 def _check_broker_name(name: str) -> None:

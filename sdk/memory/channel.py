@@ -80,15 +80,11 @@ class MemoryChannel(NodeChannel):
             self.handlers.discard(handler)
             self._core.leave(handler)
 
-    def close(self) -> None:
-        """Do nothing: each stream is closed by its user."""
-
-    def abandon(self) -> None:
-        """Do nothing: there is no socket to drop."""
-
 
 class MemoryChannels(Channels):
     """One client's channels, which all lead to the broker. The client's loop also runs the broker's timers."""
+
+    sends_secrets = True
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -97,7 +93,7 @@ class MemoryChannels(Channels):
         self._thread = threading.get_ident()
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
-        self._is_settled: Callable[[int], bool] = _always
+        self._is_settled: Callable[[int], bool] = lambda _streams: True
         core.attach(self)
 
     def of(self, address: str) -> NodeChannel:
@@ -152,7 +148,3 @@ class MemoryChannels(Channels):
 
     def abandon(self) -> None:
         """Do nothing: the broker belongs to the parent process."""
-
-
-def _always(_streams: int) -> bool:
-    return True

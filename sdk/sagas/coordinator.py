@@ -125,8 +125,7 @@ class Coordinator:
             self._replies.wake()
 
     def _now_ms(self) -> int:
-        broker = self.client().settings.broker
-        return sql.now_ms() if broker is None else broker.now_ms()
+        return (self.client().settings.transport.now_ms or sql.now_ms)()
 
     def new(self, body: Body, saga_id: object, options: MessageOptions) -> StoredSaga:
         """Return a saga that has not started. Raises ConfigurationError, and the errors of `publish`."""

@@ -265,4 +265,4 @@ def test_retry_later_takes_seconds_or_a_timedelta() -> None:
 @pytest.mark.parametrize("space", [" ", "\u00a0", "\u202f", "\r\n", "\ufeff", "\u200b"], ids=ascii)
 def test_spaces_around_a_url_and_its_addresses_are_ignored(space: str, place: Broker) -> None:
     assert Tally(f"{space}tally://a:1{space},{space}b/{space}").settings.addresses == ("a:1", "b:7070")
-    assert Tally(f"{space}{place.url}{space}").settings.broker is place
+    assert Tally(f"{space}{place.url}{space}").settings.transport.owner is place

@@ -1,0 +1,49 @@
+"""What a client's address leads to. The rest of the client reads these properties, and never asks for the scheme."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from importlib import import_module
+from typing import Any
+
+from tallymq._optional import load
+
+MEMORY = "memory://"
+ADDRESS_HINT = "Write tally://host:port,host:port, or memory://."
+
+
+@dataclass(frozen=True, slots=True)
+class Transport:
+    """The defaults describe a cluster on the network."""
+
+    addresses: tuple[str, ...] = ()
+    """Replaces the nodes of the URL."""
+    channels: Callable[[], Any] | None = None
+    """Replaces the `Channels` of gRPC."""
+    now_ms: Callable[[], int] | None = None
+    """Replaces the local clock for timers."""
+    owner: object = None
+    """What serves these, for the package that made it."""
+    has_nodes: bool = True
+    """Whether TLS, credentials, forwarding and calls to single nodes apply."""
+    lingers: bool = True
+    """Whether decisions and acknowledgements may be sent later, to share a Raft entry or save a thread switch."""
+    creates_on_lookup: bool = False
+    """Whether asking for a route may create the topic, with default options."""
+    identifies_database: bool = True
+    """Whether half messages name their database."""
+    waits_for_probes: bool = False
+    """Whether the database's probes may take a call's whole timeout, instead of going on in the background."""
+
+
+NETWORK = Transport()
+
+
+def transport_of(url: str) -> Transport:
+    """Return the transport of a URL, loading its package on first use. Raises ConfigurationError."""
+    if not url.startswith(MEMORY):
+        return NETWORK
+    load("msgspec", "Struct", purpose="A broker in memory", install="msgspec")
+    transport: Transport = import_module("tallymq.memory.broker").transport_at(url)
+    return transport
