@@ -26,7 +26,7 @@ from tallymq._runtime.host import watch_fork
 from tallymq._runtime.immediate import warn_in_transaction
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
-from tallymq._runtime.sending import Savepoint, Work
+from tallymq._runtime.sending import Savepoint, UnitOfWork
 from tallymq._runtime.signals import on_sigterm
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.receiving import AsyncReceiver
@@ -491,7 +491,7 @@ class AsyncTally(Registry):
 class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransaction", None]):
     """A database transaction and its messages. `AsyncTally.transaction` creates it."""
 
-    def __init__(self, tally: AsyncTally, work: Work) -> None:
+    def __init__(self, tally: AsyncTally, work: UnitOfWork) -> None:
         super().__init__(work, tally.settings, tally._transactions)
         self._tally = tally
         self._nested = self._savepoint() if work.is_of_handler else None

@@ -24,7 +24,7 @@ from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.host import Host
 from tallymq._runtime.immediate import warn_in_transaction
 from tallymq._runtime.registry import Registry
-from tallymq._runtime.sending import Savepoint, Work
+from tallymq._runtime.sending import Savepoint, UnitOfWork
 from tallymq._runtime.signals import on_sigterm
 from tallymq.receiving import Receiver
 from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
@@ -478,7 +478,7 @@ class Tally(Registry):
 class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
     """A database transaction and its messages. `Tally.transaction` creates it."""
 
-    def __init__(self, tally: Tally, work: Work) -> None:
+    def __init__(self, tally: Tally, work: UnitOfWork) -> None:
         super().__init__(work, tally.settings, tally._transactions)
         self._tally = tally
         self._nested = self._savepoint() if work.is_of_handler else None

@@ -46,7 +46,7 @@ class Handle(Protocol):
         """Its queue."""
 
 
-class Work(Protocol):
+class Storable(Protocol):
     """The messages of a database transaction."""
 
     outgoing: list[Outgoing]
@@ -92,7 +92,7 @@ class Spans:
         with _ending(self._start("create", "create", SpanKind.PRODUCER, message.topic, {})) as span:
             return _injected(message, record, span)
 
-    def store(self, plain: Callable[[Work], Flow[None]], work: Work) -> Flow[None]:
+    def store(self, plain: Callable[[Storable], Flow[None]], work: Storable) -> Flow[None]:
         """Run the flow that stores a database transaction's messages, in the service or in the outbox."""
         topics = {each.topic for each in work.outgoing}
         links = _links(_context_of_record(messaging_pb2.Record.FromString(each.record)) for each in work.outgoing)

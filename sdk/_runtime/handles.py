@@ -12,7 +12,7 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime.flows import decide
 from tallymq._runtime.open_transactions import OpenTransactions
-from tallymq._runtime.sending import Work, begin, end
+from tallymq._runtime.sending import UnitOfWork, begin, end
 from tallymq.exceptions import AlreadyDecided, ConfigurationError, ForkedHandleError, HandleExpired
 from tallymq.types import Body, DeliveryPath, MessageOptions
 
@@ -31,7 +31,7 @@ class Forkable:
 class BaseTransaction(Forkable):
     """Messages that become visible if and only if the database transaction commits."""
 
-    def __init__(self, work: Work, settings: Settings, transactions: OpenTransactions) -> None:
+    def __init__(self, work: UnitOfWork, settings: Settings, transactions: OpenTransactions) -> None:
         super().__init__()
         self._work = work
         self._transactions = transactions

@@ -16,7 +16,7 @@ from tallymq._db.intercept import unwrapped
 from tallymq._runtime import sending
 from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.runtime import Runtime
-from tallymq._runtime.sending import Work
+from tallymq._runtime.sending import UnitOfWork
 from tallymq._transactions.home import Expected
 from tallymq.exceptions import ClosedError
 from tallymq.types import DeliveryPath
@@ -57,7 +57,7 @@ class OpenTransactions:
         self._timeout_s = settings.timeout_s
         self._outbox_group = settings.group if settings.mode == "outbox" else ""
         self._by_status = by_status
-        self._by_connection: dict[int, Work] = {}
+        self._by_connection: dict[int, UnitOfWork] = {}
         """Keyed by id(), because not every connection can be hashed. The value keeps the connection alive."""
         self.bindings: list[BoundSessions] = []
 
@@ -65,10 +65,10 @@ class OpenTransactions:
         """Return the first binding that covers a session."""
         return next((each for each in self.bindings if each.covers(session)), None)
 
-    def new(self, adapter: Adapter, connection: object, timeout_s: float | None = None) -> Work:
+    def new(self, adapter: Adapter, connection: object, timeout_s: float | None = None) -> UnitOfWork:
         """Return a transaction that has not begun."""
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
-        return Work(
+        return UnitOfWork(
             adapter,
             connection,
             timeout_s,
@@ -79,15 +79,15 @@ class OpenTransactions:
             self._checked_topics,
         )
 
-    def of(self, connection: object) -> Work | None:
+    def of(self, connection: object) -> UnitOfWork | None:
         """Return the transaction that takes messages on this connection."""
         return self._by_connection.get(id(unwrapped(connection)))
 
-    def add(self, work: Work) -> None:
+    def add(self, work: UnitOfWork) -> None:
         """Let a transaction that has begun take messages."""
         self._by_connection[id(unwrapped(work.connection))] = work
 
-    def remove(self, work: Work) -> None:
+    def remove(self, work: UnitOfWork) -> None:
         """Take no more messages for a transaction: it is about to commit or roll back."""
         self._by_connection.pop(id(unwrapped(work.connection)), None)
 
@@ -102,7 +102,7 @@ class HandlerSender:
         """Whether checks are known to look at the inbox's database."""
 
     @contextmanager
-    def collect(self, adapter: Adapter, connection: object, guard: Guard) -> Iterator[Work]:
+    def collect(self, adapter: Adapter, connection: object, guard: Guard) -> Iterator[UnitOfWork]:
         """Take messages for a handler's transaction during the block."""
         work = self._transactions.new(adapter, connection)
         work.is_of_handler, work.guard, work.outgoing = True, guard, guard.messages
@@ -112,7 +112,7 @@ class HandlerSender:
         finally:
             self._transactions.remove(work)
 
-    def commit(self, work: Work) -> Flow[None]:
+    def commit(self, work: UnitOfWork) -> Flow[None]:
         """Store the messages, and commit the transaction."""
         if work.outgoing and not self._is_verified and not work.is_stamped:
             yield from sending.require_checkers_database(work)

@@ -24,7 +24,7 @@ from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq._runtime.handles import BaseTransaction
 from tallymq._runtime.open_transactions import HandlerSender, OpenTransactions
 from tallymq._runtime.runtime import Runtime
-from tallymq._runtime.sending import Work
+from tallymq._runtime.sending import UnitOfWork
 from tallymq._transactions.checks import CheckFunction
 from tallymq._transactions.home import Expected
 from tallymq.exceptions import ConfigurationError
@@ -157,7 +157,7 @@ class Registry(ABC):
 
         return spec.interceptor or Participant(self, spec)
 
-    def _transaction_on(self, connection: object, timeout_s: float | None) -> Work:
+    def _transaction_on(self, connection: object, timeout_s: float | None) -> UnitOfWork:
         """Return a new transaction for a block, or the handler's if `connection` is a handler's `db`."""
         self._require_checker("transaction()")
         adapter = adapter_of(connection)
@@ -171,7 +171,7 @@ class Registry(ABC):
         self._shorten_timeout(work, timeout_s)
         return work
 
-    def _shorten_timeout(self, work: Work, timeout_s: float | None) -> None:
+    def _shorten_timeout(self, work: UnitOfWork, timeout_s: float | None) -> None:
         if timeout_s is not None:
             work.timeout_s = min(work.timeout_s, self._timeout(timeout_s))
 

@@ -40,7 +40,7 @@ Result = TypeVar("Result")
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Work:
+class UnitOfWork:
     """One database transaction and its messages."""
 
     adapter: Adapter
@@ -90,7 +90,7 @@ class Work:
         return execute(self.adapter, self.connection, statements)
 
 
-def begin(work: Work) -> Flow[None]:
+def begin(work: UnitOfWork) -> Flow[None]:
     """Begin the transaction of a block, and guard it."""
     if guard_of(work.connection) or (yield work.adapter.in_transaction(work.connection)):
         raise ConfigurationError(
@@ -107,7 +107,7 @@ def begin(work: Work) -> Flow[None]:
         raise
 
 
-def end(work: Work, error: BaseException | None) -> Flow[None]:
+def end(work: UnitOfWork, error: BaseException | None) -> Flow[None]:
     """End a block, whose guard has stopped: commit, or roll back after an error."""
     assert work.guard is not None
     if error is not None:
@@ -130,7 +130,7 @@ class Savepoint:
 
     _numbers = itertools.count(1)
 
-    def __init__(self, work: Work) -> None:
+    def __init__(self, work: UnitOfWork) -> None:
         assert work.guard is not None
         self._guard = work.guard
         self._name = f"tallymq_{next(self._numbers)}"
@@ -156,7 +156,7 @@ class Savepoint:
         return self._guard.execute(steps.Statement(f"{verb} {self._name}"))
 
 
-def require_checkers_database(work: Work, own: Identity | None = None) -> Flow[Identity]:
+def require_checkers_database(work: UnitOfWork, own: Identity | None = None) -> Flow[Identity]:
     """Return the transaction's database. Raises ConfigurationError if checks and the relay look elsewhere."""
     found = own or (yield from work.execute(identify(work.adapter.dialect, work.by_status)))
     if work.expected is None or found != work.expected.identity:
@@ -176,7 +176,7 @@ def require_awaited(unawaited_starts: int) -> None:
 
 
 @tracing.flow("store")
-def store(work: Work) -> Flow[None]:
+def store(work: UnitOfWork) -> Flow[None]:
     """Store the half messages and write their markers, or write the messages to the outbox.
 
     On an error the half messages are rolled back. Rolling back the database is left to the caller.
@@ -203,7 +203,7 @@ def store(work: Work) -> Flow[None]:
         raise
 
 
-def _presumed_database(work: Work) -> Flow[Identity | None]:
+def _presumed_database(work: UnitOfWork) -> Flow[Identity | None]:
     if work.expected is None or not work.is_stamped:
         return None
     yield OPEN
@@ -213,7 +213,7 @@ def _presumed_database(work: Work) -> Flow[Identity | None]:
     return (yield from require_checkers_database(work))
 
 
-def _store_in(work: Work, database: Identity | None) -> Flow[None]:
+def _store_in(work: UnitOfWork, database: Identity | None) -> Flow[None]:
     if work.outbox_group:
         yield OPEN
         yield from _defer(work, work.outbox_group, database)
@@ -230,11 +230,11 @@ def _store_in(work: Work, database: Identity | None) -> Flow[None]:
         yield from _insert(work, database, steps.write_markers([handle.id for handle in work.handles]))
 
 
-def _insert(work: Work, database: Identity | None, inserts: steps.Plain) -> Flow[None]:
+def _insert(work: UnitOfWork, database: Identity | None, inserts: steps.Plain) -> Flow[None]:
     return work.execute(inserts if database is None else only_in(database, inserts))
 
 
-def _prepare(work: Work, database: Identity | None) -> Flow[None]:
+def _prepare(work: UnitOfWork, database: Identity | None) -> Flow[None]:
     if work.by_status:
         status.need_postgresql(work.adapter.dialect)
         work.xact_header = yield from work.execute(status.current())
@@ -246,14 +246,14 @@ def _prepare(work: Work, database: Identity | None) -> Flow[None]:
         work.opened[0] = yield EngineCall(lambda runtime: runtime.prepare_now(halves[0], work.timeout_s, claim))
 
 
-def _defer(work: Work, group: str, database: Identity | None) -> Flow[None]:
+def _defer(work: UnitOfWork, group: str, database: Identity | None) -> Flow[None]:
     if work.expected is not None and work.expected.is_unreachable and database is not None:
         yield from _require_relay(work, work.expected, group, database)
     yield from _insert(work, database, outbox.defer(group, [numbered(each) for each in work.outgoing]))
     work.delivery_path = DeliveryPath.OUTBOX
 
 
-def _require_relay(work: Work, expected: Expected, group: str, database: Identity) -> Flow[None]:
+def _require_relay(work: UnitOfWork, expected: Expected, group: str, database: Identity) -> Flow[None]:
     """Raise Unavailable if nothing shows that a relay reads this database's outbox."""
     if (yield from work.execute(lineage.is_relayed(work.adapter.dialect, group))):
         return
@@ -266,7 +266,7 @@ def _require_relay(work: Work, expected: Expected, group: str, database: Identit
         )
 
 
-def finish(work: Work) -> Flow[None]:
+def finish(work: UnitOfWork) -> Flow[None]:
     """Commit the application's database transaction together with its messages."""
     try:
         require_awaited(work.unawaited_starts)
@@ -291,7 +291,7 @@ def finish(work: Work) -> Flow[None]:
         yield from committed(work)
 
 
-def commit_failed(work: Work, error: BaseException) -> Flow[None]:
+def commit_failed(work: UnitOfWork, error: BaseException) -> Flow[None]:
     """Send the rollbacks, unless the database may have committed all the same."""
     if work.adapter.is_ambiguous(error):
         log.warning("The database's commit failed in doubt (%s); the check will find out", type(error).__name__)
@@ -300,7 +300,7 @@ def commit_failed(work: Work, error: BaseException) -> Flow[None]:
         yield from rolled_back(work)
 
 
-def committed(work: Work) -> Flow[None]:
+def committed(work: UnitOfWork) -> Flow[None]:
     """Send the commits, unless the session only joined an outer transaction that is still open."""
     if not work.adapter.is_joined(work.connection):
         # Without half messages, the call only wakes the relay.
@@ -314,23 +314,23 @@ def committed(work: Work) -> Flow[None]:
     yield from leave_to_check(work)
 
 
-def withdraw(work: Work) -> Flow[None]:
+def withdraw(work: UnitOfWork) -> Flow[None]:
     """Roll the half messages back, and wait for that. Raises TallyError."""
     for handle in work.handles:
         yield from decide(handle, False, work.timeout_s)
 
 
-def rolled_back(work: Work) -> Flow[None]:
+def rolled_back(work: UnitOfWork) -> Flow[None]:
     """Send the rollbacks: the database certainly did not commit."""
     yield from _report(work, EngineCall(lambda runtime: runtime.rolled_back(work.handles)))
 
 
-def leave_to_check(work: Work) -> Flow[None]:
+def leave_to_check(work: UnitOfWork) -> Flow[None]:
     """Leave the transaction to the check: the database outcome is unknown here."""
     yield from _report(work, EngineCall(lambda runtime: runtime.leave_to_check(work.handles)))
 
 
-def _report(work: Work, call: EngineCall) -> Flow[None]:
+def _report(work: UnitOfWork, call: EngineCall) -> Flow[None]:
     """Tell the engine how a database transaction ended.
 
     A TallyError is logged, not raised. Raising would suggest that nothing happened although the database may have
@@ -344,7 +344,7 @@ def _report(work: Work, call: EngineCall) -> Flow[None]:
             log.warning("The outcome of a database transaction could not be sent; the check will find out: %s", error)
 
 
-def _roll_back(work: Work) -> Flow[None]:
+def _roll_back(work: UnitOfWork) -> Flow[None]:
     try:
         yield work.adapter.rollback(work.connection)
     except Exception as error:  # noqa: BLE001 - the caller must see the original error

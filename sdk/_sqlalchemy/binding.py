@@ -22,7 +22,7 @@ from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
 from tallymq._db.savepoints import Savepoints, Stop
 from tallymq._runtime import sending
 from tallymq._runtime.open_transactions import OpenTransactions
-from tallymq._runtime.sending import Work
+from tallymq._runtime.sending import UnitOfWork
 from tallymq._sqlalchemy.adapter import adapter_for, need_transactions
 from tallymq._sqlalchemy.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
 from tallymq._sqlalchemy.events import (
@@ -64,8 +64,8 @@ class _Pending:
     messages: list[_Published] = field(default_factory=list)
     is_collected: bool = False
     """True once the commit has collected the messages. Later ones need another store."""
-    stored: list[Work] = field(default_factory=list)
-    within_savepoints: list[Work] = field(default_factory=list)
+    stored: list[UnitOfWork] = field(default_factory=list)
+    within_savepoints: list[UnitOfWork] = field(default_factory=list)
     """Stored while a savepoint was open. That may still roll the markers back, so only the check can decide."""
     unawaited_starts: int = 0
     delivery_path: DeliveryPath | None = None

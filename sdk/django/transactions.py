@@ -32,7 +32,7 @@ from tallymq._db.undone import undone
 from tallymq._inbox.causes import identified
 from tallymq._produce.claims import Claim
 from tallymq._runtime import immediate, sending
-from tallymq._runtime.sending import Work
+from tallymq._runtime.sending import UnitOfWork
 from tallymq.django.client import alias, tally
 from tallymq.django.savepoints import Watcher, Withdrawable
 from tallymq.django.undone import Stored, is_undone
@@ -87,7 +87,7 @@ class _Queued(Withdrawable):
 class _Committed:
     """The first on_commit callback. It sends the commits."""
 
-    def __init__(self, work: Work, sent: Sent) -> None:
+    def __init__(self, work: UnitOfWork, sent: Sent) -> None:
         self._work = work
         self._sent = sent
         self.was_called = False
@@ -104,7 +104,7 @@ class _Written(Stored, Withdrawable):
     If its savepoint rolls back, the callback is discarded. That releases the claim, and the check finds no marker.
     """
 
-    def __init__(self, work: Work) -> None:
+    def __init__(self, work: UnitOfWork) -> None:
         self._work = work
         self.is_in_outbox = work.delivery_path is DeliveryPath.OUTBOX
 
@@ -208,7 +208,7 @@ class Atomic(ContextDecorator):
         block.inner.__exit__(kind, error, trace)
 
 
-def _work(client: Tally, connection: BaseDatabaseWrapper, timeout_s: float) -> Work:
+def _work(client: Tally, connection: BaseDatabaseWrapper, timeout_s: float) -> UnitOfWork:
     return client._transactions.new(adapter_of(connection), connection, timeout_s)
 
 
