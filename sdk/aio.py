@@ -471,7 +471,7 @@ class AsyncTally(Registry):
     def forked(self) -> None:
         """In a forked child, drop the parent's connections. A client that was never used stays usable."""
         if self._runtime is not None:
-            self._runtime.engine.channels.abandon()
+            self._runtime.cluster.channels.abandon()
         elif self._opening is None:
             self._pid = os.getpid()
 

@@ -14,7 +14,7 @@ from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.leases import Leased, Nack
 from tallymq._consume.received import Work, credit_bytes, message_of
 from tallymq._consume.work_queue import WorkQueue
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import MESSAGING
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
@@ -33,8 +33,8 @@ RETRY_S_MIN, RETRY_S_MAX = 0.05, 1.0
 class BroadcastBuffer:
     """Offers the methods of `Buffer` and of its subscription. Belongs to the engine's loop."""
 
-    def __init__(self, engine: Engine, spec: ConsumerSpec) -> None:
-        self._engine = engine
+    def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec) -> None:
+        self._cluster = cluster
         self._topic = spec.topic
         self._held_max = spec.prefetch or max(PREFETCH_DEFAULT, 2 * spec.concurrency * spec.batch)
         self._request = messaging_pb2.ReadRequest(
@@ -60,8 +60,8 @@ class BroadcastBuffer:
     async def start(self, shards: Sequence[int], deadline: float) -> None:
         """Fix the starting position and begin to read, by `deadline` (loop time). Raises TallyError."""
         self._request.records_max = min(self._held_max, RECORDS_MAX)
-        timeout_s = deadline - self._engine.loop.time()
-        self._take(await self._engine.call_any(READ, self._request, messaging_pb2.ReadReply, timeout_s))
+        timeout_s = deadline - self._cluster.loop.time()
+        self._take(await self._cluster.call(READ, self._request, messaging_pb2.ReadReply, timeout_s))
         self._tasks.append(asyncio.create_task(self._read_all()))
 
     async def stop(self) -> None:
@@ -73,7 +73,7 @@ class BroadcastBuffer:
         """Do nothing: the service keeps nothing of this consumer."""
 
     async def _read_all(self) -> None:
-        engine, node, failures = self._engine, secrets.randbelow(1 << 16), 0
+        cluster, node, failures = self._cluster, secrets.randbelow(1 << 16), 0
         while True:
             while 2 * len(self.held) > self._held_max or self._held_bytes >= CREDIT_BYTES:
                 self._has_room.clear()
@@ -81,8 +81,8 @@ class BroadcastBuffer:
             self._request.records_max = min(self._held_max - len(self.held), RECORDS_MAX)
             # A read that does not wait shows at once whether a backlog or an outage has ended.
             self._request.wait_ms = 0 if self._has_backlog or failures else WAIT_MS
-            addresses = [*engine.routes.node_addresses()] or engine.settings.addresses
-            channel, timeout_s = engine.channels.of(addresses[node % len(addresses)]), WAIT_MS / 1000 + ANSWER_S
+            addresses = [*cluster.routes.node_addresses()] or cluster.settings.addresses
+            channel, timeout_s = cluster.channels.of(addresses[node % len(addresses)]), WAIT_MS / 1000 + ANSWER_S
             try:
                 self._take(await channel.unary(READ, self._request, messaging_pb2.ReadReply, timeout_s))
                 failures = 0
@@ -92,7 +92,7 @@ class BroadcastBuffer:
                     log.log(level, "The broadcast consumer of %s keeps trying after: %s", self._topic, error)
                 self._is_failing = True
                 node, failures = node + 1, failures + 1
-                engine.routes.refresh_soon()
+                cluster.routes.refresh_soon()
                 await asyncio.sleep(backoff_s(failures, RETRY_S_MIN, RETRY_S_MAX))
 
     def _take(self, reply: messaging_pb2.ReadReply) -> None:
@@ -105,7 +105,7 @@ class BroadcastBuffer:
             )
         # The number of the read stands in for a lease, because a recreated topic repeats offsets.
         self._reads += 1
-        now = self._engine.loop.time()
+        now = self._cluster.loop.time()
         for delivery in reply.deliveries:
             for number, record in enumerate(delivery.records.records):
                 message = message_of(delivery, number, record)
@@ -150,7 +150,7 @@ class BroadcastBuffer:
         request = messaging_pb2.ReadRequest()
         request.CopyFrom(self._request)
         request.records_max, request.wait_ms = 1, 0
-        reply = await self._engine.call_any(READ, request, messaging_pb2.ReadReply, self._engine.settings.timeout_s)
+        reply = await self._cluster.call(READ, request, messaging_pb2.ReadReply, self._cluster.settings.timeout_s)
         return not (reply.deliveries or reply.more or self.held)
 
     @property

@@ -22,7 +22,7 @@ from tallymq._consume.lost_leases import LostLeases
 from tallymq._consume.received import Work, credit_bytes, message_of
 from tallymq._consume.subscription import Subscription
 from tallymq._consume.work_queue import WorkQueue
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
 
@@ -48,16 +48,16 @@ class Taker(Protocol):
 class Buffer:
     """Belongs to the engine's loop."""
 
-    def __init__(self, engine: Engine, spec: ConsumerSpec, taker: Taker) -> None:
-        self._engine = engine
+    def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, taker: Taker) -> None:
+        self._cluster = cluster
         self._spec = spec
         self._taker = taker
         self.prefetch = Prefetch(spec)
-        self.subscription = Subscription(engine, spec, self.prefetch, self)
+        self.subscription = Subscription(cluster, spec, self.prefetch, self)
         self.held: dict[Leased, Work] = {}
         self.work_queue = WorkQueue(by_key=spec.ordered == "key")
-        self._lost = LostLeases(engine, spec)
-        self._calls = LeaseCalls(spec.group, spec.topic, engine.routes, engine.channels, self._lost)
+        self._lost = LostLeases(cluster, spec)
+        self._calls = LeaseCalls(spec.group, spec.topic, cluster, self._lost)
         self._batchers: dict[int, OutcomeBatcher] = {}
         self._failures: dict[int, FailedKeys] = {}
         self._received = asyncio.Event()
@@ -68,7 +68,7 @@ class Buffer:
 
     async def start(self, shards: Sequence[int], deadline: float) -> None:
         """Join the group and begin to receive, by `deadline` (loop time). Raises TallyError."""
-        has_position = await join_group(self._engine, self._spec, self._calls, shards, deadline)
+        has_position = await join_group(self._cluster, self._spec, self._calls, shards, deadline)
         self._watcher = asyncio.create_task(self._watch_buffer())
         self._tasks.append(asyncio.create_task(self._lost.watch_loop()))
         self.subscription.start(has_position=has_position)
@@ -101,7 +101,7 @@ class Buffer:
             self._batchers[shard] = OutcomeBatcher(shard, self._calls)
             self._failures[shard] = FailedKeys()
             self._tasks.append(asyncio.create_task(self._keep_leases(shard)))
-        now = self._engine.loop.time()
+        now = self._cluster.loop.time()
         for number, record in enumerate(delivery.records.records):
             message = message_of(delivery, number, record)
             leased = Leased(delivery.queue, delivery.lease, message.offset)
@@ -131,7 +131,7 @@ class Buffer:
             return
         self._batchers[work.shard].nack(work.leased, failure)
         if work.message.attempt_token and not failure.dead_letter:
-            self._failures[work.shard].note(work.leased, work.message.key_hash, self._engine.loop.time())
+            self._failures[work.shard].note(work.leased, work.message.key_hash, self._cluster.loop.time())
 
     def _may_linger(self, work: Work) -> bool:
         """Return whether a message's acknowledgement can wait for others.
@@ -141,8 +141,8 @@ class Buffer:
         """
         if work.suspect or not work.refundable:
             return False
-        is_fresh = self._engine.loop.time() - work.extended_time < self._spec.lease_ms / 2000
-        return is_fresh and not work.message.attempt_token and self._engine.settings.transport.lingers
+        is_fresh = self._cluster.loop.time() - work.extended_time < self._spec.lease_ms / 2000
+        return is_fresh and not work.message.attempt_token and self._cluster.settings.transport.lingers
 
     def _drop(self, work: Work) -> None:
         if self.held.pop(work.leased, None) is not None:
@@ -174,7 +174,7 @@ class Buffer:
                 self._received.clear()
                 await self._received.wait()
             await asyncio.sleep(BUFFERED_S_MAX / 4)
-            overdue = self._engine.loop.time() - BUFFERED_S_MAX
+            overdue = self._cluster.loop.time() - BUFFERED_S_MAX
             if any(work.refundable and work.ready_time <= overdue for work in self.waiting()):
                 # Unused credit goes first, or the released messages would come straight back.
                 await self.subscription.pause()
@@ -211,7 +211,7 @@ class Buffer:
         half_s = self._spec.lease_ms / 2000
         while True:
             await asyncio.sleep(half_s / 2)
-            now = self._engine.loop.time()
+            now = self._cluster.loop.time()
             old = [work for work in self.held.values() if work.shard == shard and now - work.extended_time >= half_s]
             await self.extend(shard, old)
             self._failures[shard].forget(now - 4 * half_s)

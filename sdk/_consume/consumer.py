@@ -39,10 +39,10 @@ class Consumer:
     streams = 1
 
     def __init__(self, engine: Engine, spec: ConsumerSpec, isolation: Isolation) -> None:
-        self._engine = engine
+        self._cluster = cluster = engine.cluster
         self._spec = spec
         self._isolation = isolation
-        self._buffer = BroadcastBuffer(engine, spec) if spec.broadcast else Buffer(engine, spec, self)
+        self._buffer = BroadcastBuffer(cluster, spec) if spec.broadcast else Buffer(cluster, spec, self)
         locked: set[str] = set()
         self._workers = [Worker(spec, number, locked) for number in range(spec.concurrency)]
         self._reserved: dict[Worker, Sequence[Work]] = {}
@@ -62,10 +62,10 @@ class Consumer:
 
         Raises TallyError, and ConfigurationError if a table is missing.
         """
-        shards = await self._engine.routes.queue_shards(self._spec.topic, deadline)
-        if self._spec.topic in self._engine.routes.ordered_by_key:
+        shards = await self._cluster.routes.queue_shards(self._spec.topic, deadline)
+        if self._spec.topic in self._cluster.routes.ordered_by_key:
             # A database that does not answer must leave time for the nodes.
-            await probe(self._workers[0].probe_key_locks(), "tallymq_turn", (deadline - self._engine.loop.time()) / 2)
+            await probe(self._workers[0].probe_key_locks(), "tallymq_turn", (deadline - self._cluster.loop.time()) / 2)
         await self._buffer.start(shards, deadline)
         self._tasks += [asyncio.create_task(self._work(worker)) for worker in self._workers]
 
@@ -194,7 +194,7 @@ class Consumer:
         check_wanted()
         for work in works:
             work.running = True
-        loop = self._engine.loop
+        loop = self._cluster.loop
         slow = loop.call_later(self._spec.lease_ms / 1000, self._on_lease_overrun, worker, works[0], slot)
         try:
             if works[0].suspect:
@@ -217,7 +217,7 @@ class Consumer:
         slot.close()
         self._reserved.pop(worker, None)
         self._buffer.subscription.update()
-        now = self._engine.loop.time()
+        now = self._cluster.loop.time()
         if worker.reached_handler and not self._spec.broadcast and now >= self._slow_warning_time:
             self._slow_warning_time = now + SLOW_WARNING_INTERVAL_S
             log.warning(
@@ -233,7 +233,7 @@ class Consumer:
         """Release what waits, let handlers finish within `timeout_s`, and report their outcomes."""
         self._closing = True
         self._outage.close()
-        loop = self._engine.loop
+        loop = self._cluster.loop
         deadline = loop.time() + timeout_s
         await self._buffer.stop()
         finished = await self._wait_for_handlers(deadline, timeout_s)

@@ -88,7 +88,7 @@ class FinalFailures:
             request = admin_pb2.GetGroupRequest(name=self._spec.group)
             try:
                 group = (
-                    await self._engine.call_any(ADMIN + "GetGroup", request, admin_pb2.GetGroupReply, CALL_S)
+                    await self._engine.cluster.call(ADMIN + "GetGroup", request, admin_pb2.GetGroupReply, CALL_S)
                 ).group
             except TallyError as error:
                 log.info("The retry policy of group %s is unknown: %s", self._spec.group, error)

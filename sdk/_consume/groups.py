@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.leases import LeaseCalls
-from tallymq._produce.engine import Engine
-from tallymq._transport.channel import ADMIN, MESSAGING, PERMISSION_DENIED
+from tallymq._transport.access import ClusterAccess
+from tallymq._transport.channel import ADMIN, MESSAGING, PERMISSION_DENIED, is_unimplemented
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
@@ -23,14 +23,14 @@ JOIN_S_MAX = 10.0
 
 
 async def join_group(
-    engine: Engine, spec: ConsumerSpec, calls: LeaseCalls, shards: Sequence[int], deadline: float
+    cluster: ClusterAccess, spec: ConsumerSpec, calls: LeaseCalls, shards: Sequence[int], deadline: float
 ) -> bool:
     """Store what the consumer asks of its group, by `deadline` (loop time). Raises TallyError.
 
     Return whether the group's position was fixed on every shard, as `start_at="latest"` needs.
     """
-    await _require_grants(engine, spec, deadline)
-    if spec.ordered == "key" and spec.topic not in engine.routes.ordered_by_key:
+    await _require_grants(cluster, spec, deadline)
+    if spec.ordered == "key" and spec.topic not in cluster.routes.ordered_by_key:
         log.warning(
             "Group %s cannot rely on key order: topic %s was created without `--order key`. The messages of a key "
             "are handled one at a time in this process, but a retry or another consumer can change their order",
@@ -42,26 +42,26 @@ async def join_group(
         claim = messaging_pb2.ClaimFilterRequest(
             consumer_group=spec.group, topic=spec.topic, tags=spec.tags, where=spec.where
         )
-        await engine.call_any(
-            MESSAGING + "ClaimFilter", claim, messaging_pb2.ClaimFilterReply, deadline - engine.loop.time()
+        await cluster.call(
+            MESSAGING + "ClaimFilter", claim, messaging_pb2.ClaimFilterReply, deadline - cluster.loop.time()
         )
     if spec.retry is not None:
-        await _put_retry(engine, spec, spec.retry, deadline)
+        await _put_retry(cluster, spec, spec.retry, deadline)
     if spec.from_start:
         return False
-    timeout_s = min(JOIN_S_MAX, (deadline - engine.loop.time()) / 2)
+    timeout_s = min(JOIN_S_MAX, (deadline - cluster.loop.time()) / 2)
     return all(await asyncio.gather(*(_fix_position(spec, calls, shard, timeout_s) for shard in set(shards))))
 
 
-async def _require_grants(engine: Engine, spec: ConsumerSpec, deadline: float) -> None:
+async def _require_grants(cluster: ClusterAccess, spec: ConsumerSpec, deadline: float) -> None:
     """Raise if a grant is missing. The subscription would only warn, and keep retrying in the background."""
-    settings, addresses = engine.settings, sorted(engine.routes.node_addresses())
+    settings, addresses = cluster.settings, sorted(cluster.routes.node_addresses())
     if not addresses or not (settings.credential or (settings.tls and settings.tls.certificate)):
         return
-    channel = engine.channels.of(engine.routes.leaders.get(0) or addresses[0])
+    channel = cluster.channels.of(cluster.routes.leaders.get(0) or addresses[0])
     for kind, name in (("consumer_group", spec.group), ("topic", spec.topic)):
         request = admin_pb2.GetPermissionRequest(permission="consume", kind=kind, pattern=name)
-        timeout_s = min(GRANT_S_MAX, (deadline - engine.loop.time()) / 4)
+        timeout_s = min(GRANT_S_MAX, (deadline - cluster.loop.time()) / 4)
         try:
             reply = await channel.unary(ADMIN + "GetPermission", request, admin_pb2.GetPermissionReply, timeout_s)
         except TallyError:
@@ -73,7 +73,7 @@ async def _require_grants(engine: Engine, spec: ConsumerSpec, deadline: float) -
             raise refusal_error(PERMISSION_DENIED, f"This client lacks consume on {kind.replace('_', ' ')} {name}.")
 
 
-async def _put_retry(engine: Engine, spec: ConsumerSpec, retry: Retry, deadline: float) -> None:
+async def _put_retry(cluster: ClusterAccess, spec: ConsumerSpec, retry: Retry, deadline: float) -> None:
     settings = admin_pb2.GroupSettings(
         attempts_max=retry.attempts_max,
         lease_ms=spec.lease_ms,
@@ -81,7 +81,7 @@ async def _put_retry(engine: Engine, spec: ConsumerSpec, retry: Retry, deadline:
         backoff_ms_max=retry.backoff_ms_max,
     )
     request = admin_pb2.PutGroupRequest(name=spec.group, topic=spec.topic, settings=settings)
-    reply = await engine.call_any(ADMIN + "PutGroup", request, admin_pb2.PutGroupReply, deadline - engine.loop.time())
+    reply = await cluster.call(ADMIN + "PutGroup", request, admin_pb2.PutGroupReply, deadline - cluster.loop.time())
     if all(each.topic != spec.topic for each in reply.group.topic_settings) or reply.group_wide:
         log.warning("Until all nodes are upgraded, retry= of %s applies to every topic of %s", spec.topic, spec.group)
     if reply.HasField("replaced") and _policy(reply.replaced) != _policy(reply.group.settings):
@@ -109,11 +109,11 @@ async def _fix_position(spec: ConsumerSpec, calls: LeaseCalls, shard: int, timeo
     try:
         await calls.call(shard, "JoinGroup", request, messaging_pb2.JoinGroupReply, timeout_s)
     except TallyError as error:
-        if spec.start_at_ms and error.message.startswith("UNIMPLEMENTED:"):
+        is_old_node = is_unimplemented(error.__cause__)
+        if spec.start_at_ms and is_old_node:
             raise refusal_error(Error.UPGRADE_UNFINISHED, "A node does not support a time in start_at=.") from error
-        # A node of the first release answers UNIMPLEMENTED, which counts as retryable. The subscription can fall back
-        # to the end of a queue, but not to a time.
-        if not error.retryable or spec.start_at_ms:
+        # The subscription can fall back to the end of a queue, but not to a time.
+        if spec.start_at_ms or not (error.retryable or is_old_node):
             raise
         log.warning(
             'If group %s is new, start_at="latest" may miss messages of %s until shard %d serves this consumer: %s',

@@ -4,26 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._base.backoff import backoff_s
 from tallymq._base.tasks import stop_tasks
 from tallymq._consume.lost_leases import LostLeases
-from tallymq._transport.attempts import Attempts
-from tallymq._transport.channel import MESSAGING, Channels, Reply
-from tallymq._transport.routes import Routes
-from tallymq.exceptions import Refused, TallyError, Unavailable
+from tallymq._transport.access import ClusterAccess, LeaderOf
+from tallymq._transport.channel import MESSAGING, Reply
+from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
 
 log = logging.getLogger("tallymq")
 
 RANGES_MAX = 1_024
 OFFSETS_MAX = 16_384
-CALL_TIMEOUT_S = 5.0
 GIVE_UP_S = 60.0
 """A call is given up after this long. The lease then expires and the message is delivered again."""
 REASON_BYTES_MAX = 1_024
@@ -81,21 +78,18 @@ def ranges_of(topic: str, leased: Iterable[Leased], count_max: int = OFFSETS_MAX
 class LeaseCalls:
     """Calls about leases of one consumer group and topic, each to the leader of its shard."""
 
-    def __init__(
-        self, group: str, topic: str, routes: Routes, channels: Channels, lost: LostLeases | None = None
-    ) -> None:
+    def __init__(self, group: str, topic: str, cluster: ClusterAccess, lost: LostLeases) -> None:
         self._lost = lost
         self._group = group
         self._topic = topic
-        self._routes = routes
-        self._channels = channels
+        self._cluster = cluster
 
     async def acknowledge(self, shard: int, leased: Sequence[Leased], *, may_linger: bool = False) -> None:
         """Acknowledge messages. With `may_linger`, the leader waits briefly for an entry that can carry them."""
         for part in _parts(ranges_of(self._topic, leased)):
             request = messaging_pb2.AcknowledgeRequest(consumer_group=self._group, ranges=part, may_linger=may_linger)
             reply = await self.call(shard, "Acknowledge", request, messaging_pb2.LeaseReply)
-            if self._lost is not None and (first := min(_lost(part, reply), default=None)):
+            if first := min(_lost(part, reply), default=None):
                 self._lost.note(first.queue, first.offset)
 
     async def nack(self, shard: int, leased: Sequence[Leased], outcome: Nack) -> None:
@@ -146,42 +140,13 @@ class LeaseCalls:
             leased = lost
         return lost
 
-    async def call(
+    def call(
         self, shard: int, method: str, request: Protobuf, reply_type: type[Reply], timeout_s: float | None = None
-    ) -> Reply:
+    ) -> Awaitable[Reply]:
         """Call the leader of a shard, retrying for `timeout_s` (GIVE_UP_S). Raises TallyError."""
-        loop = asyncio.get_running_loop()
-        began = loop.time()
-        deadline = began + (GIVE_UP_S if timeout_s is None else timeout_s)
-        attempt, attempts = 0, Attempts()
-        while True:
-            try:
-                if (address := self._routes.leaders.get(shard)) is None:
-                    raise Unavailable(f"No node is known to lead shard {shard}.")
-                return await self._channels.of(address).unary(MESSAGING + method, request, reply_type, CALL_TIMEOUT_S)
-            except TallyError as problem:
-                error = problem
-            finally:
-                if self._lost is not None:
-                    self._lost.call_took(loop.time() - began)
-            if not error.retryable or _is_unimplemented(error) or loop.time() >= deadline:
-                raise attempts.final(error)
-            attempts.failed(error)
-            self._learn(shard, error)
-            await asyncio.sleep(backoff_s(attempt, 0.02, 1.0))
-            attempt += 1
-
-    def _learn(self, shard: int, error: TallyError) -> None:
-        if isinstance(error, Refused) and error.leader_address:
-            self._routes.learn_leader(shard, error.leader_address)
-        else:
-            self._routes.leaders.pop(shard, None)
-            self._routes.refresh_soon([self._topic])
-
-
-def _is_unimplemented(error: TallyError) -> bool:
-    """Return whether the node is of a version that does not have the method."""
-    return error.message.startswith("UNIMPLEMENTED:")
+        at = LeaderOf(shard, self._topic, self._lost.call_took)
+        timeout_s = GIVE_UP_S if timeout_s is None else timeout_s
+        return self._cluster.call(MESSAGING + method, request, reply_type, timeout_s, at=at)
 
 
 def _lost(ranges: Sequence[messaging_pb2.LeasedRange], reply: messaging_pb2.LeaseReply) -> set[Leased]:

@@ -7,7 +7,7 @@ import logging
 import math
 
 from tallymq._consume.handlers import ConsumerSpec
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2
@@ -36,8 +36,8 @@ ENDED = (
 class LostLeases:
     """Belongs to the engine's loop."""
 
-    def __init__(self, engine: Engine, spec: ConsumerSpec) -> None:
-        self._engine = engine
+    def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec) -> None:
+        self._cluster = cluster
         self._spec = spec
         self._lease_s = spec.lease_ms / 1_000
         self._delay_times = dict.fromkeys((BLOCKED, UNREACHABLE), -math.inf)
@@ -48,7 +48,7 @@ class LostLeases:
 
     async def watch_loop(self) -> None:
         """Notice a blocked loop, until cancelled. An extension has a quarter of the lease to spare, at least."""
-        pause_s, now = self._lease_s / 8, self._engine.loop.time
+        pause_s, now = self._lease_s / 8, self._cluster.loop.time
         while True:
             began = now()
             await asyncio.sleep(pause_s)
@@ -58,7 +58,7 @@ class LostLeases:
     def call_took(self, duration_s: float) -> None:
         """Record how long a call about leases has taken so far, with its retries."""
         if duration_s >= self._lease_s / 4:
-            self._delay_times[UNREACHABLE] = self._engine.loop.time()
+            self._delay_times[UNREACHABLE] = self._cluster.loop.time()
 
     def note(self, queue: int, offset: int) -> None:
         """Report a message that reached its handler although its lease was lost."""
@@ -71,7 +71,7 @@ class LostLeases:
             await self._warning
 
     async def _warn(self, queue: int, offset: int) -> None:
-        now, recent_s = self._engine.loop.time(), self._lease_s + MARGIN_S
+        now, recent_s = self._cluster.loop.time(), self._lease_s + MARGIN_S
         if (reset := await self._recent_reset(recent_s)) is not None:
             if reset.time_ms == self._warned_reset_ms:
                 return
@@ -96,7 +96,7 @@ class LostLeases:
         """Return the group's latest reset on the topic within this time. None also if the service does not answer."""
         request = admin_pb2.GetGroupRequest(name=self._spec.group)
         try:
-            reply = await self._engine.call_any(ADMIN + "GetGroup", request, admin_pb2.GetGroupReply, ASK_S)
+            reply = await self._cluster.call(ADMIN + "GetGroup", request, admin_pb2.GetGroupReply, ASK_S)
         except TallyError:
             return None
         since_ms = reply.time_ms - 1_000 * recent_s

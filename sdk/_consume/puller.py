@@ -16,7 +16,7 @@ from tallymq._consume.buffer import Buffer
 from tallymq._consume.handlers import ConsumerSpec, describe_error
 from tallymq._consume.leases import Nack, cut_reason
 from tallymq._consume.received import Work
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq.exceptions import ClosedError, ConfigurationError, DecodeError, ForkedHandleError, Unavailable
 from tallymq.types import Message
 
@@ -70,15 +70,15 @@ class Puller:
     It is *stopped* once it hands over no more messages, and *finished* once none of them is held either.
     """
 
-    def __init__(self, engine: Engine, spec: PullSpec, on_finished: Callable[[Puller], None]) -> None:
-        self._engine = engine
-        self._loop = engine.loop
+    def __init__(self, cluster: ClusterAccess, spec: PullSpec, on_finished: Callable[[Puller], None]) -> None:
+        self._cluster = cluster
+        self._loop = cluster.loop
         self._spec = spec
         self._names = f"{spec.consumer.topic}, group {spec.consumer.group or '(broadcast)'}"
         self._on_finished = on_finished
         self._pid = os.getpid()
         consumer = spec.consumer
-        self._buffer = BroadcastBuffer(engine, consumer) if consumer.broadcast else Buffer(engine, consumer, self)
+        self._buffer = BroadcastBuffer(cluster, consumer) if consumer.broadcast else Buffer(cluster, consumer, self)
         self._buffer.prefetch.limit(spec.limit)
         self._left = spec.limit
         self._holding: dict[Work, asyncio.TimerHandle | None] = {}
@@ -95,13 +95,13 @@ class Puller:
         self._stop_asked = False
         self._is_closed = False
         self._warned: set[Nack] = set()
-        self.flush_s = max(engine.settings.shutdown_timeout_s, SETTLE_S_MIN)
+        self.flush_s = max(cluster.settings.shutdown_timeout_s, SETTLE_S_MIN)
         """How long it tries to send outcomes at its end. Any thread may set it before then."""
 
     async def start(self) -> None:
         """Join the group and subscribe. Raises TallyError."""
-        deadline = self._loop.time() + self._engine.settings.timeout_s
-        await self._buffer.start(await self._engine.routes.queue_shards(self._spec.consumer.topic, deadline), deadline)
+        deadline = self._loop.time() + self._cluster.settings.timeout_s
+        await self._buffer.start(await self._cluster.routes.queue_shards(self._spec.consumer.topic, deadline), deadline)
 
     # What the buffer asks.
 
@@ -157,7 +157,7 @@ class Puller:
         Only time with a stream to every leader counts as idle, so that an outage does not look like an empty topic.
         """
         idle_s, topic = self._spec.idle_timeout_s, self._spec.consumer.topic
-        timeout_s = self._engine.settings.timeout_s
+        timeout_s = self._cluster.settings.timeout_s
         deadline = self._loop.time() + timeout_s
         self._buffer.subscription.update()
         while True:
@@ -172,10 +172,10 @@ class Puller:
             if self._loop.time() >= deadline:
                 raise Unavailable(
                     f"Not every leader of {topic} was reached within {timeout_s:g} s, so it may have more messages."
-                    f"{self._engine.routes.connect_error}"
+                    f"{self._cluster.routes.connect_error}"
                 )
-            self._engine.routes.refresh_soon([topic])
-            await self._engine.routes.queue_shards(topic, deadline)
+            self._cluster.routes.refresh_soon([topic])
+            await self._cluster.routes.queue_shards(topic, deadline)
 
     async def _begin(self, work: Work) -> bool:
         """Return whether a message from the work queue can be handed over. Otherwise it has been dealt with."""

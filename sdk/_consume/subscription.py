@@ -11,7 +11,7 @@ from typing import Protocol
 
 from tallymq._consume.credit import KEY_RECORDS_MAX, Credit, Prefetch
 from tallymq._consume.handlers import ConsumerSpec
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import BROKEN, MESSAGING, OpenStream
 from tallymq._transport.nodes import PerNode
 from tallymq.exceptions import TallyError, UnknownTopic
@@ -42,8 +42,8 @@ class Receiver(Protocol):
 class Subscription:
     """Belongs to the engine's loop."""
 
-    def __init__(self, engine: Engine, spec: ConsumerSpec, prefetch: Prefetch, receiver: Receiver) -> None:
-        self._engine = engine
+    def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, prefetch: Prefetch, receiver: Receiver) -> None:
+        self._cluster = cluster
         self._topic = spec.topic
         self._prefetch = prefetch
         self._receiver = receiver
@@ -67,7 +67,7 @@ class Subscription:
         self._draining: dict[Credit, asyncio.Event] = {}
         self._resumed = asyncio.Event()
         self._topic_is_missing = False
-        self._per_node = PerNode(engine.routes, self._serve, f"Subscription to {spec.topic}", self._drain)
+        self._per_node = PerNode(cluster.routes, self._serve, f"Subscription to {spec.topic}", self._drain)
 
     def start(self, *, has_position: bool) -> None:
         """Open the streams. If the group has a position everywhere, a queue without one is newer than the consumer."""
@@ -88,7 +88,7 @@ class Subscription:
 
     def reaches_leaders(self) -> bool:
         """Return whether a stream is open to the leader of each of the topic's queues, as far as the routes know."""
-        routes = self._engine.routes
+        routes = self._cluster.routes
         leaders = {routes.leaders.get(shard, "") for shard in routes.topics.get(self._topic, ())}
         return bool(leaders) and all(self._credits.get(address) in self._streams for address in leaders)
 
@@ -108,7 +108,7 @@ class Subscription:
     def _half_close(self, credit: Credit) -> None:
         credit.stop()
         if (timeout := self._streams[credit]).when() is None:
-            timeout.reschedule(self._engine.loop.time() + DRAIN_S)
+            timeout.reschedule(self._cluster.loop.time() + DRAIN_S)
 
     async def _drain(self, address: str) -> None:
         """End the stream to an address that is no longer used, without losing the deliveries in flight."""
@@ -138,13 +138,13 @@ class Subscription:
                     return
         except UnknownTopic:
             self._receiver.topic_deleted(credit)
-            self._engine.routes.forget_topic(self._topic)
+            self._cluster.routes.forget_topic(self._topic)
             # Everything in a topic that is created from now on was published after the consumer started.
             self._start.start_at = messaging_pb2.START_AT_EARLIEST
             raise
         except (TallyError, *BROKEN):
             # The topic may be replaced while this node is unreachable.
-            self._engine.routes.refresh_soon([self._topic])
+            self._cluster.routes.refresh_soon([self._topic])
             raise
 
     async def _wait_for_topic(self) -> None:
@@ -162,12 +162,12 @@ class Subscription:
                 return
 
     async def _queue_shards(self) -> tuple[int, ...]:
-        deadline = self._engine.loop.time() + self._engine.settings.timeout_s
-        return await self._engine.routes.queue_shards(self._topic, deadline)
+        deadline = self._cluster.loop.time() + self._cluster.settings.timeout_s
+        return await self._cluster.routes.queue_shards(self._topic, deadline)
 
     async def _stream(self, address: str, credit: Credit, opened: Callable[[], None]) -> bool:
         """Serve one stream until it ends. Return whether the client ended it and wants another."""
-        channel = self._engine.channels.of(address)
+        channel = self._cluster.channels.of(address)
         async with (
             channel.stream(MESSAGING + "Subscribe", messaging_pb2.SubscribeReply) as stream,
             asyncio.timeout(None) as timeout,
@@ -203,13 +203,13 @@ class Subscription:
                 log.warning("%s refused: %s", self._topic, reply.refusal.message)
 
     async def _shard_of(self, queue: int) -> int:
-        shards = self._engine.routes.topics.get(self._topic, ())
+        shards = self._cluster.routes.topics.get(self._topic, ())
         if queue >= len(shards):
-            self._engine.routes.forget_topic(self._topic)
+            self._cluster.routes.forget_topic(self._topic)
             while queue >= len(shards := await self._queue_shards()):
                 # The node that answered has not yet heard of the new topic.
                 await asyncio.sleep(jitter(TOPIC_POLL_S))
-                self._engine.routes.forget_topic(self._topic)
+                self._cluster.routes.forget_topic(self._topic)
         return shards[queue]
 
 

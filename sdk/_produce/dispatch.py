@@ -10,6 +10,7 @@ from tallymq._base.tasks import stop_tasks
 from tallymq._produce import answers
 from tallymq._produce.batcher import RETRY_MARGIN_S, Frame, Hold
 from tallymq._produce.connection import ProduceLink
+from tallymq._transport.access import RETRY_S_MAX, RETRY_S_MIN
 from tallymq._transport.attempts import after_unknown_outcome, copy_of
 from tallymq._transport.channel import DENIED, FORWARDING, Channels
 from tallymq._transport.routes import Routes
@@ -20,8 +21,6 @@ from tallymq.types import jitter
 
 STUCK_S = 2.0
 """A frame that is unanswered for this long is rerouted if the shard's leader has changed."""
-RETRY_S_MIN = 0.02
-RETRY_S_MAX = 1.0
 LEADERLESS_S_MIN = 5.0
 LEADERLESS_SHARE = 1 / 6
 """A frame fails once its shard is leaderless for this share of its timeout, but at least LEADERLESS_S_MIN."""

@@ -13,11 +13,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from google.protobuf.message import Message as Protobuf
-
-from tallymq._base.backoff import backoff_s
 from tallymq._base.records import Outgoing, queue_of_key
-from tallymq._base.settings import Settings
 from tallymq._produce import answers
 from tallymq._produce.batcher import (
     BatchAccumulator,
@@ -31,13 +27,12 @@ from tallymq._produce.batcher import (
     encode_messages,
 )
 from tallymq._produce.claims import Claim, Claimed, Claims
-from tallymq._produce.dispatch import RESIZED, RETRY_S_MAX, RETRY_S_MIN, Dispatcher, timeout_error
+from tallymq._produce.dispatch import RESIZED, Dispatcher, timeout_error
 from tallymq._produce.linger import DecisionLinger
 from tallymq._produce.sequences import Shuffle
-from tallymq._transport.attempts import STORES_AGAIN, Attempts, copy_of, forbid_repeat
-from tallymq._transport.channel import Channels, Reply
-from tallymq._transport.routes import BeforeLookup, Routes
-from tallymq.exceptions import ClosedError, Refused, TallyError, Unavailable, refusal_error
+from tallymq._transport.access import ClusterAccess
+from tallymq._transport.attempts import STORES_AGAIN, copy_of, forbid_repeat
+from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
 from tallymq.proto import frames_pb2
 from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import queue_of_request
@@ -56,36 +51,31 @@ DEADLINE_AHEAD_S_MAX = 870.0
 class Engine:
     """Sends messages and decisions. Create and use it on one loop."""
 
-    def __init__(self, settings: Settings, before_lookup: BeforeLookup | None = None) -> None:
-        self.settings = settings
-        self.loop = asyncio.get_running_loop()
-        self.channels: Channels = (
-            Channels(settings.tls, settings.cluster, settings.addresses, settings.credential)
-            if settings.transport.channels is None
-            else settings.transport.channels()
-        )
-        self.routes = Routes(settings.addresses, self.channels, settings.forwarding, before_lookup, warns=True)
+    def __init__(self, cluster: ClusterAccess) -> None:
+        self.cluster = cluster
+        self.settings, self.loop, self.routes = cluster.settings, cluster.loop, cluster.routes
+        self.call_any = cluster.call
         self.instance = _new_instance()
         self.open_ids: set[str] = set()
         """Transactions of this process whose database transaction has not ended."""
         self.claims = Claims()
-        self.on_new_instance: Callable[[], None] = _noop
+        self.on_new_instance: Callable[[], None] = lambda: None
         """Called when the instance id changes, so that the check sessions register the new one."""
         self.frames_sent = 0
         self._sequence = 0
-        self._shuffle = Shuffle() if settings.credential or settings.tls else None
+        self._shuffle = Shuffle() if self.settings.credential or self.settings.tls else None
         """Without an identity there is nothing to protect, and ids in order are cheaper to index."""
         self._correlation = 0
         self._accumulators: dict[tuple[int, Kind], BatchAccumulator] = {}
         self._lingers: dict[int, DecisionLinger] = {}
-        self._dispatcher = Dispatcher(self.loop, self.routes, self.channels, self._reroute)
+        self._dispatcher = Dispatcher(self.loop, self.routes, cluster.channels, self._reroute)
         self._sticky: dict[str, int] = {}
         self._held_bytes = 0
         self._held_items = 0
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._sweep: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._closed = False
+        self.closed = False
 
     async def publish(self, outgoing: Outgoing, timeout_s: float) -> Receipt:
         """Store a message that is visible at once. Raises TallyError."""
@@ -211,7 +201,7 @@ class Engine:
             self._check_open()
 
     def _wake_waiter(self) -> None:
-        while self._waiting and (self._closed or not self._is_full()):
+        while self._waiting and (self.closed or not self._is_full()):
             waiter = self._waiting.popleft()
             if not waiter.done():
                 waiter.set_result(None)
@@ -409,58 +399,11 @@ class Engine:
             for frame in list(accumulator.in_flight):
                 self._dispatcher.check_timeouts(frame, now)
             busy = busy or bool(accumulator) or bool(accumulator.in_flight)
-        self._sweep = self.loop.call_later(SWEEP_S, self._sweep_once) if busy and not self._closed else None
+        self._sweep = self.loop.call_later(SWEEP_S, self._sweep_once) if busy and not self.closed else None
 
     def _check_open(self) -> None:
-        if self._closed:
+        if self.closed:
             raise ClosedError("The client is closed.")
-
-    async def call_any(
-        self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float, *, waits: bool = True
-    ) -> Reply:
-        """Make an idempotent call on any node, with redirects and retries. Raises TallyError.
-
-        Without `waits`, an error that names a retry time is raised at once.
-        """
-        deadline = self.loop.time() + timeout_s
-        attempt, attempts = 0, Attempts()
-        address = hint = ""
-        while True:
-            left_s = deadline - self.loop.time()
-            try:
-                if not self.channels.cluster or not self.routes.node_addresses():
-                    # Learn the cluster name first: any node serves a call without one, and the address may have been
-                    # reused. The reply also shows whether to forward.
-                    await self.routes.refresh_by(deadline)
-                    left_s = deadline - self.loop.time()
-                known = [*self.routes.node_addresses(), *self.settings.addresses]
-                address = self.routes.reachable(hint) if hint else known[attempt % len(known)]
-                return await self.channels.of(address).unary(path, request, reply_type, max(0.1, left_s))
-            except TallyError as error:
-                if error.message.startswith("UNIMPLEMENTED:"):
-                    name = path.rpartition("/")[2]
-                    unsupported = refusal_error(Error.UPGRADE_UNFINISHED, f"{address} does not support {name}.")
-                    raise attempts.final(unsupported) from error
-                if (
-                    not error.retryable
-                    or left_s <= 0
-                    or (not waits and isinstance(error, Refused) and error.retry_after_s)
-                ):
-                    if error.name == Error.NOT_LEADER:
-                        message = f"No leader was found in time. {error.message}{self.routes.connect_error}"
-                        raise attempts.final(Unavailable(message)) from error
-                    raise attempts.final(error) from error.__cause__
-                attempts.failed(error)
-                hint = getattr(error, "leader_address", "")
-                # The leader may be hidden, or the forwarder dead.
-                self.routes.refresh_soon()
-            attempt += 1
-            await asyncio.sleep(backoff_s(attempt, RETRY_S_MIN, RETRY_S_MAX))
-
-    @property
-    def closed(self) -> bool:
-        """True once close() was called."""
-        return self._closed
 
     @property
     def idle(self) -> bool:
@@ -472,14 +415,14 @@ class Engine:
     async def drain(self, deadline: float) -> None:
         """Wait until the engine is idle, or until `deadline` (loop time)."""
         self._release_decisions()
-        while not self.idle and not self._closed and self.loop.time() < deadline:  # noqa: ASYNC110 - polls only while closing
+        while not self.idle and not self.closed and self.loop.time() < deadline:  # noqa: ASYNC110 - polls only while closing
             await asyncio.sleep(0.01)
 
     async def close(self) -> None:
-        """Fail everything queued or in flight, and close all connections. Idempotent."""
-        if self._closed:
+        """Fail everything queued or in flight, and end the streams. Idempotent."""
+        if self.closed:
             return
-        self._closed = True
+        self.closed = True
         if self._sweep is not None:
             self._sweep.cancel()
         self._release_decisions()
@@ -494,13 +437,6 @@ class Engine:
             task.cancel()
         await self._dispatcher.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self.routes.close()
-        self.channels.close()
-        await self.channels.wait_closed()
-
-
-def _noop() -> None:
-    pass
 
 
 def _new_instance() -> int:

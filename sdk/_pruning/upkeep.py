@@ -13,7 +13,7 @@ from tallymq._db.access import opened
 from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement
 from tallymq._inbox.sql import pruning
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN, Reply
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
 
@@ -31,8 +31,8 @@ FIRST_LOOK_S, LOOK_S = 60.0, 86_400.0
 class Upkeep:
     """Belongs to the engine's loop. The pruner is imported on use, since most programs never need it."""
 
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine
+    def __init__(self, cluster: ClusterAccess) -> None:
+        self._cluster = cluster
         self._tasks: dict[tuple[Source, str, str], asyncio.Task[None]] = {}
         self._lock = asyncio.Lock()
         """One inbox at a time, so that the client needs one more connection."""
@@ -40,7 +40,7 @@ class Upkeep:
 
     async def probe(self, source: Source | None) -> None:
         """Raise ConfigurationError if a consumer's inbox is to be pruned and lacks a table for that."""
-        if source is None or not self._engine.settings.inbox_keep_ms:
+        if source is None or not self._cluster.settings.inbox_keep_ms:
             return
         try:
             async with opened(source) as database:
@@ -53,7 +53,7 @@ class Upkeep:
     def add(self, source: Source, group: str, topic: str) -> None:
         """Look after the inbox of a consumer that has joined its group."""
         if (source, group, topic) not in self._tasks:
-            work = self._keep_pruning if self._engine.settings.inbox_keep_ms else self._watch_size
+            work = self._keep_pruning if self._cluster.settings.inbox_keep_ms else self._watch_size
             self._tasks[source, group, topic] = asyncio.create_task(work(source, group, topic))
 
     async def close(self) -> None:
@@ -63,9 +63,9 @@ class Upkeep:
     async def _keep_pruning(self, source: Source, group: str, topic: str) -> None:
         from tallymq._pruning.pruning import BUSY, Pruner, Skipped
 
-        keep_ms = self._engine.settings.inbox_keep_ms
+        keep_ms = self._cluster.settings.inbox_keep_ms
         every_ms = min(max(keep_ms // PASSES_PER_KEEP, PASS_MS_MIN), PASS_MS_MAX)
-        while not self._engine.closed:
+        while not self._cluster.closed:
             try:
                 async with self._lock, opened(source) as database:
                     pruner = Pruner(self._call, database, group, topic, keep_ms)
@@ -78,7 +78,7 @@ class Upkeep:
 
     async def _call(self, request: Protobuf, reply_type: type[Reply], /) -> Reply:
         path = ADMIN + request.DESCRIPTOR.name.removesuffix("Request")
-        return await self._engine.call_any(path, request, reply_type, self._engine.settings.timeout_s)
+        return await self._cluster.call(path, request, reply_type, self._cluster.settings.timeout_s)
 
     async def _watch_size(self, source: Source, group: str, topic: str) -> None:
         def is_neglected(dialect: str) -> Generator[Statement, Rows, bool]:

@@ -196,7 +196,7 @@ class Host:
         if self._greenlet_loop is not None:
             self._greenlet_loop.abandon()
         if self._runtime is not None:
-            self._runtime.engine.channels.abandon()
+            self._runtime.cluster.channels.abandon()
             _abandoned.append((self._runtime, self._loop))
         self._loop = self._greenlet_loop = self._thread = self._runtime = None
 

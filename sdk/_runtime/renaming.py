@@ -10,7 +10,7 @@ from tallymq._db.checker import Checker
 from tallymq._db.sources import without_sessions
 from tallymq._db.steps import Rows, Statement, text
 from tallymq._db.tables import probe
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import ConfigurationError, TallyError
 from tallymq.proto import admin_pb2 as pb
@@ -19,7 +19,7 @@ ASK_S_MAX = 2.0
 
 
 async def refuse_renamed(
-    engine: Engine, spec: ConsumerSpec, own: Collection[str], executor: Executor, timeout_s: float
+    cluster: ClusterAccess, spec: ConsumerSpec, own: Collection[str], executor: Executor, timeout_s: float
 ) -> None:
     """Raise ConfigurationError if a default group is new to a topic that the inbox knows under another group.
 
@@ -33,15 +33,15 @@ async def refuse_renamed(
         # Sessions that span several databases have no engine to ask.
         return
     # The inbox has no index by topic, so it is read only for a new group.
-    if await _is_new(engine, spec, min(ASK_S_MAX, timeout_s / 2)):
+    if await _is_new(cluster, spec, min(ASK_S_MAX, timeout_s / 2)):
         await probe(Checker(source, executor).run(lambda _dialect: _compare(spec, own)), "tallymq_inbox", timeout_s / 2)
 
 
-async def _is_new(engine: Engine, spec: ConsumerSpec, timeout_s: float) -> bool:
+async def _is_new(cluster: ClusterAccess, spec: ConsumerSpec, timeout_s: float) -> bool:
     """Return False if the service says that the group has read the topic."""
     request = pb.GetGroupRequest(name=spec.group)
     try:
-        reply = await engine.call_any(ADMIN + "GetGroup", request, pb.GetGroupReply, timeout_s)
+        reply = await cluster.call(ADMIN + "GetGroup", request, pb.GetGroupReply, timeout_s)
     except TallyError:
         return True
     return all(each.topic != spec.topic for each in reply.group.queues)

@@ -39,6 +39,7 @@ from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.home import Expected, Home
 from tallymq._transactions.markers import MarkerCleaner
 from tallymq._transactions.sessions import Sessions
+from tallymq._transport.access import ClusterAccess
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError, Unavailable
 from tallymq.proto.admin_pb2 import CreateTopicRequest
 
@@ -88,8 +89,9 @@ class Runtime:
 
     def __init__(self, registry: Registrations) -> None:
         self._registry = registry
-        self.engine = Engine(registry.settings, lambda topic, deadline: self._topics.ensure(topic, deadline))
-        self._topics: DeclaredTopics = DeclaredTopics(self.engine, registry._topics, self.retry_topic)
+        self.cluster = ClusterAccess(registry.settings, lambda topic, deadline: self._topics.ensure(topic, deadline))
+        self.engine = Engine(self.cluster)
+        self._topics: DeclaredTopics = DeclaredTopics(self.cluster, registry._topics, self.retry_topic)
         # With a fallback, a half message whose reply is lost must roll back, because its message goes to the outbox. So
         # the marker decides it. The application's check would see the committed work, but not the delivery path.
         self._mark = relayed if registry.settings.fallback else _unchanged
@@ -121,12 +123,12 @@ class Runtime:
             self._relay = Relay(self.engine, shipper, self._outbox, self, self._cleaner)
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
-        self._upkeep = Upkeep(self.engine)
+        self._upkeep = Upkeep(self.cluster)
         self._started: dict[int, Consuming] = {}
         self._pullers: set[Puller] = set()
         self._has_claims = False
         self._closing: asyncio.Task[None] | None = None
-        self.engine.channels.watch(self._is_settled)
+        self.cluster.channels.watch(self._is_settled)
 
     async def open(self) -> None:
         """Probe the tables and start the background tasks. Raises ConfigurationError if a table is missing."""
@@ -172,7 +174,7 @@ class Runtime:
                     await self._sessions.wait_until_open()
             except TimeoutError:
                 addresses = ", ".join(self._registry.settings.addresses)
-                connect_error = self.engine.routes.connect_error
+                connect_error = self.cluster.routes.connect_error
                 raise Unavailable(
                     f"No node accepted a session within {timeout_s:g} s, of {addresses}.{connect_error}"
                 ) from None
@@ -183,7 +185,7 @@ class Runtime:
                 await self._probe_inbox(spec, probe_s())
                 await probe(self._upkeep.probe(spec.source), "tallymq_pruned", probe_s())
                 own = {spec.group, *self._registry._groups.get(spec.topic, ())}
-                await refuse_renamed(self.engine, spec, own, self._executor, probe_s())
+                await refuse_renamed(self.cluster, spec, own, self._executor, probe_s())
                 sender = self._registry._sender(self, spec.source)
                 interceptor = self._registry._interceptor(spec)
                 spec = replace(spec, sender=sender, interceptor=interceptor)
@@ -196,7 +198,7 @@ class Runtime:
 
     async def pull(self, spec: PullSpec) -> Puller:
         """Start the engine's side of one receive(). Raises TallyError."""
-        puller = Puller(self.engine, spec, self._pullers.discard)
+        puller = Puller(self.cluster, spec, self._pullers.discard)
         await puller.start()
         if self._closing is not None:
             await puller.close()
@@ -282,7 +284,7 @@ class Runtime:
         deadline = self.engine.loop.time() + timeout_s
         for topic in dict.fromkeys(each.topic for each in outgoing):
             # Resolve all routes first. Messages that wait for a route resume in any order, which would reorder a key.
-            await self.engine.routes.queue_shards(topic, deadline)
+            await self.cluster.routes.queue_shards(topic, deadline)
 
         async def prepare(number: int, each: Outgoing) -> None:
             opened[number] = await self.engine.prepare(self._mark(each), deadline)
@@ -299,7 +301,7 @@ class Runtime:
             for result in results:
                 if result is not None:
                     raise result
-        self.engine.channels.passed("prepared")
+        self.cluster.channels.passed("prepared")
 
     async def prepare_claimed(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
         """Store a claimed half message. Also open a check session, or the service would ask other clients about it."""
@@ -307,7 +309,7 @@ class Runtime:
         self.open_sessions()
         handle = await self.engine.prepare(outgoing, self.engine.loop.time() + timeout_s, claim)
         try:
-            self.engine.channels.passed("prepared")
+            self.cluster.channels.passed("prepared")
         except BaseException:
             self.engine.claims.drop(handle.id)
             raise
@@ -316,7 +318,7 @@ class Runtime:
     async def committed(self, handles: Sequence[HalfHandle]) -> None:
         """The database committed: send the commits, and delete the markers once they are confirmed."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
-        self.engine.channels.passed("database_commit")
+        self.cluster.channels.passed("database_commit")
         self._cleaner.commit_soon(handles)
         self._maybe_ship(handles)
 
@@ -376,6 +378,7 @@ class Runtime:
             async with asyncio.timeout(SETTLE_S_MIN):
                 await asyncio.gather(*(each.close() for each in checkers))
         await self.engine.close()
+        await self.cluster.close()
         self._executor.shutdown(wait=False, cancel_futures=True)
         self._for_functions.shutdown(wait=False, cancel_futures=True)
         self._reading.shutdown(wait=False, cancel_futures=True)

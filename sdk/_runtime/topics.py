@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
 from tallymq._base.tasks import stop_tasks
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import (
     ConfigurationError,
@@ -36,9 +36,12 @@ class DeclaredTopics:
     """
 
     def __init__(
-        self, engine: Engine, declared: Mapping[str, pb.CreateTopicRequest], on_found: Callable[[str], Awaitable[None]]
+        self,
+        cluster: ClusterAccess,
+        declared: Mapping[str, pb.CreateTopicRequest],
+        on_found: Callable[[str], Awaitable[None]],
     ) -> None:
-        self._engine = engine
+        self._cluster = cluster
         self._declared = declared
         self._on_found = on_found
         self._found: dict[str, pb.TopicSettings] = {}
@@ -52,7 +55,7 @@ class DeclaredTopics:
             return
         await self._look_for(topic, deadline)
         # A relay's rows have committed already, and an error would hold up those of other topics too.
-        self._check(topic, raises=not self._engine.settings.has_relay)
+        self._check(topic, raises=not self._cluster.settings.has_relay)
 
     async def ensure_all(self, deadline: float) -> None:
         """Like `ensure`, for every declared topic."""
@@ -74,7 +77,7 @@ class DeclaredTopics:
         while True:
             for topic in list(self._declared):
                 try:
-                    await self.ensure(topic, self._engine.loop.time() + RETRY_S)
+                    await self.ensure(topic, self._cluster.loop.time() + RETRY_S)
                 except TallyError as error:
                     log.log(logging.INFO if error.retryable else logging.WARNING, "%s", error)
             if len(self._found) == len(self._declared):
@@ -90,12 +93,12 @@ class DeclaredTopics:
         except (TimeoutError, OutcomeUnknown) as error:
             # Whatever became of the topic, the caller's message was not sent.
             problem = f"The declared topic {topic!r} was neither found nor created in time."
-            raise Unavailable(problem + self._engine.routes.connect_error) from error
+            raise Unavailable(problem + self._cluster.routes.connect_error) from error
 
     async def _find_or_create(self, request: pb.CreateTopicRequest, deadline: float) -> pb.TopicSettings:
-        routes = self._engine.routes
+        routes = self._cluster.routes
         # Any node gives a route, also while the metadata has no leader. But a route does not show priorities.
-        if not self._engine.settings.transport.creates_on_lookup and not request.settings.priority:
+        if not self._cluster.settings.transport.creates_on_lookup and not request.settings.priority:
             with suppress(UnknownTopic):
                 await routes.look_up(request.name, deadline, lookups_max=1)
                 is_ordered = request.name in routes.ordered_by_key
@@ -103,8 +106,8 @@ class DeclaredTopics:
         with suppress(UnknownTopic):
             return await self._describe(request, deadline)
         try:
-            timeout_s = deadline - self._engine.loop.time()
-            reply = await self._engine.call_any(ADMIN + "CreateTopic", request, pb.CreateTopicReply, timeout_s)
+            timeout_s = deadline - self._cluster.loop.time()
+            reply = await self._cluster.call(ADMIN + "CreateTopic", request, pb.CreateTopicReply, timeout_s)
         except Refused as error:
             if error.retryable:
                 raise Unavailable(f"The topic {request.name!r} cannot be created now: {error.message}") from error
@@ -116,8 +119,8 @@ class DeclaredTopics:
         return reply.topic.settings
 
     async def _describe(self, declared: pb.CreateTopicRequest, deadline: float) -> pb.TopicSettings:
-        request, timeout_s = pb.GetTopicRequest(name=declared.name), deadline - self._engine.loop.time()
-        reply = await self._engine.call_any(ADMIN + "GetTopic", request, pb.GetTopicReply, timeout_s)
+        request, timeout_s = pb.GetTopicRequest(name=declared.name), deadline - self._cluster.loop.time()
+        reply = await self._cluster.call(ADMIN + "GetTopic", request, pb.GetTopicReply, timeout_s)
         return reply.topic.settings
 
     def _check(self, topic: str, *, raises: bool) -> None:
@@ -132,6 +135,6 @@ class DeclaredTopics:
             )
             if raises:
                 del self._found[topic]
-                self._engine.routes.forget_topic(topic)
+                self._cluster.routes.forget_topic(topic)
                 raise error
             log.error("%s", error)

@@ -134,7 +134,7 @@ class MarkerCleaner:
     async def _ask(self, checker: Checker, identity: str) -> None:
         request = admin_pb2.GetTransactionRequest(transaction_id=message_id_bytes(identity))
         try:
-            reply = await self._engine.call_any(
+            reply = await self._engine.cluster.call(
                 ADMIN + "GetTransaction", request, admin_pb2.GetTransactionReply, ASK_TIMEOUT_S
             )
         except UnknownTransaction:

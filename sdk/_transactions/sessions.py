@@ -68,7 +68,7 @@ class Sessions:
 
     async def _serve(self, address: str, opened: Callable[[], None]) -> None:
         waiting: set[asyncio.Task[None]] = set()
-        async with self._engine.channels.of(address).stream(
+        async with self._engine.cluster.channels.of(address).stream(
             MESSAGING + "Session", messaging_pb2.SessionReply
         ) as stream:
             try:
@@ -76,7 +76,7 @@ class Sessions:
                 await stream.write(messaging_pb2.SessionRequest(hello=hello))
                 while (reply := await stream.read()) is not None:
                     if reply.HasField("welcome"):
-                        self._engine.channels.pin_cluster(reply.welcome.cluster)
+                        self._engine.cluster.channels.pin_cluster(reply.welcome.cluster)
                         opened()
                         self._opened.add(address)
                         self._changed.set()

@@ -379,6 +379,11 @@ def error_of_status(error: GRPCError) -> TallyError:
     return OutcomeUnknown(f"{error.status.name}: {error.message or 'no details'}")
 
 
+def is_unimplemented(error: BaseException | None) -> bool:
+    """Return whether the node is of a version that does not have the method."""
+    return isinstance(error, TallyError) and error.message.startswith("UNIMPLEMENTED:")
+
+
 @contextlib.contextmanager
 def _status_first(stream: Stream[Any, Any]) -> Iterator[None]:
     """If a write fails because the server has ended the call, raise the call's status instead."""

@@ -14,7 +14,7 @@ from itertools import count
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.tasks import end_tasks
-from tallymq._transport.channel import ADMIN, Channels, NodeChannel
+from tallymq._transport.channel import ADMIN, Channels, NodeChannel, is_unimplemented
 from tallymq._transport.dial import ADVERTISE_HINT, FORWARD_AFTER_S
 from tallymq._transport.identity import is_same_process
 from tallymq.exceptions import TallyError
@@ -133,7 +133,7 @@ class Fallback:
         try:
             found = await _get_node(self._channels.of(address))
         except TallyError as error:
-            if error.name == Error.OTHER_CLUSTER or error.message.startswith("UNIMPLEMENTED:"):
+            if error.name == Error.OTHER_CLUSTER or is_unimplemented(error):
                 return f"{address}, the address of {node}, does not belong to this cluster."
             return self._connect_error(address)
         if found.node.node != node:

@@ -1,6 +1,6 @@
 """Calls on given servers, which are asked in turn: for queries to one node, and for the command line.
 
-Unlike `Engine.call_any`, such a call waits only for an election. It reports a dead or overloaded server at once.
+Unlike `ClusterAccess.call`, such a call waits only for an election. It reports a dead or overloaded server at once.
 """
 
 from __future__ import annotations

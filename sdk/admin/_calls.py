@@ -14,7 +14,7 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._base.credential import check_local
 from tallymq._base.settings import check_count as check_count
 from tallymq._cluster.survey import Survey
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.servers import Servers
 from tallymq.admin._nodes import PAGE, Nodes, path_of
@@ -40,7 +40,7 @@ NamedRequest = pb.ListGroupsRequest | pb.ListTopicsRequest | pb.ListUsersRequest
 class Caller:
     """The base of the admin classes. `drive` runs a flow, and `timeout` resolves a `timeout_s` argument."""
 
-    _engine: Engine
+    _access: ClusterAccess
     """Set when an operation starts."""
     _surveyed: tuple[str, ...] = ()
     """The addresses of the nodes that the last survey named: any of them may be the last that answers."""
@@ -49,15 +49,15 @@ class Caller:
         self._drive = drive
         self._timeout = timeout
 
-    def _run(self, start: Callable[[Engine], Coroutine[Any, Any, object]]) -> object:
+    def _run(self, start: Callable[[ClusterAccess], Coroutine[Any, Any, object]]) -> object:
         # Imported on use, because the command line needs no consumers or databases.
         from tallymq._runtime.flows import on_engine
 
-        return self._drive(on_engine(lambda runtime: start(runtime.engine)))
+        return self._drive(on_engine(lambda runtime: start(runtime.cluster)))
 
     async def _call(self, request: Protobuf, reply_type: type[Reply], timeout_s: float | None) -> Reply:
         """Make the call that `request` is named after, at the node that can serve it. A lost call is repeated."""
-        return await self._engine.call_any(path_of(request), request, reply_type, self._timeout(timeout_s))
+        return await self._access.call(path_of(request), request, reply_type, self._timeout(timeout_s))
 
     async def _ask(
         self,
@@ -98,11 +98,11 @@ class Caller:
         self, secret: str, request: Protobuf, reply_type: type[Reply], timeout_s: float | None
     ) -> Reply:
         """Like `_call`, but unless `secret` is empty only over TLS or loopback, also after a redirect."""
-        settings = self._engine.settings
-        if not secret or settings.tls or self._engine.channels.sends_secrets:
+        settings = self._access.settings
+        if not secret or settings.tls or self._access.channels.sends_secrets:
             return await self._call(request, reply_type, timeout_s)
         check_local(settings.addresses, "Pass tls= to the client.")
-        channels = Channels(None, self._engine.channels.cluster, settings.addresses)
+        channels = Channels(None, self._access.channels.cluster, settings.addresses)
         channels.sends_secrets = True
         servers = Servers(channels, settings.addresses, settings.forwarding)
         try:
@@ -113,22 +113,22 @@ class Caller:
 
     async def _pause(self, pause_s: float) -> None:
         await asyncio.sleep(pause_s)
-        if self._engine.closed:
+        if self._access.closed:
             raise ClosedError("The client was closed.")
 
     def _nodes(self, timeout_s: float | None) -> Nodes:
         """Return the means to ask single nodes."""
-        settings = self._engine.settings
+        settings = self._access.settings
         if not settings.transport.has_nodes:
             raise ConfigurationError(
                 "A broker in memory does not support calls to single nodes.", hint="Use a real node."
             )
-        return Nodes(self._engine.channels, settings.forwarding, self._timeout(timeout_s))
+        return Nodes(self._access.channels, settings.forwarding, self._timeout(timeout_s))
 
     async def _survey(self, timeout_s: float | None) -> Survey:
         """Ask every node about itself."""
-        others = self._surveyed or sorted(self._engine.routes.node_addresses())
-        found = await self._nodes(timeout_s).survey(self._engine.settings.addresses, others)
+        others = self._surveyed or sorted(self._access.routes.node_addresses())
+        found = await self._nodes(timeout_s).survey(self._access.settings.addresses, others)
         # Hidden nodes cannot be reached at their addresses, and every call would wait for them.
         if not any(answer.forwarded_because for answer in found.answers):
             self._surveyed = tuple(sorted({status.client_address for status in found.addresses.values()} - {""}))
@@ -158,8 +158,8 @@ class operation(Generic[Parameters, Result]):  # noqa: N801 - a decorator, like 
     def __get__(self, caller: Caller | None, owner: type) -> Callable[..., Any]:
         @functools.wraps(self._method)
         def run(caller: Caller, /, *args: Parameters.args, **kwargs: Parameters.kwargs) -> object:
-            def start(engine: Engine) -> Coroutine[Any, Any, Result]:
-                caller._engine = engine
+            def start(access: ClusterAccess) -> Coroutine[Any, Any, Result]:
+                caller._access = access
                 return self._method(caller, *args, **kwargs)
 
             return caller._run(start)

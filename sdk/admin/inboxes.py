@@ -250,7 +250,7 @@ class InboxOperations(Caller):
 
     def _calling(self, timeout_s: float | None) -> Call:
         async def call(request: Protobuf, reply_type: type[Reply], /) -> Reply:
-            if self._engine.closed:
+            if self._access.closed:
                 raise ClosedError("The client was closed.")
             return await self._call(request, reply_type, timeout_s)
 

@@ -358,7 +358,7 @@ class MessageOperations(Caller):
         try:
             while not walk.is_done:
                 await asyncio.sleep(walk.pause_s)
-                if self._engine.closed:
+                if self._access.closed:
                     raise ClosedError(f"The client was closed after {walk.count:,} dead letters.")
                 walk.answered(await self._call(request, pb.HandledDeadLetters, timeout_s))
         except TallyError as error:

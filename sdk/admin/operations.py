@@ -130,7 +130,7 @@ class Operations(
         request = topic_request(name, queues, order, priority, retention, retention_bytes, dedup_window, spread)
         request.settings.topic_class = _class_number(topic_class)
         reply = await self._call(request, pb.CreateTopicReply, timeout_s)
-        self._engine.routes.forget_topic(name)
+        self._access.routes.forget_topic(name)
         if priority and not reply.topic.settings.priority:
             raise refusal_error(Error.UPGRADE_UNFINISHED, f"{name} {IGNORED} priority.")
         if dedup_window is not None and not reply.topic.settings.dedup_window_ms:
@@ -195,7 +195,7 @@ class Operations(
         _set_limits(request, paused, max_rate)
         reply = await self._call(request, pb.UpdateTopicReply, timeout_s)
         if queues is not None:
-            self._engine.routes.forget_topic(name)
+            self._access.routes.forget_topic(name)
         return results.topic_of(reply.topic)
 
     @operation
@@ -260,7 +260,7 @@ class Operations(
                 raise
             return False
         finally:
-            self._engine.routes.forget_deleted_topic(name)
+            self._access.routes.forget_deleted_topic(name)
         return True
 
     # Groups.

@@ -10,7 +10,7 @@ from typing import Any
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.settings import Settings
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import Reply
 from tallymq._transport.servers import Servers
 from tallymq.admin._extended import ExtendedAdmin
@@ -30,22 +30,22 @@ class Loop:
         self.changing = False
         """Whether a change was requested and not yet answered. It stays set after Ctrl-C."""
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
-        self._engine: Engine | None = None
+        self._access: ClusterAccess | None = None
         self._used_s = time.monotonic()
 
-    def run(self, start: Callable[[Engine], Coroutine[Any, Any, object]], *, writes: bool) -> object:
+    def run(self, start: Callable[[ClusterAccess], Coroutine[Any, Any, object]], *, writes: bool) -> object:
         """Run an operation. Raises Failure, which for one that `writes` says whether it may have happened."""
         results = []
 
         async def run() -> None:
-            if self._engine is None:
-                self._engine = Engine(self.settings)
-                self._engine.channels.sends_deadlines = True
-                self.servers = Servers(self._engine.channels, self.settings.addresses, self.settings.forwarding)
+            if self._access is None:
+                self._access = ClusterAccess(self.settings)
+                self._access.channels.sends_deadlines = True
+                self.servers = Servers(self._access.channels, self.settings.addresses, self.settings.forwarding)
             elif time.monotonic() - self._used_s > IDLE_S:
-                await self._engine.channels.disconnect()
+                await self._access.channels.disconnect()
             # Not returned, because the runner would compute its repr.
-            results.append(await start(self._engine))
+            results.append(await start(self._access))
 
         self.changing = writes
         try:
@@ -59,9 +59,9 @@ class Loop:
     def close(self) -> None:
         """Close the connections and the loop."""
         with self._runner:
-            if self._engine is not None:
+            if self._access is not None:
                 self._runner.run(self.servers.close())
-                self._runner.run(self._engine.close())
+                self._runner.run(self._access.close())
 
 
 class CommandAdmin(ExtendedAdmin):
@@ -72,7 +72,7 @@ class CommandAdmin(ExtendedAdmin):
         self._writes = writes
         self._timeout = lambda timeout_s: timeout_s or loop.settings.timeout_s
 
-    def _run(self, start: Callable[[Engine], Coroutine[Any, Any, object]]) -> object:
+    def _run(self, start: Callable[[ClusterAccess], Coroutine[Any, Any, object]]) -> object:
         return self._loop.run(start, writes=self._writes)
 
     async def _call(self, request: Protobuf, reply_type: type[Reply], timeout_s: float | None) -> Reply:
@@ -83,5 +83,5 @@ class CommandAdmin(ExtendedAdmin):
         except TallyError as error:
             if error.retryable:
                 # A command that goes on must not wait for a frozen server again.
-                await self._engine.channels.disconnect()
+                await self._access.channels.disconnect()
             raise

@@ -262,9 +262,9 @@ class Coordinator:
             return
         if reply.outcome is Outcome.DEADLINE:
             assert self._replies is not None
-            engine = self._replies.engine
+            cluster = self._replies.engine.cluster
             try:
-                reply = (yield _on_loop(engine.loop, earlier_reply(engine, self.group, message, progress))) or reply
+                reply = (yield _on_loop(cluster.loop, earlier_reply(cluster, self.group, message, progress))) or reply
             except TallyError:
                 if isinstance(message, Failed):
                     return

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 
 from tallymq._consume.received import message_of
-from tallymq._produce.engine import Engine
+from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import TallyError, Unavailable
 from tallymq.proto import admin_pb2 as pb
@@ -25,10 +25,10 @@ READ_MAX = 5_000
 """The most messages that one search reads from a queue. The service filters by key, so it limits only keyless ones."""
 
 
-async def earlier_reply(engine: Engine, group: str, timer: Message, progress: Progress) -> Reply | None:
+async def earlier_reply(cluster: ClusterAccess, group: str, timer: Message, progress: Progress) -> Reply | None:
     """Return an unacknowledged reply to the outstanding command that precedes its timer. Raises TallyError."""
-    found = await engine.call_any(ADMIN + "GetGroup", pb.GetGroupRequest(name=group), pb.GetGroupReply, CALL_S)
-    shards = await engine.routes.queue_shards(timer.topic, engine.loop.time() + CALL_S)
+    found = await cluster.call(ADMIN + "GetGroup", pb.GetGroupRequest(name=group), pb.GetGroupReply, CALL_S)
+    shards = await cluster.routes.queue_shards(timer.topic, cluster.loop.time() + CALL_S)
     if not set(shards).isdisjoint(found.missing_shards):
         raise Unavailable(f"A shard of {timer.topic} has no leader, and may hold the reply.")
     watermarks = {each.queue: each.floor_offset for each in found.group.queues if each.topic == timer.topic}
@@ -39,7 +39,7 @@ async def earlier_reply(engine: Engine, group: str, timer: Message, progress: Pr
             topic=timer.topic, queue=queue, key=key, offset=watermarks.get(queue, 0), since_time_ms=since_ms
         )
         try:
-            if reply := await _search(engine, request, timer, progress):
+            if reply := await _search(cluster, request, timer, progress):
                 return reply
         except TallyError as error:
             if error.name != Error.UPGRADE_UNFINISHED.name:
@@ -47,11 +47,13 @@ async def earlier_reply(engine: Engine, group: str, timer: Message, progress: Pr
     return None
 
 
-async def _search(engine: Engine, request: pb.FindMessagesRequest, timer: Message, progress: Progress) -> Reply | None:
+async def _search(
+    cluster: ClusterAccess, request: pb.FindMessagesRequest, timer: Message, progress: Progress
+) -> Reply | None:
     end, read = timer.offset if request.queue == timer.queue else 1 << 63, 0
     while request.offset < end and read < READ_MAX:
         request.records_max = min(PAGE_MAX, PAGE_MIN + 4 * read)
-        page = await engine.call_any(ADMIN + "FindMessages", request, pb.FindMessagesReply, CALL_S)
+        page = await cluster.call(ADMIN + "FindMessages", request, pb.FindMessagesReply, CALL_S)
         for delivery in page.deliveries:
             message = message_of(delivery, 0, delivery.records.records[0])
             if message.offset >= end or message.visible_time > timer.visible_time:

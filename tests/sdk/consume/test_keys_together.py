@@ -3,14 +3,11 @@
 import sqlite3
 from collections.abc import Sequence
 from pathlib import Path
-from typing import cast
 from unittest.mock import patch
 
 from tallymq import Message, Retry, Tally
 from tallymq._consume.failures import FailedKeys
 from tallymq._consume.leases import LeaseCalls, Leased, Nack, OutcomeBatcher
-from tallymq._transport.channel import Channels
-from tallymq._transport.routes import Routes
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.sdk.conftest import Bank, ask
@@ -74,7 +71,7 @@ def test_a_message_arriving_after_a_failure_of_its_key_and_lease_is_held_back() 
 
 
 async def test_extending_a_lease_with_revoked_messages_keeps_the_others() -> None:
-    calls = LeaseCalls("bank-b", TOPIC, cast("Routes", None), cast("Channels", None))
+    calls = LeaseCalls("bank-b", TOPIC, None, None)
 
     async def answer(_shard, _method, request, _reply_type):
         """Reject any range that includes offset 3, which was removed from the lease."""
@@ -97,7 +94,7 @@ async def test_dead_letters_are_reported_before_later_redeliveries() -> None:
         async def nack(self, shard: int, leased: Sequence[Leased], how: Nack) -> None:
             told.append(how.dead_letter)
 
-    batcher = OutcomeBatcher(0, Calls("bank-b", TOPIC, cast("Routes", None), cast("Channels", None)))
+    batcher = OutcomeBatcher(0, Calls("bank-b", TOPIC, None, None))
     for offset, how in enumerate((Nack(delay_ms=9), Nack(dead_letter=True), Nack(delay_ms=9))):
         batcher.nack(Leased(0, 7, offset), how)
     await batcher.flush()

@@ -46,7 +46,7 @@ async def test_a_connection_that_runs_out_of_stream_ids_is_replaced(cluster: Clu
         await tally.publish(topic, "before")
         await until(lambda: got)
         assert tally._runtime is not None
-        worn = protocol_of(tally._runtime.engine.channels.of(cluster.nodes[0].client_address))
+        worn = protocol_of(tally._runtime.cluster.channels.of(cluster.nodes[0].client_address))
         worn.connection._connection.highest_outbound_stream_id = LAST_STREAM
         # Force a new call, because the streams that are already open would continue forever.
         await tally._runtime.engine.routes.refresh()
@@ -115,12 +115,12 @@ async def test_certificates_are_renewed_while_a_client_lives(tmp_path: Path, fil
         async with AsyncTally(cluster.url, tls=tls, timeout_s=60) as tally:
             engine = (await tally._opened()).engine
             request = admin_pb2.CreateTopicRequest(name="t", queue_count=1)
-            await engine.call_any(ADMIN + "CreateTopic", request, admin_pb2.CreateTopicReply, 30.0)
+            await engine.cluster.call(ADMIN + "CreateTopic", request, admin_pb2.CreateTopicReply, 30.0)
             await tally.publish("t", "before")
             # Only one file of the certificate and key pair is renewed so far, so a new connection uses the old pair.
             kept = files["client-key"].read_bytes()
             files["client-key"].write_bytes(b"half a key")
-            protocol_of(engine.channels.of(node.client_address)).connection._transport.abort()
+            protocol_of(engine.cluster.channels.of(node.client_address)).connection._transport.abort()
             await tally.publish("t", "meanwhile")
             files["client-key"].write_bytes(kept)
             await asyncio.to_thread(node.stop)

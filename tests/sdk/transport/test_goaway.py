@@ -28,6 +28,6 @@ async def test_a_goaway_ends_no_subscription_and_strands_no_delivery(tmp_path, c
                     await tally.admin.list_topics()
                 await until(lambda: len(received) == 50)
                 assert "reconnecting" not in caplog.text
-                (connection,) = tally._runtime.engine.channels._connections
+                (connection,) = tally._runtime.cluster.channels._connections
             await until(lambda: not connection.live)
     assert sorted(received) == list(range(50))

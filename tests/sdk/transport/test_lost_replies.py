@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from tallymq import AsyncTally
-from tallymq._consume.leases import LeaseCalls
 from tallymq._produce import answers
+from tallymq._transport.access import ClusterAccess, LeaderOf
 from tallymq._transport.dial import split_address
 from tallymq.exceptions import (
     HandleExpired,
@@ -96,9 +96,11 @@ async def test_an_acknowledgement_is_definitely_rejected_only_if_no_attempt_may_
         raise errors.pop()
 
     routes = SimpleNamespace(leaders={0: "node"}, refresh_soon=lambda _: routes.leaders.update({0: "node"}))
-    calls = LeaseCalls("g", "t", routes, SimpleNamespace(of=lambda _: SimpleNamespace(unary=unary)))
+    access = ClusterAccess(AsyncTally().settings)
+    access.routes, access.channels = routes, SimpleNamespace(of=lambda _: SimpleNamespace(unary=unary))
+    at = LeaderOf(0, "t", lambda _: None)
     with pytest.raises(UnknownGroup) as failed:
-        await calls.call(0, "Acknowledge", messaging_pb2.AcknowledgeRequest(), messaging_pb2.LeaseReply)
+        await access.call("Acknowledge", messaging_pb2.AcknowledgeRequest(), messaging_pb2.LeaseReply, SECONDS, at=at)
     assert failed.value.definite == is_definite
 
 

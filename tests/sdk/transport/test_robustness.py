@@ -191,9 +191,7 @@ def test_mutual_tls_works_and_a_missing_client_certificate_is_rejected(tmp_path:
         with Tally(cluster.url, tls=tls) as tally:
             request = admin_pb2.CreateTopicRequest(name="t", queue_count=1)
             tally._host.run(
-                lambda runtime: runtime.engine.call_any(
-                    ADMIN + "CreateTopic", request, admin_pb2.CreateTopicReply, 30.0
-                )
+                lambda runtime: runtime.cluster.call(ADMIN + "CreateTopic", request, admin_pb2.CreateTopicReply, 30.0)
             )
             assert tally.publish("t", b"over TLS").offset == 0
         for wrong in (None, Tls(authority.path), Tls(stranger, client.certificate, client.key)):
@@ -331,6 +329,6 @@ async def test_an_oversized_request_is_rejected_permanently(cluster: Cluster) ->
         engine = (await tally._opened()).engine
         request = admin_pb2.GetTopicRequest(name="n" * (9 << 20))
         with pytest.raises(TallyError) as refused:
-            await engine.call_any(ADMIN + "GetTopic", request, admin_pb2.GetTopicReply, 60)
+            await engine.cluster.call(ADMIN + "GetTopic", request, admin_pb2.GetTopicReply, 60)
     error = refused.value
     assert (error.name, error.definite, error.retryable) == ("BATCH_TOO_LARGE", True, False)

@@ -177,7 +177,7 @@ async def test_a_client_without_a_cluster_name_learns_it_before_other_calls(
         engine = (await tally._opened()).engine
         # Make the client's own node answer first.
         engine.routes._note_asked(address)
-        reply = await engine.call_any(
+        reply = await engine.cluster.call(
             ADMIN + "GetTopic", admin_pb2.GetTopicRequest(name=topic), admin_pb2.GetTopicReply, 60
         )
     assert reply.topic.name == topic
