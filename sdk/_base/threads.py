@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
+from functools import partial
 from typing import Any, TypeVar
 
 Result = TypeVar("Result")
@@ -89,7 +90,7 @@ class DaemonThreads(Executor):
                 raise RuntimeError("The thread pool was shut down.")
             if len(self._threads) < self._thread_count + len(self._left):
                 self._start()
-            self._work.put((future, lambda: function(*arguments, **options)))
+            self._work.put((future, partial(function, *arguments, **options)))
         return future
 
     def _start(self) -> None:

@@ -205,15 +205,25 @@ class Worker:
         still_running = False
         self.is_in_handler = True
         try:
-            return await (self._on_loop(call) if self._thread is None else self._wait_for_call(call, self._thread))
+            if self._thread is not None:
+                return await self._wait_for_call(call, self._thread)
+            run = functools.partial(self._on_loop, call)
+            if self._inbox is not None:
+                return bool(await self._inbox.handle(call.messages, *self._calls(call, run)))
+            await run(call.messages)
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
             if task is None or task.cancelling():
                 still_running = self._thread is not None
                 raise
             raise HandlerExited("CancelledError") from error
+        except BaseException as error:
+            if isinstance(error, Exception) or self._thread is not None:
+                raise
+            raise HandlerExited(describe_error(error)) from error
         finally:
             self.is_in_handler = still_running
+        return True
 
     async def _wait_for_call(self, call: _Call, thread: DaemonThreads) -> bool:
         loop = asyncio.get_running_loop()
@@ -245,7 +255,7 @@ class Worker:
 
     def _in_thread(self, call: _Call, inbox: Inbox | None, loop: asyncio.AbstractEventLoop) -> bool:
         def invoke(database: tuple[object, ...], messages: Sequence[Message]) -> object:
-            result = self._invoke(call, messages, database)
+            result = self._spec.handler(*self._arguments(call, messages, database))
             if not inspect.isawaitable(result):
                 reject_generator(result)
                 return result
@@ -275,30 +285,32 @@ class Worker:
             raise HandlerExited(describe_error(error)) from error
         return True
 
-    async def _on_loop(self, call: _Call) -> bool:
-        async def invoke(database: tuple[object, ...], messages: Sequence[Message]) -> object:
-            result = self._invoke(call, messages, database)
-            if not inspect.isawaitable(result):
-                raise TypeError("The handler has an async inbox but returned nothing to await.")
-            try:
-                async with asyncio.timeout(self._spec.timeout_s) as timeout:
-                    return await finish(result)
-            except TimeoutError as error:
-                if timeout.expired():
-                    raise self._timed_out() from error
-                raise
+    def _on_loop(self, call: _Call, messages: Sequence[Message], *database: object) -> Awaitable[object]:
+        invoke = functools.partial(self._await_handler, call, database)
+        interceptor = self._interceptor_of(messages)
+        if interceptor is None and len(messages) == len(call.messages):
+            return invoke(messages)
 
-        async def run(messages: Sequence[Message], *database: object) -> None:
+        async def wrapped() -> None:
             with self._span_in_group(call, messages):
-                if interceptor := self._interceptor_of(messages):
-                    await flows.run_async(interceptor.around(messages, database, functools.partial(invoke, database)))
+                if interceptor:
+                    await flows.run_async(interceptor.around(messages, database, invoke))
                 else:
-                    await invoke(database, messages)
+                    await invoke(messages)
 
-        if self._inbox is not None:
-            return await _guarded(self._inbox.handle(call.messages, *self._calls(call, run)))
-        await _guarded(run(call.messages))
-        return True
+        return wrapped()
+
+    async def _await_handler(self, call: _Call, database: tuple[object, ...], messages: Sequence[Message]) -> object:
+        result = self._spec.handler(*self._arguments(call, messages, database))
+        if not inspect.isawaitable(result):
+            raise TypeError("The handler has an async inbox but returned nothing to await.")
+        try:
+            async with asyncio.timeout(self._spec.timeout_s) as timeout:
+                return await finish(await result)
+        except TimeoutError as error:
+            if timeout.expired():
+                raise self._timed_out() from error
+            raise
 
     def _interceptor_of(self, messages: Sequence[Message]) -> Interceptor | None:
         interceptor = self._spec.interceptor
@@ -314,10 +326,10 @@ class Worker:
         spans = tracing.active() if len(messages) < len(call.messages) else None
         return nullcontext() if spans is None else spans.processing(messages, self._spec.group, not_errors=_NOT_ERRORS)
 
-    def _invoke(self, call: _Call, messages: Sequence[Message], database: tuple[object, ...]) -> object:
-        """Call the handler: with a list if it takes batches, else with the one message."""
+    def _arguments(self, call: _Call, messages: Sequence[Message], database: tuple[object, ...]) -> Sequence[object]:
+        """Return the handler's arguments. From here on, a failure is the message's fault."""
         call.reached_handler = True
-        return self._spec.handler(*self._spec.signature.arguments(messages, database, batch=self._spec.takes_lists))
+        return self._spec.signature.arguments(messages, database, batch=self._spec.takes_lists)
 
     async def run_in_thread(self, work: Callable[[], Result]) -> Result:
         """Run slow work in the worker's thread, if it has one."""
