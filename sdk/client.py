@@ -19,7 +19,6 @@ from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
-from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.host import Host
 from tallymq._runtime.immediate import warn_in_transaction
@@ -459,20 +458,10 @@ class Tally(Registry):
 
     def _drive(self, flow: Flow[Result]) -> Result:
         """Run a flow: engine calls on the engine's thread, database calls on this one."""
-        return run(flow, self._on_engine)
+        return run(flow, self._host.serve)
 
     def _drive_in_listener(self, flow: Flow[None]) -> None:
         self._drive(flow)
-
-    def _on_engine(self, call: EngineCall) -> object:
-        if not self.settings.transport.lingers:
-            return self._host.run_and_send(call.on)
-        if call.is_needed is not None and not call.is_needed(self._host.runtime()):
-            return None
-        if call.is_notice:
-            self._host.post(call.on)
-            return None
-        return self._host.run(call.on)
 
 
 class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):

@@ -126,9 +126,7 @@ class Dispatcher:
             frame.sent and problem.name != Error.OTHER_CLUSTER and not (is_denied and problem.definite)
         )
         if is_denied:
-            unknown = OutcomeUnknown(f"It may have been stored before it was refused: {problem}")
-            answers.fail(frame.items, unknown if frame.maybe_stored else problem)
-            self._finish(frame)
+            self._reject(frame, problem)
             return
         self._routes.refresh_soon()
         self._retry_later(frame, problem)
@@ -172,11 +170,9 @@ class Dispatcher:
         elif rejection.retryable:
             self._routes.refresh_soon()
             self._retry_later(frame, error)
-        elif frame.maybe_stored:
-            answers.fail(frame.items, OutcomeUnknown(f"It may have been stored before it was refused: {error}"))
-            self._finish(frame)
         elif (
             frame.kind != "decide"
+            and not frame.maybe_stored
             and frame.is_divisible
             and (
                 rejection.name in RESIZED
@@ -188,8 +184,13 @@ class Dispatcher:
             self._finish(frame)
             self._reroute(frame, rejection.name, error)
         else:
-            answers.fail(frame.items, error)
-            self._finish(frame)
+            self._reject(frame, error)
+
+    def _reject(self, frame: Frame, error: TallyError) -> None:
+        if frame.maybe_stored:
+            error = OutcomeUnknown(f"It may have been stored before it was refused: {error}")
+        answers.fail(frame.items, error)
+        self._finish(frame)
 
     def _retry_after(self, frame: Frame, rejection: messaging_pb2.Refusal, error: TallyError) -> None:
         """Make a topic wait as long as the service asked, without blocking the messages of other topics."""
@@ -203,9 +204,7 @@ class Dispatcher:
             self._reroute(frame, rejection.name, error)
         elif frame.deadline <= until + RETRY_MARGIN_S or (frame.shipment is not None and not frame.maybe_stored):
             # A relay goes on with its other topics.
-            unknown = OutcomeUnknown(f"It may have been stored before it was refused: {error}")
-            answers.fail(frame.items, unknown if frame.maybe_stored else error)
-            self._finish(frame)
+            self._reject(frame, error)
         else:
             # The frame must keep its identity.
             frame.accumulator.park(frame)
@@ -231,10 +230,8 @@ class Dispatcher:
             try:
                 await self._routes.queue_shards(topic, frame.deadline)
             except UnknownTopic as problem:
-                unknown = OutcomeUnknown(f"It may have been stored before it was refused: {problem}")
-                answers.fail(frame.items, unknown if frame.maybe_stored else problem)
                 answers.fail(frame.accumulator.take_topic(topic), problem)
-                self._finish(frame)
+                self._reject(frame, problem)
                 return
             except TallyError:
                 # The deadline passed or the client closed. The timeout sweep or close() fails the items.

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from tallymq._base.tasks import end_tasks
 from tallymq._base.threads import are_greenlets
+from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
 from tallymq.exceptions import ClosedError, ConfigurationError
@@ -60,15 +61,18 @@ class Host:
         runtime = self.runtime()
         return self._wait(self._submit(work(runtime)))
 
-    def run_and_send(self, work: Callable[[Runtime], Awaitable[Result]]) -> Result:
-        """Like `run`, but let the loop write the frames that the coroutine has queued before the caller continues."""
-
-        async def run(runtime: Runtime) -> Result:
-            result = await work(runtime)
-            await asyncio.sleep(0)
-            return result
-
-        return self.run(run)
+    def serve(self, call: EngineCall) -> object:
+        """Serve a request of a flow. A notice is not waited for, which saves two thread switches."""
+        runtime = self.runtime()
+        if not runtime.cluster.settings.transport.lingers:
+            return self._wait(self._submit(_run_and_send(call, runtime)))
+        if call.is_needed is not None and not call.is_needed(runtime):
+            return None
+        started = self._submit(call.on(runtime))
+        if not call.is_notice:
+            return self._wait(started)
+        started.add_done_callback(_log_failure)
+        return None
 
     def run_without_runtime(self, work: Awaitable[Result]) -> Result:
         """Use a new host for one coroutine that must run before a runtime can open."""
@@ -77,11 +81,6 @@ class Host:
             return self._wait(self._submit(work))
         finally:
             self._stop()
-
-    def post(self, work: Callable[[Runtime], Awaitable[object]]) -> None:
-        """Start a coroutine on the engine's loop without waiting, which saves two thread switches. Log its error."""
-        runtime = self.runtime()
-        self._submit(work(runtime)).add_done_callback(_log_failure)
 
     def _reject_own_thread(self) -> None:
         if self._thread is not None and threading.current_thread() is self._thread:
@@ -217,6 +216,13 @@ def watch_fork(holder: object) -> None:
 
 async def _as_coroutine(awaitable: Awaitable[Result]) -> Result:
     return await awaitable
+
+
+async def _run_and_send(call: EngineCall, runtime: Runtime) -> object:
+    """Let the loop write the frames that a call has queued before its caller continues."""
+    result = await call.on(runtime)
+    await asyncio.sleep(0)
+    return result
 
 
 def _log_failure(done: Future[object]) -> None:

@@ -12,6 +12,7 @@ from typing import Protocol, TypeVar
 from tallymq._base.callables import wraps_async
 from tallymq._base.records import Outgoing, relayed
 from tallymq._base.settings import SETTLE_S_MIN, Settings
+from tallymq._base.tasks import complete_all
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
 from tallymq._consume.handlers import ConsumerSpec, Worker
@@ -295,12 +296,7 @@ class Runtime:
         elif len(outgoing) == 1:
             await prepare(0, outgoing[0])
         else:
-            results = await asyncio.gather(
-                *(prepare(number, each) for number, each in enumerate(outgoing)), return_exceptions=True
-            )
-            for result in results:
-                if result is not None:
-                    raise result
+            await complete_all(prepare(number, each) for number, each in enumerate(outgoing))
         self.cluster.channels.passed("prepared")
 
     async def prepare_claimed(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
