@@ -147,9 +147,8 @@ def _credential_of(url: str, tls: Tls | None, credential: object, file: object) 
     return source
 
 
-def _check_group(name: object, what: str) -> None:
-    if not name:
-        return
+def check_given_name(name: object, what: str) -> None:
+    """Like `check_name`, for a setting: raises ConfigurationError."""
     if not isinstance(name, str):
         raise ConfigurationError(f"{what} {name!r} is not a string.")
     try:
@@ -201,8 +200,10 @@ def settings_of(
         check_seconds(name, value)
     if not isinstance(url, str):
         raise ConfigurationError(f"A TallyMQ address is a string, not {url!r}.", hint=ADDRESS_HINT)
-    _check_group(service, "Service")
-    _check_group(group, "Producer group")
+    if service:
+        check_given_name(service, "Service")
+    if group:
+        check_given_name(group, "Producer group")
     if not 0 < timeout_s <= TIMEOUT_S_MAX:
         raise ConfigurationError(f"timeout_s is above 0 and at most {TIMEOUT_S_MAX:g}, not {timeout_s}.")
     if shutdown_timeout_s < 0:

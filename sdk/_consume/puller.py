@@ -92,7 +92,7 @@ class Puller:
         self._handed_time: float | None = None
         self._finishing: asyncio.Task[None] | None = None
         self._released = asyncio.Event()
-        self._stop_asked = False
+        self.is_stopped = False
         self._is_closed = False
         self._warned: set[Nack] = set()
         self.flush_s = max(cluster.settings.shutdown_timeout_s, SETTLE_S_MIN)
@@ -123,7 +123,7 @@ class Puller:
         """Return the next message. Return None at the end, once the outcomes so far were sent. Raises TallyError."""
         self._drain()
         async with self._one_request:
-            if not self._stop_asked and (work := await self._take_until_stopped()) is not None:
+            if not self.is_stopped and (work := await self._take_until_stopped()) is not None:
                 return self._hand_over(work)
         finishing = self._stop()
         await self._released.wait()
@@ -269,11 +269,6 @@ class Puller:
             raise ForkedHandleError("This receiver, or its message, is from before a fork.")
 
     @property
-    def is_stopped(self) -> bool:
-        """Whether no more messages are handed over. Thread-safe."""
-        return self._stop_asked
-
-    @property
     def is_finished(self) -> bool:
         """Whether nothing is left to do. Thread-safe."""
         return self._finishing is not None and self._finishing.done()
@@ -281,18 +276,18 @@ class Puller:
     @property
     def is_settled(self) -> bool:
         """Whether every outcome and every grant of credit was sent. Thread-safe."""
-        is_finishing = self._stop_asked and not self._holding
+        is_finishing = self.is_stopped and not self._holding
         return not (is_finishing or self._posted) and self._buffer.is_flushed and self._buffer.subscription.is_settled
 
     def stop_soon(self) -> None:
         """Stop. Safe in any thread, in a signal handler and in a finalizer."""
-        if not self._stop_asked and os.getpid() == self._pid:
-            self._stop_asked = True
+        if not self.is_stopped and os.getpid() == self._pid:
+            self.is_stopped = True
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._stop)
 
     def _stop(self) -> asyncio.Task[None]:
-        self._stop_asked = True
+        self.is_stopped = True
         if self._finishing is None:
             self._finishing = asyncio.create_task(self._finish())
             if self._request is not None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
 
 from tallymq._base.records import Outgoing, bits_of, message_id
@@ -69,34 +69,21 @@ class OpenIds(Protocol):
         """Remove a transaction, if present."""
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Item:
     """One caller's message or decision, with the future for its result. `deadline` is in loop time."""
 
-    __slots__ = (
-        "commit",
-        "deadline",
-        "future",
-        "handle",
-        "id",
-        "open_ids",
-        "outgoing",
-        "position",
-        "queue",
-        "queue_count",
-    )
-
-    def __init__(self, future: asyncio.Future[Any], deadline: float) -> None:
-        self.future = future
-        self.deadline = deadline
-        self.outgoing: Outgoing
-        self.queue = 0
-        self.queue_count = 0
-        self.position = 0
-        self.id = ""
-        self.open_ids: OpenIds | None = None
-        """Where `id` is recorded as open before the frame is sent. The caller removes it."""
-        self.handle: HalfHandle
-        self.commit = False
+    future: asyncio.Future[Any]
+    deadline: float
+    outgoing: Outgoing = field(init=False)
+    queue: int = 0
+    queue_count: int = 0
+    position: int = 0
+    id: str = ""
+    open_ids: OpenIds | None = None
+    """Where `id` is recorded as open before the frame is sent. The caller removes it."""
+    handle: HalfHandle = field(init=False)
+    commit: bool = False
 
     @property
     def size(self) -> int:
@@ -106,31 +93,6 @@ class Item:
 
 class Frame:
     """One request to a shard. Retries send the same bytes. `deadline` is the latest of its items, in loop time."""
-
-    __slots__ = (
-        "accumulator",
-        "address",
-        "attempts",
-        "batches",
-        "clock_ahead_ms",
-        "correlation",
-        "created_time",
-        "cross_shard",
-        "data",
-        "deadline",
-        "first_deadline",
-        "instance",
-        "items",
-        "kind",
-        "leaderless_lookups",
-        "maybe_stored",
-        "problem",
-        "sent",
-        "sent_time",
-        "sequence",
-        "shipment",
-        "understood",
-    )
 
     def __init__(self, accumulator: BatchAccumulator, items: list[Item]) -> None:
         self.accumulator = accumulator

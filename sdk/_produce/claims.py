@@ -11,22 +11,8 @@ class Claim:
     __slots__ = ("__weakref__",)
 
 
-class Claims:
-    """The live claims of one client, by transaction id."""
-
-    def __init__(self) -> None:
-        self._live: weakref.WeakValueDictionary[str, Claim] = weakref.WeakValueDictionary()
-
-    def __contains__(self, identity: str) -> bool:
-        return identity in self._live
-
-    def add(self, identity: str, claim: Claim) -> None:
-        """Keep checks from deciding a transaction for as long as the claim is alive."""
-        self._live[identity] = claim
-
-    def drop(self, identity: str) -> None:
-        """Let checks decide a transaction, even if its claim is still alive."""
-        self._live.pop(identity, None)
+Claims = weakref.WeakValueDictionary[str, Claim]
+"""The live claims of one client, by transaction id."""
 
 
 class Claimed:
@@ -38,8 +24,8 @@ class Claimed:
 
     def add(self, identity: str, /) -> None:
         """Mark a transaction as open."""
-        self._claims.add(identity, self._claim)
+        self._claims[identity] = self._claim
 
     def discard(self, identity: str, /) -> None:
         """Remove a transaction, if present."""
-        self._claims.drop(identity)
+        self._claims.pop(identity, None)

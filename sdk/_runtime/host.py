@@ -172,11 +172,6 @@ class Host:
             self._thread.join()
         self._greenlet_loop = self._thread = self._runtime = None
 
-    @property
-    def started(self) -> bool:
-        """True if there is an engine in this process."""
-        return self._runtime is not None
-
     def close(self) -> None:
         """Close the runtime, and stop the thread even if that fails. Idempotent; the host cannot be used afterwards."""
         self._reject_own_thread()
@@ -241,7 +236,7 @@ def _after_fork() -> None:
 
 def _at_exit() -> None:
     for host in list(_hosts):
-        if isinstance(host, Host) and host.started:
+        if isinstance(host, Host) and host._runtime is not None:
             # Flush unsent decisions. If that fails, the transaction check resolves them.
             with contextlib.suppress(Exception):
                 host.close()

@@ -307,7 +307,7 @@ class Runtime:
         try:
             self.cluster.channels.passed("prepared")
         except BaseException:
-            self.engine.claims.drop(handle.id)
+            self.engine.claims.pop(handle.id, None)
             raise
         return handle
 

@@ -15,7 +15,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from google.protobuf.message import DecodeError
 from google.protobuf.message import Message as Protobuf
@@ -94,17 +94,13 @@ class StreamCut(ConnectionError):
     """The peer reset a stream without a status. nginx does that once a stream's requests exceed its size limit."""
 
 
-class _Encoded(Protocol):
-    def SerializeToString(self) -> bytes: ...  # noqa: N802 - protobuf's name
-
-
 class _Codec(CodecBase):
     """Passes bytes through unchanged, so that a frame is encoded once however often it is retried."""
 
     __content_subtype__ = "proto"
 
     def encode(self, message: object, message_type: object) -> bytes:
-        return message if isinstance(message, bytes) else cast("_Encoded", message).SerializeToString()
+        return message if isinstance(message, bytes) else cast("Protobuf", message).SerializeToString()
 
     def decode(self, data: bytes, message_type: type[Protobuf]) -> Protobuf:
         return message_type.FromString(data)

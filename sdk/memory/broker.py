@@ -13,12 +13,12 @@ from types import TracebackType
 from typing import Literal, Protocol, Self
 
 from tallymq._base.compression import plain_body
-from tallymq._base.records import check_name
-from tallymq._base.settings import Settings
+from tallymq._base.settings import Settings, check_given_name
+from tallymq._base.topics import QUEUES_MAX
 from tallymq._base.transport import MEMORY, Transport
 from tallymq._consume.received import message_of
 from tallymq._transport.channel import Channels
-from tallymq.exceptions import ConfigurationError, DecodeError, Refused
+from tallymq.exceptions import ConfigurationError, DecodeError
 from tallymq.memory import faults
 from tallymq.memory.channel import MemoryChannels
 from tallymq.memory.core import Core
@@ -36,7 +36,6 @@ from tallymq.types import Message
 
 BYTES_MAX = 64 * 1024 * 1024
 QUEUES = 4
-QUEUES_MAX = 1_024
 PAGE = 1_000
 POLL_S = 0.002
 
@@ -113,7 +112,7 @@ class Broker:
         orphan_after_s: float = 3.0,
     ) -> None:
         if name:
-            _check_broker_name(name)
+            check_given_name(name, "Broker")
         _check_queues(queues)
         if bytes_max < 1:
             raise ConfigurationError(f"bytes_max is 1 or more, not {bytes_max}.")
@@ -402,7 +401,7 @@ def broker(name: str) -> Broker:
     Raises:
         ConfigurationError: The name is invalid.
     """
-    _check_broker_name(name)
+    check_given_name(name, "Broker")
     with _brokers_lock:
         return _brokers.get(name) or Broker(name)
 
@@ -441,13 +440,6 @@ def transport_at(url: str) -> Transport:
         identifies_database=False,  # A test's database may be private to one connection.
         waits_for_probes=True,  # A test must not depend on the speed of its machine.
     )
-
-
-def _check_broker_name(name: str) -> None:
-    try:
-        check_name(name, "Broker")
-    except Refused as error:
-        raise ConfigurationError(error.message, hint=error.hint) from error
 
 
 def _check_queues(queues: int) -> None:

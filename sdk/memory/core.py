@@ -31,9 +31,7 @@ from tallymq.proto.broker_logic.decoding import claimed_filter
 from tallymq.proto.broker_logic.encoding import route_reply, to_message
 from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.model import NodeAddress, Route, ShardLeader
-from tallymq.txn.model.commands import (
-    Expire,
-)
+from tallymq.txn.model.commands import Expire
 from tallymq.txn.model.outcomes import Expired
 from tallymq.txn.queries import lookup
 
