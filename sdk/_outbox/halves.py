@@ -238,7 +238,7 @@ class HalfShipper:
 
     async def _settle_one(self, identity: str) -> None:
         request = admin_pb2.GetTransactionRequest(transaction_id=message_id_bytes(identity))
-        reply = await self._engine.call_any(ADMIN + "GetTransaction", request, admin_pb2.GetTransactionReply, ASK_S)
+        reply = await self._engine.cluster.call(ADMIN + "GetTransaction", request, admin_pb2.GetTransactionReply, ASK_S)
         if reply.transaction.state == admin_pb2.TRANSACTION_STATE_COMMITTED:
             # Do not send the commit again: that may be rejected if the relay that shipped it had another certificate.
             self._cleaner.confirmed(identity)

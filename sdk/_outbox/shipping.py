@@ -54,7 +54,7 @@ class Support:
         if self._engine.loop.time() >= self._ask_time:
             request, reply = messaging_pb2.EnableShipmentsRequest(), messaging_pb2.EnableShipmentsReply
             try:
-                await self._engine.call_any(MESSAGING + "EnableShipments", request, reply, timeout_s)
+                await self._engine.cluster.call(MESSAGING + "EnableShipments", request, reply, timeout_s)
                 self.is_known = True
             except TallyError as error:
                 self.deny(3 * timeout_s if error.retryable else UNSUPPORTED_S)
@@ -112,7 +112,9 @@ class Tenure:
         request = messaging_pb2.FenceSourceRequest(topic=topic, source=self.round.source, token=self.round.token)
         reply = messaging_pb2.FenceSourceReply()
         with contextlib.suppress(UnknownTopic):
-            reply = await self._engine.call_any(MESSAGING + "FenceSource", request, type(reply), timeout_s, waits=False)
+            reply = await self._engine.cluster.call(
+                MESSAGING + "FenceSource", request, type(reply), timeout_s, waits=False
+            )
         self._published.names += reply.rows
         if reply.token > request.token:
             self._published.token_min = max(self._published.token_min, reply.token + LEAP)
@@ -136,8 +138,9 @@ class Tenure:
     async def _send(self, shard: int, part: Sequence[tuple[Row, int]], queues: int, deadline: float) -> Failure | None:
         """Send the frames of one topic and shard in order, up to the first that fails."""
         items: dict[Item, Row] = {}
+        unsent = self._engine.loop.create_future()
         for row, queue in part:
-            item = Item(self._engine.loop.create_future(), deadline)
+            item = Item(unsent, deadline)
             item.outgoing, item.queue, item.queue_count = row.outgoing, queue, queues
             items[item] = row
         for frame in cut_frames(list(items)):

@@ -54,7 +54,6 @@ class Engine:
     def __init__(self, cluster: ClusterAccess) -> None:
         self.cluster = cluster
         self.settings, self.loop, self.routes = cluster.settings, cluster.loop, cluster.routes
-        self.call_any = cluster.call
         self.instance = _new_instance()
         self.open_ids: set[str] = set()
         """Transactions of this process whose database transaction has not ended."""
@@ -282,12 +281,13 @@ class Engine:
     async def ship(self, shard: int, items: list[Item], shipment: frames_pb2.Shipment) -> None:
         """Publish a relay's items as a frame of their own. The relay bounds their size. Raises TallyError."""
         self._check_open()
+        stored = self.loop.create_future()
         for item in items:
-            item.future = items[0].future
+            item.future = stored
         frame = Frame(self._accumulator(shard, "publish"), items)
         frame.shipment = shipment
         self._send_now(frame)
-        await items[0].future
+        await stored
 
     def _accumulator(self, shard: int, kind: Kind) -> BatchAccumulator:
         accumulator = self._accumulators.get((shard, kind))
