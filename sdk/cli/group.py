@@ -207,8 +207,7 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
 def dead_letters(run: Run, name: str, topic: str, limit: int | None, deletes: bool, yes: bool) -> None:
     """List the dead letters of the group NAME on TOPIC.
 
-    They expire after 14 days, unless the nodes are configured otherwise, and use disk space until then. `--delete`
-    removes them sooner.
+    They use disk space until they expire, as the nodes are configured. `--delete` removes them sooner.
     """
     if deletes and limit is not None:
         raise click.UsageError("--delete deletes all dead letters: --limit does not apply.")
