@@ -18,6 +18,7 @@ from tallymq.proto.refusals import Error
 
 RETRY_S_MIN = 0.02
 RETRY_S_MAX = 1.0
+ANSWER_S_MIN = 0.1
 LEADER_ANSWER_S = 5.0
 """How long the leader of a shard may take, before it is looked up again."""
 
@@ -63,16 +64,19 @@ class ClusterAccess:
         attempt, attempts = 0, Attempts()
         address = leader = ""
         while True:
+            attempt_time = self.loop.time()
             try:
                 address = self._leader(at.shard) if at else await self._any_node(leader, attempt, deadline)
-                answer_s = LEADER_ANSWER_S if at else max(0.1, deadline - self.loop.time())
+                answer_s = LEADER_ANSWER_S if at else max(ANSWER_S_MIN, deadline - self.loop.time())
                 return await self.channels.of(address).unary(path, request, reply_type, answer_s)
             except TallyError as error:
                 if is_unimplemented(error):
                     message = f"{address} does not support {path.rpartition('/')[2]}."
                     raise attempts.final(refusal_error(Error.UPGRADE_UNFINISHED, message)) from error
                 leader, wait_s = (error.leader_address, error.retry_after_s) if isinstance(error, Refused) else ("", 0)
-                if not error.retryable or self.loop.time() >= deadline or (wait_s and not waits):
+                # If one silent node has used up the time, the next still gets a short attempt.
+                is_late = (self.loop.time() if at else attempt_time) >= deadline
+                if not error.retryable or is_late or (wait_s and not waits):
                     if error.name == Error.NOT_LEADER:
                         message = f"No leader was found in time. {error.message}{self.routes.connect_error}"
                         raise attempts.final(Unavailable(message)) from error

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import AsyncTally, Message, Unavailable
-from tallymq._transport import dial
+from tallymq._transport import access, dial
 from tallymq._transport import keepalive as _keepalive
 from tallymq._transport import nodes as _nodes
 from tallymq._transport.channel import BROKEN, MESSAGING, Channels, NodeChannel
@@ -229,6 +229,19 @@ async def test_an_address_that_accepts_but_stays_silent_is_passed_over(
             channel = channels.of(f"{NAME}:{port}")
             assert (await route(channel)).cluster == "ours"
             await until(lambda: len(channel._channel.live) == 1)
+
+
+async def test_a_call_to_any_node_tries_another_after_a_silent_one_has_used_up_its_time(monkeypatch):
+    async with serving(Knowing({}, "ours")) as address, AsyncTally(f"tally://{address}") as tally:
+        cluster = access.ClusterAccess(tally.settings)
+        cluster.channels.cluster = "ours"
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            monkeypatch.setattr(cluster.routes, "node_addresses", lambda: [f"127.0.0.1:{silent.getsockname()[1]}"])
+            # Only after the first attempt, so that a busy machine cannot fail the second.
+            monkeypatch.setattr(cluster.routes, "refresh_soon", lambda: monkeypatch.setattr(access, "ANSWER_S_MIN", 60))
+            reply = await cluster.call(MESSAGING + "Route", messaging_pb2.RouteRequest(), messaging_pb2.RouteReply, 0.3)
+        await cluster.close()
+    assert reply.cluster == "ours"
 
 
 async def test_of_two_connections_that_succeed_together_one_is_discarded() -> None:
