@@ -92,6 +92,7 @@ class Gateway:
         Raises StartFailedError, or SettingsError, also if the nodes reject this gateway.
         """
         memory = MemoryAlarm(self.settings.memory_alarm_bytes, self._pools, self._metrics)
+        memory.changed.subscribe(lambda raised: self.core.clients.set_memory_alarm(raised) if self.core else None)
         memory.grew.subscribe(lambda tenants: self.core.clients.shed(tenants) if self.core else None)
         self._components = Components(
             Step(self._serving.bind, self._serving.stop),

@@ -108,6 +108,7 @@ class Parts:
         events.applied.subscribe(self._applied)
         self.memory = MemoryAlarm(settings.memory_alarm_bytes, cluster.pools, metrics)
         self.memory.changed.subscribe(data.admission.set_memory_alarm)
+        self.memory.changed.subscribe(core.clients.set_memory_alarm)
         self.memory.grew.subscribe(core.clients.shed)
         self.components = Components(
             self.memory,

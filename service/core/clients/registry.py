@@ -100,6 +100,7 @@ class Clients:
         self._unidentified: set[str] = set()
         self._calls: dict[asyncio.Task[object], tuple[str, str]] = {}
         """The holder and the address of each open gRPC call of a tenant."""
+        self._sent_before_alarm: asyncio.Task[dict[str, int]] | None = None
         self._shedding = Tasks(lambda error: log.warning("could not close connections", error=str(error)))
 
     def add(
@@ -119,6 +120,10 @@ class Clients:
             self._calls[task] = holder, address
             task.add_done_callback(self._calls.pop)
 
+    def set_memory_alarm(self, is_raised: bool) -> None:
+        """Note how much each gRPC connection had sent when the alarm began."""
+        self._sent_before_alarm = self._shedding.start(self._sent_bytes()) if is_raised else None
+
     def shed(self, tenants: int) -> None:
         """Close the connections with open gRPC calls of the tenants that have the most such calls.
 
@@ -132,7 +137,7 @@ class Clients:
             log.warning("memory alarm: closing connections", tenants=names, connections=len(keys))
             self._shedding.start(self._close(keys))
         if not busiest or tenants > 1:
-            self._shedding.start(self._close_senders())
+            self._shedding.start(self._close_senders(since_alarm=tenants == 1))
 
     def remove(self, address: str, protocol: str) -> None:
         """Forget a connection that has ended. Those of gRPC need no such call."""
@@ -197,12 +202,17 @@ class Clients:
             log.warning("closing connections, because a port is near connections_max", connections=len(closing))
             await self._close([(address, GRPC) for address in closing])
 
-    async def _close_senders(self) -> None:
+    async def _sent_bytes(self) -> dict[str, int]:
+        return await asyncio.to_thread(sockets.received_bytes, list(self.grpc_limits))
+
+    async def _close_senders(self, *, since_alarm: bool) -> None:
         """Close the gRPC connections that have sent the most, until all that the others have sent fits the budget.
 
-        That is an upper bound of their partly sent messages, which gRPC neither reports nor limits.
+        That is an upper bound of their partly sent messages, which gRPC neither reports nor limits. Counting only
+        `since_alarm` spares connections that are merely old.
         """
-        sent = await asyncio.to_thread(sockets.received_bytes, list(self.grpc_limits))
+        before = await self._sent_before_alarm if since_alarm and self._sent_before_alarm else {}
+        sent = {address: max(0, size - before.get(address, 0)) for address, size in (await self._sent_bytes()).items()}
         room, closing = self._request_bytes.limit, []
         for address in sorted(sent.keys() - self.links, key=sent.__getitem__):
             room -= sent[address]

@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from contextlib import suppress
 
 import grpc
 from h2.connection import H2Connection
@@ -121,13 +122,26 @@ async def test_growth_under_the_alarm_brings_partly_sent_messages_within_the_byt
     await send(gateway_server, BrokerStub(await gateway_server.channel()), "acme")
     links = set(parts.core.clients.links)
     monkeypatch.setattr(memory, "DIVISOR", parts.core.pools.request_bytes.limit // 20_000)
+
+    async def grow(part, streams, closed):
+        pools = [server.core.pools.by_name["Messaging.Produce"] for server in servers]
+        await until(lambda: all(pool.used == streams for pool in pools))
+        monkeypatch.setattr(memory, "used_bytes", lambda: int(parts.memory.threshold_bytes * part))
+        for reader in closed:
+            with suppress(ConnectionResetError):
+                await reader.read()
+        await until(lambda: all(pool.used == streams - len(closed) // 2 for pool in pools))
+
     async with asyncio.timeout(SECONDS):
-        large = [await send_partly(server, size) for server in servers for size in (15_000, 16_000)]
+        old = [await send_partly(server, 16_000) for server in servers]
+        await grow(1.01, 1, [])
+        for server in servers:
+            await until(lambda server=server: server.core.clients._sent_before_alarm)
+            await server.core.clients._sent_before_alarm
+        large = [await send_partly(server, 15_000) for server in servers]
         small = [await send_partly(server, 6_000) for server in servers]
-        monkeypatch.setattr(memory, "used_bytes", lambda: int(parts.memory.threshold_bytes * 1.1))
-        for reader in large:
-            await reader.read()
-    await until(lambda: all(server.core.pools.by_name["Messaging.Produce"].used == 1 for server in servers))
+        await grow(1.1, 3, large)
+        await grow(1.2, 2, old)
     assert not any(reader.at_eof() for reader in small)
     assert parts.core.clients.links == links
 
