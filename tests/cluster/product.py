@@ -81,7 +81,7 @@ class ProductRound:
                 with ExitStack() as resources:
                     self._disturb(deployment, backup, resources)
                     # Clients may never come to rest after a loss, so look for one first.
-                    lost = self._lost()
+                    lost = self._lost() if options.control else []
                     found = lost or self._settle_and_check(deployment, backup)
             finally:
                 self._write_histories()
