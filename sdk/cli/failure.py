@@ -10,7 +10,7 @@ from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq._transport.channel import status_of
 from tallymq.cli.exits import Exit, exit_of_status
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
-from tallymq.proto.refusals import BY_NAME
+from tallymq.proto.refusals import BY_NAME, Error
 
 
 @dataclass
@@ -42,6 +42,13 @@ class Failure(Exception):
 
 class PartlyDone(Failure):
     """Some targets succeeded; each failure has already been printed."""
+
+
+def required(name: str, *, writes: bool = True) -> str:
+    """Return the name. An empty one is MISSING_FIELD, as released; `tally.admin` would raise ILLEGAL_NAME."""
+    if not name:
+        raise refused_here(Error.MISSING_FIELD, "A name is empty.", writes=writes)
+    return name
 
 
 def refused_here(name: str, message: str = "", *, writes: bool = True) -> Failure:

@@ -12,7 +12,7 @@ from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.admin import DeadLetterTrim, GroupSettings, GroupStatus
 from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure, PartlyDone
+from tallymq.cli.failure import Failure, PartlyDone, required
 from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flags, options_item
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
 from tallymq.cli.printer import Column, Item, item_of, renamed
@@ -165,6 +165,7 @@ def list_(run: Run) -> None:
 @pass_run
 def show(run: Run, name: str) -> None:
     """Show the group NAME, its settings, its lag and its position on each queue."""
+    required(name, writes=False)
     found = run.reader.describe_group(name)
     run.say_missing(found.missing_shards)
     item = {**group_item(found), **_options_items(found), "consumers": found.consumers}
@@ -194,7 +195,7 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     a consumer that connects later creates a new group of that name.
     """
     question = "Delete {}, its positions and its dead letters permanently?"
-    delete_each(run, names, lambda name: run.writer.delete_group(name, missing_ok=False), question, yes=yes)
+    delete_each(run, names, lambda name: run.writer.delete_group(required(name), missing_ok=False), question, yes=yes)
 
 
 @group.command("dead-letters", examples=("tallymq group dead-letters accounting transfers --limit 20",))
@@ -223,6 +224,7 @@ def delete_dead_letters(run: Run, name: str, topic: str, *, yes: bool) -> bool:
 
     Raises Failure, which says whether some were deleted.
     """
+    required(name)
     counts, missing_shards = run.reader.count_dead_letters(name, topic)
     if not counts:
         return False

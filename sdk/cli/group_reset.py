@@ -11,6 +11,7 @@ import click
 
 from tallymq.admin import GroupReset
 from tallymq.cli.command import Command, Run, confirm, pass_run, yes_option
+from tallymq.cli.failure import required
 from tallymq.cli.printer import Column, Item, Printer, item_of, renamed
 from tallymq.cli.values import start_position, valid_text
 
@@ -70,6 +71,8 @@ def reset(run: Run, name: str, topic: str, to: str, queue: int | None, reapply: 
     of up to nine digits is an offset; write a larger one as `offset:N`.
     """
     given: dict[str, Any] = {"queue": queue, "reapply": reapply, "operator": _user(), **_target(to, queue)}
+    for each in (name, topic):
+        required(each, writes=yes and not dry_run)
     if dry_run or not yes:
         plan = run.reader.reset_group(name, topic, dry_run=True, **given)
         _print(run.printer if dry_run else Printer("table", out=run.printer.err), name, plan, dry_run=True)

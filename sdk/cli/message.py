@@ -22,7 +22,7 @@ from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.consume import Consumption
 from tallymq.cli.delayed import cancel, list_delayed
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure
+from tallymq.cli.failure import Failure, required
 from tallymq.cli.printer import Column, Item, item_of, renamed, show
 from tallymq.cli.publish import BATCH_BYTES_MAX, LinePublisher, publish_one
 from tallymq.cli.record import delivery_items, show_body, show_headers, stored_item
@@ -209,6 +209,7 @@ def tail(run: Run, topic: str, lines: int, follow: bool, queue: int | None, sinc
 
     With `-o json` every message is an object on a line of its own.
     """
+    required(topic, writes=False)
     if since and click.get_current_context().get_parameter_source("lines") is not ParameterSource.DEFAULT:
         raise click.UsageError("Give --since or --lines, not both.")
     watched = Tail(run, topic, queue)
@@ -232,6 +233,7 @@ def find(run: Run, topic: str, key: str, since: int | None, queue: int | None, l
 
     There is no index: the nodes read every stored message from --since on, so give it for a large topic.
     """
+    required(topic, writes=False)
     if not key:
         raise click.UsageError("--key is empty.")
     # These come first, so that a message that becomes visible meanwhile is not missed.

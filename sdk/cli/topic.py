@@ -17,7 +17,7 @@ from tallymq.admin.operations import IGNORED
 from tallymq.admin.results import TOPIC_CLASSES, TopicClass
 from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure, refused_here
+from tallymq.cli.failure import Failure, refused_here, required
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.values import duration, duration_between, length, rate, show_duration, size, valid_text
 from tallymq.proto.refusals import Error
@@ -132,6 +132,7 @@ def create(
     An existing topic is never changed, so the command can be repeated. A different retention is reported on stderr;
     a different number of queues, order or priority is an error, unless queues were added since.
     """
+    required(name)
     _check_retention(retention, retention_bytes)
     if priority and order == "key":
         raise click.UsageError("--priority cannot be combined with --order key.")
@@ -224,6 +225,7 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
     It asks before a change that cannot be undone: a shorter retention deletes messages, and queues cannot be
     removed. Producers and consumers keep running.
     """
+    required(name)
     if all(value is None for value in fields.values()):
         raise click.UsageError("Give a setting to change.")
     _check_retention(fields["retention_ms"], fields["retention_bytes"])
@@ -267,6 +269,7 @@ def list_(run: Run) -> None:
 @pass_run
 def show(run: Run, name: str) -> None:
     """Show the topic NAME, its queues, and the groups that hold back its retention."""
+    required(name, writes=False)
     reply = run.reader.describe_topic(name)
     run.say_missing(reply.missing_shards)
     found = reply.topic
@@ -300,4 +303,4 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     Refused while a transaction on the topic is in doubt.
     """
     question = "Delete {} and all messages in it permanently?"
-    delete_each(run, names, lambda name: run.writer.delete_topic(name, missing_ok=False), question, yes=yes)
+    delete_each(run, names, lambda name: run.writer.delete_topic(required(name), missing_ok=False), question, yes=yes)

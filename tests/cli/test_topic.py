@@ -180,6 +180,13 @@ def test_a_delete_that_deleted_nothing_exits_with_its_first_error(tallymq: Tally
     assert tallymq("topic", "delete", "a", "b", "--yes").code == 3
 
 
+def test_an_empty_name_keeps_its_released_error_code(tallymq):
+    commands = ("topic create", "topic show", "topic delete --yes", "group show", "group delete --yes", "message tail")
+    for command in (*commands, "topic update --queues 2", "group reset --to earliest g", "message find --key k"):
+        refused = tallymq(*command.split(), "", "-o", "json")
+        assert (refused.code, "MISSING_FIELD" in refused.out + refused.err) == (4, True), command
+
+
 def test_an_invalid_retention_is_not_sent(tallymq: Tallymq, server: Canned) -> None:
     wrong = tallymq("topic", "create", "transfers", "--retention", "7 parsecs")
     assert wrong.code == 2
