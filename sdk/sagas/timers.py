@@ -6,6 +6,7 @@ Replies are handled concurrently, and one whose callback raises is retried later
 from __future__ import annotations
 
 import contextlib
+from dataclasses import dataclass, field
 
 from tallymq._consume.received import message_of
 from tallymq._transport.access import ClusterAccess
@@ -14,7 +15,7 @@ from tallymq.exceptions import TallyError, Unavailable
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
 from tallymq.sagas.progress import Progress
-from tallymq.sagas.protocol import Outcome, Reply, reply_of
+from tallymq.sagas.protocol import Outcome, Phase, Reply, reply_of
 from tallymq.types import Message, Reject
 
 CALL_S = 5.0
@@ -23,23 +24,51 @@ CLOCK_SKEW_MS = 600_000
 PAGE_MIN, PAGE_MAX = 16, 1_000
 READ_MAX = 5_000
 """The most messages that one search reads from a queue. The service filters by key, so it limits only keyless ones."""
+SCANNED_S = 30.0
+"""How long a `Scanned` range is used and extended."""
 
 
-async def earlier_reply(cluster: ClusterAccess, group: str, timer: Message, progress: Progress) -> Reply | None:
+@dataclass(slots=True)
+class Scanned:
+    """A range of a queue that was read, and the commands that it answers. It saves each timer reading a backlog."""
+
+    start: int = 0
+    end: int = 0
+    since_ms: int = 0
+    expiry_time: float = 0.0
+    answered: set[tuple[str, Phase]] = field(default_factory=set)
+
+    def continued_by(self, request: pb.FindMessagesRequest, now: float) -> Scanned:
+        """Return this range if the search begins within it, and otherwise a new one."""
+        is_valid = self.since_ms == request.since_time_ms and now < self.expiry_time
+        if is_valid and self.start <= request.offset <= self.end:
+            return self
+        return Scanned(request.offset, request.offset, request.since_time_ms, now + SCANNED_S)
+
+
+async def earlier_reply(
+    cluster: ClusterAccess, group: str, timer: Message, progress: Progress, by_queue: dict[int, Scanned]
+) -> Reply | None:
     """Return an unacknowledged reply to the outstanding command that precedes its timer. Raises TallyError."""
     found = await cluster.call(ADMIN + "GetGroup", pb.GetGroupRequest(name=group), pb.GetGroupReply, CALL_S)
     shards = await cluster.routes.queue_shards(timer.topic, cluster.loop.time() + CALL_S)
     if not set(shards).isdisjoint(found.missing_shards):
         raise Unavailable(f"A shard of {timer.topic} has no leader, and may hold the reply.")
     watermarks = {each.queue: each.floor_offset for each in found.group.queues if each.topic == timer.topic}
-    since_ms = max(0, progress.events[0].time_ms - CLOCK_SKEW_MS)
+    # Rounded down, so that sagas of a similar age share their scans.
+    since_ms = max(0, progress.events[0].time_ms // CLOCK_SKEW_MS - 1) * CLOCK_SKEW_MS
     # A participant in another language may reply without the key, and so to any queue.
     for queue, key in [(timer.queue, progress.key), *((each, "") for each in range(len(shards)))]:
         request = pb.FindMessagesRequest(
             topic=timer.topic, queue=queue, key=key, offset=watermarks.get(queue, 0), since_time_ms=since_ms
         )
+        scanned = Scanned()
+        if not key:
+            scanned = by_queue[queue] = by_queue.get(queue, scanned).continued_by(request, cluster.loop.time())
+            if (progress.step_ids[progress.position], progress.phase) not in scanned.answered:
+                request.offset = scanned.end
         try:
-            if reply := await _search(cluster, request, timer, progress):
+            if reply := await _search(cluster, request, timer, progress, scanned):
                 return reply
         except TallyError as error:
             if error.name != Error.UPGRADE_UNFINISHED.name:
@@ -48,7 +77,7 @@ async def earlier_reply(cluster: ClusterAccess, group: str, timer: Message, prog
 
 
 async def _search(
-    cluster: ClusterAccess, request: pb.FindMessagesRequest, timer: Message, progress: Progress
+    cluster: ClusterAccess, request: pb.FindMessagesRequest, timer: Message, progress: Progress, scanned: Scanned
 ) -> Reply | None:
     end, read = timer.offset if request.queue == timer.queue else 1 << 63, 0
     while request.offset < end and read < READ_MAX:
@@ -58,9 +87,12 @@ async def _search(
             message = message_of(delivery, 0, delivery.records.records[0])
             if message.offset >= end or message.visible_time > timer.visible_time:
                 return None
+            scanned.end = max(scanned.end, message.offset + 1)
             with contextlib.suppress(Reject):
                 reply = reply_of(message)
-                if reply.outcome not in {Outcome.DEADLINE, Outcome.RETRY} and progress.expects(reply):
-                    return reply
+                if reply.outcome not in {Outcome.DEADLINE, Outcome.RETRY}:
+                    scanned.answered.add((reply.step, reply.phase))
+                    if progress.expects(reply):
+                        return reply
         request.offset, end, read = page.next_offset, min(end, page.end_offset), read + len(page.deliveries)
     return None

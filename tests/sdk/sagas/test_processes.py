@@ -8,7 +8,7 @@ import sqlite3
 import pytest
 
 from tallymq import AsyncTally, Decline, Retry, SagaExists, Tally
-from tallymq.sagas import command_of, replies
+from tallymq.sagas import command_of, replies, timers
 from tests.cli.conftest import bare  # noqa: F401 - a fixture
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, raise_if
@@ -219,6 +219,24 @@ def test_a_reply_that_waits_for_another_attempt_beats_the_timer(world, has_key):
     world.settle(HOUR_S)
     world.settle(HOUR_S)
     assert (world.progress.state, world.ends, world.place.messages("a.undo")) == ("done", ["done"], [])
+
+
+def test_timers_share_their_scans_of_a_backlog_and_each_finds_its_own_reply(world, monkeypatch):
+    read, reply_of = [], timers.reply_of
+    monkeypatch.setattr(timers, "reply_of", lambda message: read.append(message.id) or reply_of(message))
+    monkeypatch.setattr(timers, "CLOCK_SKEW_MS", 2**50)
+    monkeypatch.setattr(timers, "SCANNED_S", HOUR_S)
+    world.errors = {"done": KeyError("x")}
+    world.declare(step("a", timeout="1h"), retry=Retry(3, "2h"))
+    for _ in range(16):
+        world.start()
+    for command in map(command_of, world.place.messages("a")[::8]):
+        world.stock.publish(REPLIES, {"step": command.step, "phase": "action", "outcome": "done"})
+    world.settle()
+    world.errors.clear()
+    world.settle(HOUR_S)
+    assert (world.ends, len(world.place.messages("a.undo"))) == (["done"] * 2, 14)
+    assert max(map(read.count, read)) < 8
 
 
 def test_a_reply_that_was_stored_after_the_timer_does_not_beat_it(world):
