@@ -2,8 +2,7 @@
 
 Each server has a row, with the first and the last time that a client saw it. Replication, upgrades and dumps carry the
 rows along. A successor holds the old server's heartbeats up to a transaction, and was first seen after it. A copy lacks
-those heartbeats, or was in use already while the old server still ran the transaction. But a half message may also
-be stored late, or by a sender that has not noticed a restart, so a client records that it saw its server *replaced*.
+those heartbeats, or was in use already while the old server still ran the transaction.
 
 The rows are in `tallymq_relay`, which every release has created, under names that no producer group can have. `token`
 is the first time and `until_ms` the last. SQLite has no failover, and no such rows.
@@ -27,7 +26,6 @@ GAP_MS_MAX = 300_000
 
 _CLOCK_MS = schema.CLOCK_MS | {"mysql": "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)"}
 _SERVER = "server"
-_REPLACED = "replaced"
 _FOREIGN = "foreign"
 _ADOPTED = "adopted"
 
@@ -42,15 +40,13 @@ def identify_primary(dialect: str) -> Generator[Statement, Rows, Identity]:
     return found
 
 
-def heartbeat(dialect: str, before: Identity | None = None) -> Generator[Statement, Rows, Identity]:
-    """Record that the connection's server is the primary now, in place of `before`, and return its identity."""
+def heartbeat(dialect: str) -> Generator[Statement, Rows, Identity]:
+    """Record that the connection's server is the primary now, and return its identity."""
     if dialect == "sqlite":
         return (yield from identify(dialect))
     yield from begin(dialect)
     found = yield from identify(dialect)
     yield from _touch(dialect, _SERVER, _row_of(found.stamp))
-    if before is not None and before.name == found.name and before.server != found.server:
-        yield from _touch(dialect, _REPLACED, f"{_REPLACED} {before.stamp.text}")
     yield Statement("COMMIT")
     return found
 
@@ -64,11 +60,9 @@ def holds(dialect: str, stamp: Stamp, prepared_ms: int) -> Generator[Statement, 
     if own.database != stamp.database or dialect == "sqlite":
         return False
     found = yield Statement(
-        "SELECT 1 FROM tallymq_relay AS named WHERE producer_group = ? AND until_ms >= ? AND (EXISTS (SELECT 1 "
-        "FROM tallymq_relay AS seen WHERE seen.producer_group = ? AND seen.until_ms > named.until_ms) "
-        "OR NOT EXISTS (SELECT 1 FROM tallymq_relay AS later "
-        "WHERE later.owner = ? AND later.token > named.until_ms AND later.token <= ?))",
-        [_row_of(stamp), prepared_ms - GAP_MS_MAX, f"{_REPLACED} {stamp.text}", _SERVER, prepared_ms],
+        "SELECT 1 FROM tallymq_relay AS named WHERE producer_group = ? AND until_ms >= ? AND NOT EXISTS (SELECT 1 "
+        "FROM tallymq_relay AS later WHERE later.owner = ? AND later.token > named.until_ms AND later.token <= ?)",
+        [_row_of(stamp), prepared_ms - GAP_MS_MAX, _SERVER, prepared_ms],
     )
     return bool(found.rows) and not (yield from _ran_beside(own, stamp))
 

@@ -189,7 +189,7 @@ class Home:
         if not self._has_lineage:
             return await self._checker.run_in_time(partial(identify, by_status=self._by_status))
         try:
-            return await self._checker.run_in_time(partial(lineage.heartbeat, before=self._identity))
+            return await self._checker.run_in_time(lineage.heartbeat)
         except Exception as error:
             if not is_missing_table(error) and not is_forbidden(error):
                 raise

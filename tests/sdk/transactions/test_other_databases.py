@@ -199,15 +199,6 @@ def test_a_successor_has_the_old_servers_heartbeats_and_came_after_the_transacti
         assert [each for each in stamps if run(books, lineage.holds(books.dialect, each, prepared_ms))] == held
 
 
-def test_a_server_that_a_client_saw_replaced_may_still_be_named_for_a_while(books):
-    old, now_ms = replace(run(books, identify(books.dialect)), server="old"), steps.now_ms()
-    run(books, sql(f"INSERT INTO tallymq_relay VALUES ('{lineage._row_of(old.stamp)}', 'server', 0, {now_ms - 1000})"))
-    for before, held in ((None, [False, False]), (old, [True, False])):
-        run(books, lineage.heartbeat(books.dialect, before))
-        times_ms = (steps.now_ms() + 1000, now_ms + lineage.GAP_MS_MAX)
-        assert [run(books, lineage.holds(books.dialect, old.stamp, each)) for each in times_ms] == held
-
-
 def test_a_copy_that_keeps_receiving_the_originals_heartbeats_is_no_successor(books):
     own = run(books, lineage.heartbeat(books.dialect)).stamp
     ((first_ms,),) = books.ask("SELECT token FROM tallymq_relay")
@@ -328,8 +319,6 @@ def test_senders_and_relays_go_on_after_a_restart(cluster, topic, books, postgre
         received(cluster, topic, 2)
         ownership = half._host.runtime()._sessions._checks._ownership
         assert half._host.run(lambda _runtime: ownership.decidable(old, steps.now_ms(), ["late"])) == ["late"]
-    # So does a process that starts later, for a sender that died before it noticed the restart.
-    assert run(books, lineage.holds("postgresql", old, steps.now_ms()))
     assert sorted(each.state for each in transactions(cluster, topic)) == sorted([COMMITTED] * 2 + [ROLLED_BACK])
     assert stored(cluster, topic) == 4
 
