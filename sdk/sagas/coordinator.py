@@ -34,7 +34,7 @@ from tallymq.sagas.progress import FAILED, SKIPPED, STEPS_MAX, Progress, Step, w
 from tallymq.sagas.protocol import PREFIX, Command, Outcome, Reply, reply_of, reply_topic, saga_key, trace_of
 from tallymq.sagas.replies import Replies
 from tallymq.sagas.store import StoredSaga
-from tallymq.sagas.timers import Scanned, earlier_reply
+from tallymq.sagas.timers import Scans, earlier_reply
 from tallymq.types import Body, Duration, Message, MessageOptions, Reject
 
 log = logging.getLogger("tallymq")
@@ -117,7 +117,7 @@ class Coordinator:
         self._stuck_after_ms = wait_ms("stuck_after", stuck_after)
         self._rows = CallbackRows(self.group, name)
         self._replies: Replies | None = None
-        self._scanned: dict[int, Scanned] = {}
+        self._scans = Scans()
 
     def add_callback(self, state: str, callback: Callable[..., object]) -> None:
         """Set the callback of a final state, also after the client has started."""
@@ -265,7 +265,7 @@ class Coordinator:
             assert self._replies is not None
             cluster = self._replies.engine.cluster
             try:
-                search = earlier_reply(cluster, self.group, message, progress, self._scanned)
+                search = earlier_reply(cluster, self.group, message, progress, self._scans)
                 reply = (yield _on_loop(cluster.loop, search)) or reply
             except TallyError:
                 if isinstance(message, Failed):

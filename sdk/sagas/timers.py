@@ -16,7 +16,7 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
 from tallymq.sagas.progress import Progress
 from tallymq.sagas.protocol import Outcome, Phase, Reply, reply_of
-from tallymq.types import Message, Reject
+from tallymq.types import Message, Reject, utc_time
 
 CALL_S = 5.0
 CLOCK_SKEW_MS = 600_000
@@ -34,20 +34,28 @@ class Scanned:
 
     start: int = 0
     end: int = 0
-    since_ms: int = 0
     expiry_time: float = 0.0
-    answered: set[tuple[str, Phase]] = field(default_factory=set)
+    answered: dict[tuple[str, Phase], int] = field(default_factory=dict)
+    """The offset of each command's first reply."""
 
-    def continued_by(self, request: pb.FindMessagesRequest, now: float) -> Scanned:
-        """Return this range if the search begins within it, and otherwise a new one."""
-        is_valid = self.since_ms == request.since_time_ms and now < self.expiry_time
-        if is_valid and self.start <= request.offset <= self.end:
-            return self
-        return Scanned(request.offset, request.offset, request.since_time_ms, now + SCANNED_S)
+
+class Scans:
+    """The ranges that recent searches have read, by queue and start time."""
+
+    def __init__(self) -> None:
+        self._ranges: dict[tuple[int, int], Scanned] = {}
+
+    def range_for(self, request: pb.FindMessagesRequest, now: float) -> Scanned:
+        """Return the range in which a search begins, which may be a new one."""
+        self._ranges = {key: each for key, each in self._ranges.items() if now < each.expiry_time}
+        found = self._ranges.get(key := (request.queue, request.since_time_ms))
+        if found is None or not found.start <= request.offset <= found.end:
+            found = self._ranges[key] = Scanned(request.offset, request.offset, now + SCANNED_S)
+        return found
 
 
 async def earlier_reply(
-    cluster: ClusterAccess, group: str, timer: Message, progress: Progress, by_queue: dict[int, Scanned]
+    cluster: ClusterAccess, group: str, timer: Message, progress: Progress, scans: Scans
 ) -> Reply | None:
     """Return an unacknowledged reply to the outstanding command that precedes its timer. Raises TallyError."""
     found = await cluster.call(ADMIN + "GetGroup", pb.GetGroupRequest(name=group), pb.GetGroupReply, CALL_S)
@@ -62,11 +70,9 @@ async def earlier_reply(
         request = pb.FindMessagesRequest(
             topic=timer.topic, queue=queue, key=key, offset=watermarks.get(queue, 0), since_time_ms=since_ms
         )
-        scanned = Scanned()
-        if not key:
-            scanned = by_queue[queue] = by_queue.get(queue, scanned).continued_by(request, cluster.loop.time())
-            if (progress.step_ids[progress.position], progress.phase) not in scanned.answered:
-                request.offset = scanned.end
+        scanned = Scanned() if key else scans.range_for(request, cluster.loop.time())
+        command = progress.step_ids[progress.position], progress.phase
+        request.offset = max(request.offset, scanned.answered.get(command, scanned.end))
         try:
             if reply := await _search(cluster, request, timer, progress, scanned):
                 return reply
@@ -80,19 +86,21 @@ async def _search(
     cluster: ClusterAccess, request: pb.FindMessagesRequest, timer: Message, progress: Progress, scanned: Scanned
 ) -> Reply | None:
     end, read = timer.offset if request.queue == timer.queue else 1 << 63, 0
+    counted_since = utc_time(max(0, progress.events[0].time_ms - CLOCK_SKEW_MS))
     while request.offset < end and read < READ_MAX:
-        request.records_max = min(PAGE_MAX, PAGE_MIN + 4 * read)
+        request.records_max = min(PAGE_MAX, PAGE_MIN + 4 * request.records_max)
         page = await cluster.call(ADMIN + "FindMessages", request, pb.FindMessagesReply, CALL_S)
         for delivery in page.deliveries:
             message = message_of(delivery, 0, delivery.records.records[0])
             if message.offset >= end or message.visible_time > timer.visible_time:
                 return None
+            read += message.visible_time >= counted_since
             scanned.end = max(scanned.end, message.offset + 1)
             with contextlib.suppress(Reject):
                 reply = reply_of(message)
                 if reply.outcome not in {Outcome.DEADLINE, Outcome.RETRY}:
-                    scanned.answered.add((reply.step, reply.phase))
+                    scanned.answered.setdefault((reply.step, reply.phase), message.offset)
                     if progress.expects(reply):
                         return reply
-        request.offset, end, read = page.next_offset, min(end, page.end_offset), read + len(page.deliveries)
+        request.offset, end = page.next_offset, min(end, page.end_offset)
     return None
