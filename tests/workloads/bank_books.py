@@ -98,7 +98,13 @@ class Books:
         if self.kind == "postgresql":
             return psycopg.connect(self.where, autocommit=True)
         return pymysql.connect(
-            host="127.0.0.1", port=int(self.where), user="root", database="bank", autocommit=True, connect_timeout=5
+            host="127.0.0.1",
+            port=int(self.where),
+            user="root",
+            database="bank",
+            autocommit=True,
+            connect_timeout=5,
+            ssl_disabled=True,  # Otherwise every connection loads the system's certificates.
         )
 
     def make(self) -> None:
@@ -119,6 +125,11 @@ class Books:
         with contextlib.closing(self.connect()) as connection:
             (row,) = query(connection, TOTALS)
         return Totals(*(int(value) for value in row))
+
+    def done(self) -> int:
+        """Count the transfers made or declined. Raises one of ERRORS."""
+        with contextlib.closing(self.connect()) as connection:
+            return int(query(connection, "SELECT count(*) FROM transfer")[0][0])
 
     def transfers(self) -> dict[int, int]:
         """Return the amount of each completed transfer, by number."""

@@ -105,7 +105,7 @@ class Bank:
         """Count the transfers made or declined, or return -1 while the database is down."""
         self.expect_alive()
         try:
-            return self.books.totals().done
+            return self.books.done()
         except ERRORS:
             return -1
 
@@ -339,6 +339,8 @@ def run(
     chooser = random.Random(seed)
     with between_banks(folder) as place:
         banks = Run(place, modes, sagas="relay" not in modes)
+        # An audit reads every row, and would take the CPU from a large run.
+        banks.watch.pause_s *= max(1, transfers / 10_000)
         return drive(banks, transfers, schedule(parts_of(modes), rounds, chooser), chooser, settle_s, meddle)
 
 
@@ -358,7 +360,9 @@ def drive(
             before, after = (transfers * at // (len(parts) + 1) for at in (number, number + 1))
             # Release transfers in stages, so that some remain for each kill however long restarts take.
             banks.allow(after)
-            wait_for(f"{before} transfers", lambda before=before: banks.done() >= before // 2 * 2, PROGRESS_S)
+            wait_for(
+                f"{before} transfers", lambda before=before: banks.done() >= before // 2 * 2, PROGRESS_S, LOOK_PAUSE_S
+            )
             banks.kill(part, chooser)
             print(
                 f"{time.monotonic() - began:6.1f} s  kill -9 no. {number}: {part}, at {before} transfers",
