@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import time
 from collections.abc import Callable, Container, Generator
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
@@ -35,6 +36,10 @@ from tallymq.proto.headers import PG_XACT_HEADER
 from tallymq.types import DeliveryPath
 
 log = logging.getLogger("tallymq")
+
+IDENTITY_AGE_S_MAX = 0.25
+"""How long half messages name a server without asking it again, which is less than a restart takes. To a check, a
+server that was named after its successor had started looks like the original of a copy."""
 
 Result = TypeVar("Result")
 
@@ -207,10 +212,13 @@ def _presumed_database(work: UnitOfWork) -> Flow[Identity | None]:
     if work.expected is None or not work.is_stamped:
         return None
     yield OPEN
-    known = work.expected.identity
-    if known is not None and known.key and known.dialect == work.adapter.dialect:
+    known, now = work.expected.identity, time.monotonic()
+    is_fresh = work.outbox_group or now - work.expected.confirmed_at < IDENTITY_AGE_S_MAX
+    if is_fresh and known is not None and known.key and known.dialect == work.adapter.dialect:
         return known
-    return (yield from require_checkers_database(work))
+    found = yield from require_checkers_database(work)
+    work.expected.confirmed_at = now
+    return found
 
 
 def _store_in(work: UnitOfWork, database: Identity | None) -> Flow[None]:

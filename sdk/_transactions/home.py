@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -43,6 +44,8 @@ class Expected:
     identity: Identity | None = None
     is_unreachable: bool = False
     """Whether `checker=` has failed, and has never answered."""
+    confirmed_at: float = -math.inf
+    """The monotonic time at which a sender last asked its connection. Senders write it."""
 
 
 class Home:

@@ -270,8 +270,13 @@ def transfers(cluster):
     cluster.create_topic("transfers")
 
 
+@pytest.fixture
+def trusted_identity(monkeypatch):
+    monkeypatch.setattr(sending, "IDENTITY_AGE_S_MAX", 3_600)
+
+
 @pytest.mark.sample(3)
-@pytest.mark.usefixtures("transfers")
+@pytest.mark.usefixtures("transfers", "trusted_identity")
 async def test_every_driver_follows_a_new_server_and_refuses_another_database(kit, cluster, path):  # noqa: F811 - a fixture
     async with Running(kit.client(cluster.url, group="drivers", checker=kit.where), kit) as tally:
         await kit.transfer(tally)
@@ -303,6 +308,23 @@ def test_a_block_in_pipeline_mode_commits(cluster, topic, books):
 
 
 @on_postgres
+def test_an_idle_sender_that_dies_after_a_restart_leaves_nothing_in_doubt(cluster, topic, books, postgres):
+    with Tally(cluster.url, group=topic, checker=books.url()) as tally:
+        cluster.create_topic(earlier := topic + "-earlier")
+        transfer(tally, books, earlier)
+        tally._expected.confirmed_at -= 1
+        postgres.kill()
+        postgres.wait_ready()
+        run(books, lineage.heartbeat(books.dialect))
+        with contextlib.closing(books.connect()) as db:
+            work = tally._transactions.new(adapter_of(db), db)
+            work.outgoing.append(outgoing(topic, b""))
+            tally._drive(sending._prepare(work, tally._drive(sending._presumed_database(work))))
+    assert decision_by(cluster, topic, books) == ROLLED_BACK
+
+
+@on_postgres
+@pytest.mark.usefixtures("trusted_identity")
 def test_senders_and_relays_go_on_after_a_restart(cluster, topic, books, postgres):
     with (
         Tally(cluster.url, group=topic, checker=books.url()) as half,
