@@ -99,14 +99,6 @@ def _run_command(name: str, arguments: Sequence[str]) -> int:
         return FAILURE
 
 
-def read_settings(arguments: Sequence[str] | None) -> ServerSettings:
-    """Return the settings from file, environment and command line, after joining a cluster if asked to.
-
-    Raises SettingsError, JoinFailed.
-    """
-    return _settings(_parser().parse_args(arguments))
-
-
 def _settings(given: argparse.Namespace) -> ServerSettings:
     options = {key: value for key in OPTION_KEYS if (value := getattr(given, key)) is not None}
     if given.server is not None:

@@ -11,7 +11,7 @@ from string import Template
 import pytest
 
 from tallymq.cli.cluster_init import Layout, Machine
-from tallymq.service.__main__ import read_settings
+from tests.support.command_line import read_settings
 
 UNIT = Path(__file__).resolve().parents[1] / "packaging" / "systemd" / "tallymqd.service"
 

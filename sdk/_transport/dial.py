@@ -39,11 +39,12 @@ def split_address(address: str) -> tuple[str, int]:
 def without_wildcard(advertised: str, answered: str) -> str:
     """Replace the host 0.0.0.0 or [::], which older nodes may advertise, by the host of the address that answered."""
     host, _, port = advertised.rpartition(":")
-    ip = _ip_of(host.strip("[]"))
+    ip = ip_of(host.strip("[]"))
     return f"{answered.rpartition(':')[0]}:{port}" if ip is not None and ip.is_unspecified else advertised
 
 
-def _ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Return the address that a host is written as, or None for a name."""
     try:
         return ipaddress.ip_address(host)
     except ValueError:
@@ -65,7 +66,7 @@ class Resolver:
 
     async def resolve(self) -> list[str]:
         """Return the IP addresses to try, in order. Raises OSError."""
-        if _ip_of(self._host) is not None:
+        if ip_of(self._host) is not None:
             return [self._host]
         both = self._start(socket.AF_UNSPEC)
         if found := await _first_result([both], SLOW_LOOKUP_S) or self._previous:

@@ -15,7 +15,7 @@ from pathlib import Path, PurePosixPath
 
 import click
 
-from tallymq._transport.dial import split_address
+from tallymq._transport.dial import ip_of, split_address
 from tallymq.cli.certs import check_names, open_authority
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
@@ -61,22 +61,15 @@ class Machine:
         return f"[::]:{self.port + offset}" if ":" in self.host else f"0.0.0.0:{self.port + offset}"
 
 
-def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    try:
-        return ipaddress.ip_address(host)
-    except ValueError:
-        return None
-
-
 def _parse_machine(text: str, number: int) -> Machine:
     found = _MACHINE.fullmatch(text)
     if found is None:
         raise click.UsageError(f"{text!r} is not [NODE=]HOST[:PORT][/ZONE], as in mq1.example.com or a=10.0.0.1/east.")
     written = found["address"].lower()
-    (address,) = servers(f"[{written}]" if isinstance(_ip(written), ipaddress.IPv6Address) else written)
+    (address,) = servers(f"[{written}]" if isinstance(ip_of(written), ipaddress.IPv6Address) else written)
     host, port = split_address(address)
     host = host.removesuffix(".")
-    ip = _ip(host)
+    ip = ip_of(host)
     if ip is None and not _HOST_NAME.fullmatch(host):
         raise click.UsageError(f"{host!r} is neither a host name nor an IP address.")
     if host == "localhost" or (ip is not None and (ip.is_unspecified or ip.is_loopback)):

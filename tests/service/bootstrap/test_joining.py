@@ -15,7 +15,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from tallymq.proto import admin_pb2
-from tallymq.service.__main__ import read_settings
 from tallymq.service.auth.authority import Authority, SigningRequest
 from tallymq.service.auth.tokens import Token
 from tallymq.service.bootstrap import calls
@@ -27,6 +26,7 @@ from tallymq.service.config.settings import SettingsError
 from tests.cli.canned import Bare, Garbled, Refuse
 from tests.service.join_server import MEMBERS, content, join_server, run, token_of
 from tests.support import certificates
+from tests.support.command_line import read_settings
 from tests.support.ports import free_port
 
 FORMAT = (Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

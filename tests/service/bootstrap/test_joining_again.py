@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import grpc
 import pytest
 
-from tallymq.service.__main__ import read_settings
 from tallymq.service.auth.authority import SigningRequest
 from tallymq.service.auth.tokens import Token
 from tallymq.service.bootstrap import calls
@@ -19,6 +18,7 @@ from tallymq.service.config.settings import SettingsError
 from tests.cli.canned import Bare, Refuse
 from tests.service.join_server import SECRET, content, join_server, run, token_of
 from tests.support import certificates
+from tests.support.command_line import read_settings
 from tests.support.ports import free_port
 
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tallymq.service.__main__ import read_settings
 from tallymq.service.config.loading import SETTINGS, load
 from tallymq.service.config.settings import Address, SettingsError
+from tests.support.command_line import read_settings
 from tests.support.tables import for_each
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -6,9 +6,10 @@ import psutil
 import pytest
 
 from tallymq import Tally
-from tallymq.service.__main__ import main, read_settings
+from tallymq.service.__main__ import main
 from tallymq.service.config.settings import Address
 from tests.service.gateway.linked import as_peer
+from tests.support.command_line import read_settings
 from tests.support.nodes import Cluster, Node
 from tests.support.waiting import wait_for
 
