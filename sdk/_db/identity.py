@@ -118,6 +118,12 @@ def identify(dialect: str, by_status: bool = False) -> Generator[Statement, Rows
     return Identity(dialect, f"{database}.{schema}", started, outbox_schema, key, int(outboxes) > 1)
 
 
+def leads_to(expected: Identity) -> Generator[Statement, Rows, bool]:
+    """Make the test of `only_in` without an INSERT."""
+    found = yield Statement(f"SELECT {_KEYS[expected.dialect]} FOR UPDATE")
+    return text(found.rows[0][0]) == expected.key
+
+
 def _mysql() -> Generator[Statement, Rows, Identity]:
     found = yield Statement(f"SELECT DATABASE(), @@hostname, @@port, {_KEYS['mysql']} FOR UPDATE")
     name, host, port, key = map(text, found.rows[0])

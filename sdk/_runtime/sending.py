@@ -24,7 +24,7 @@ from tallymq._base.records import Outgoing, numbered, with_header
 from tallymq._db import lineage, status, steps, undone
 from tallymq._db.adapter import Adapter, begin_block, execute
 from tallymq._db.guard import Guard, guard_of
-from tallymq._db.identity import Identity, Moved, identify, only_in
+from tallymq._db.identity import Identity, Moved, identify, leads_to, only_in
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Deferred
 from tallymq._produce.batcher import HalfHandle
@@ -213,12 +213,13 @@ def _presumed_database(work: UnitOfWork) -> Flow[Identity | None]:
         return None
     yield OPEN
     known, now = work.expected.identity, time.monotonic()
-    is_fresh = work.outbox_group or now - work.expected.confirmed_at < IDENTITY_AGE_S_MAX
-    if is_fresh and known is not None and known.key and known.dialect == work.adapter.dialect:
-        return known
-    found = yield from require_checkers_database(work)
-    work.expected.confirmed_at = now
-    return found
+    if known is not None and known.key and known.dialect == work.adapter.dialect:
+        if work.outbox_group or now - work.expected.confirmed_at < IDENTITY_AGE_S_MAX:
+            return known
+        if (yield from work.execute(leads_to(known))):
+            work.expected.confirmed_at = now
+            return known
+    return (yield from require_checkers_database(work))
 
 
 def _store_in(work: UnitOfWork, database: Identity | None) -> Flow[None]:

@@ -4,6 +4,7 @@ import contextlib
 import re
 import shutil
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
@@ -15,7 +16,7 @@ from tallymq import ConfigurationError, Tally, Unavailable
 from tallymq._base.records import RECORD_BYTES_MAX, outgoing
 from tallymq._db import lineage, steps, tables
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._db.identity import Moved, identify, only_in, stamp_of
+from tallymq._db.identity import Moved, identify, leads_to, only_in, stamp_of
 from tallymq._outbox import rows as outbox
 from tallymq._runtime import sending
 from tallymq._transactions import home
@@ -288,11 +289,21 @@ async def test_every_driver_follows_a_new_server_and_refuses_another_database(ki
             work = tally._transactions.new(adapter_of(db), db)
             inserts = only_in(known, outbox.defer("nobody", [outgoing("t", b"\xff")] * 2))
             async with adapters.entered(tally.transaction(db)):
+                assert not known.key or await adapters.done(tally._drive(work.execute(leads_to(known))))
                 await adapters.done(tally._drive(work.execute(inserts)))
     async with Running(kit.client(cluster.url, group="astray", checker=f"sqlite:///{path}"), kit) as tally:
         with pytest.raises(ConfigurationError, match=ELSEWHERE):
             await kit.transfer(tally)
     assert (kit.bank.balance(), len(kit.bank.ask("SELECT row_id FROM tallymq_outbox"))) == (800, 2)
+
+
+@on_postgres
+def test_a_sessions_quoting_does_not_change_its_database(cluster, topic, books, monkeypatch):
+    monkeypatch.setattr(sending, "IDENTITY_AGE_S_MAX", 0)
+    with Tally(cluster.url, group=topic, checker=books.url()) as tally:
+        transfer(tally, books, topic)
+        transfer(tally, books, topic, "SET LOCAL quote_all_identifiers = on")
+    assert stored(cluster, topic) == 2
 
 
 @on_postgres
@@ -333,7 +344,7 @@ def test_senders_and_relays_go_on_after_a_restart(cluster, topic, books, postgre
         transfer(half, books, topic)
         transfer(relaying, books, topic)
         received(cluster, topic, 2)
-        old = half._expected.identity.stamp
+        old, half._expected.confirmed_at = half._expected.identity.stamp, time.monotonic()
         postgres.kill()
         postgres.wait_ready()
         transfer(half, books, topic)
