@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Callable
 
 from tallymq._base.records import bits_of
@@ -16,8 +15,6 @@ from tallymq._transport.channel import BROKEN, MESSAGING, OpenStream
 from tallymq._transport.nodes import PerNode
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
-
-log = logging.getLogger("tallymq")
 
 Stream = OpenStream[messaging_pb2.SessionReply]
 
