@@ -36,7 +36,8 @@ def test_psql_a_trigger_and_node_publish_with_an_insert(tmp_path: Path) -> None:
         for topic in ("transfers", "accounts"):
             cluster.create_topic(topic, order="key")
         accounts = (toolchains.EXAMPLES / "accounts.sql").read_text("utf-8")
-        script = ";\n".join([*statements("postgresql"), accounts, *blocks("sql")])
+        for_policy = "CREATE ROLE relay; CREATE TABLE outbox ()"
+        script = ";\n".join([*statements("postgresql"), accounts, for_policy, *blocks("sql")])
         psql = [postgres.program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", postgres.url]
         subprocess.run(psql, input=script, text=True, timeout=120, check=True)
         environment = os.environ | {"TALLYMQ_SERVER": cluster.addresses, "DATABASE_URL": postgres.url}
