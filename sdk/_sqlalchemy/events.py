@@ -40,6 +40,8 @@ _of_stored: weakref.WeakSet[Savepoints] = weakref.WeakSet()
 """Those whose messages are stored already, so that the transaction may end in any way."""
 _followed: weakref.WeakKeyDictionary[Connection | Session, list[Savepoints]] = weakref.WeakKeyDictionary()
 _released: weakref.WeakSet[SessionTransaction] = weakref.WeakSet()
+_failed_to_end: weakref.WeakSet[Savepoints] = weakref.WeakSet()
+"""Those whose last statement failed to end a savepoint. A session then drops it, but its rows stay."""
 
 
 def follow(savepoints: Savepoints, *targets: Connection | Session) -> Stop:
@@ -126,6 +128,7 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
 
 def _executed(connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
     for savepoints in _followed[connection]:
+        _failed_to_end.discard(savepoints)
         savepoints.executed(_controls(connection, statement))
 
 
@@ -151,7 +154,9 @@ def _note_undone(context: DefaultExecutionContext, error: BaseException) -> None
     if connection.invalidated:
         return
     for savepoints in _followed.get(connection, ()):
-        savepoints.failed(_controls(connection, getattr(context, "statement", None)))
+        savepoints.failed(controls := _controls(connection, getattr(context, "statement", None)))
+        if any(each.kind in {Kind.RELEASE, Kind.ROLLBACK_TO} for each in controls):
+            _failed_to_end.add(savepoints)
     if guard := _guards.get(connection):
         guard.history.failed(error)
     transaction = connection.get_transaction()
@@ -234,6 +239,7 @@ def _followers(session: Session, transaction: SessionTransaction) -> set[Savepoi
 @event.listens_for(Session, "after_transaction_create")
 def _began(session: Session, transaction: SessionTransaction) -> None:
     for savepoints in _followers(session, transaction):
+        _failed_to_end.discard(savepoints)
         savepoints.began(transaction)
 
 
@@ -248,4 +254,4 @@ def _committed(session: Session) -> None:
 def _ended(session: Session, transaction: SessionTransaction) -> None:
     """Whatever was not released is rolled back: close() does that without any rollback event."""
     for savepoints in _followers(session, transaction):
-        savepoints.ended(transaction, is_rolled_back=transaction not in _released)
+        savepoints.ended(transaction, is_rolled_back=transaction not in _released and savepoints not in _failed_to_end)
