@@ -40,8 +40,8 @@ _of_stored: weakref.WeakSet[Savepoints] = weakref.WeakSet()
 """Those whose messages are stored already, so that the transaction may end in any way."""
 _followed: weakref.WeakKeyDictionary[Connection | Session, list[Savepoints]] = weakref.WeakKeyDictionary()
 _released: weakref.WeakSet[SessionTransaction] = weakref.WeakSet()
-_failed_to_end: weakref.WeakSet[Savepoints] = weakref.WeakSet()
-"""Those whose last statement failed to end a savepoint. A session then drops it, but its rows stay."""
+_failed_to_end: weakref.WeakKeyDictionary[Savepoints, weakref.ref[Connection]] = weakref.WeakKeyDictionary()
+"""Those whose last statement, on this connection, failed to end a savepoint."""
 
 
 def follow(savepoints: Savepoints, *targets: Connection | Session) -> Stop:
@@ -128,7 +128,7 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
 
 def _executed(connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
     for savepoints in _followed[connection]:
-        _failed_to_end.discard(savepoints)
+        _failed_to_end.pop(savepoints, None)
         savepoints.executed(_controls(connection, statement))
 
 
@@ -156,7 +156,7 @@ def _note_undone(context: DefaultExecutionContext, error: BaseException) -> None
     for savepoints in _followed.get(connection, ()):
         savepoints.failed(controls := _controls(connection, getattr(context, "statement", None)))
         if any(each.kind in {Kind.RELEASE, Kind.ROLLBACK_TO} for each in controls):
-            _failed_to_end.add(savepoints)
+            _failed_to_end[savepoints] = weakref.ref(connection)
     if guard := _guards.get(connection):
         guard.history.failed(error)
     transaction = connection.get_transaction()
@@ -239,7 +239,7 @@ def _followers(session: Session, transaction: SessionTransaction) -> set[Savepoi
 @event.listens_for(Session, "after_transaction_create")
 def _began(session: Session, transaction: SessionTransaction) -> None:
     for savepoints in _followers(session, transaction):
-        _failed_to_end.discard(savepoints)
+        _failed_to_end.pop(savepoints, None)
         savepoints.began(transaction)
 
 
@@ -254,4 +254,9 @@ def _committed(session: Session) -> None:
 def _ended(session: Session, transaction: SessionTransaction) -> None:
     """Whatever was not released is rolled back: close() does that without any rollback event."""
     for savepoints in _followers(session, transaction):
-        savepoints.ended(transaction, is_rolled_back=transaction not in _released and savepoints not in _failed_to_end)
+        failed_on = _failed_to_end[savepoints]() if savepoints in _failed_to_end else None
+        # The session drops such a savepoint, with only a part of its work undone. Its messages stay, so that the commit
+        # is refused. PostgreSQL refuses by itself, until an outer savepoint is rolled back.
+        if failed_on and failed_on.dialect.name in _UNDOING:
+            _undone.update(filter(None, [failed_on.get_transaction()]))
+        savepoints.ended(transaction, is_rolled_back=transaction not in _released and not failed_on)

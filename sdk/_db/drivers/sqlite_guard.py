@@ -49,7 +49,7 @@ class Authorizer:
         self._connection: Any = unwrapped(connection)
         self._guard: Guard | None = guard
         self._counter = _Counter(guard)
-        self._has_named_savepoint = self._is_tracing = False
+        self._is_tracing = False
         self._settings = (self._connection.isolation_level, autocommit_of(self._connection))
         # If SQLite rolls back by itself, the next change must begin a transaction instead of committing at once.
         self._configure("IMMEDIATE", None if self._settings[1] is None else _LEGACY_TRANSACTION_CONTROL)
@@ -70,14 +70,10 @@ class Authorizer:
         """This also makes SQLite compile its cached statements again."""
         self._connection.set_authorizer(self._authorize)
 
-    def _bypass_cache_if_needed(self) -> None:
-        """After a rollback, a cached SAVEPOINT of the application would escape the authorizer.
-
-        An authorizer cannot safely replace itself, so a trace callback does that at each statement.
-        """
-        if self._has_named_savepoint and not self._is_tracing and self._guard and self._guard.is_rolled_back:
-            self._is_tracing = True
-            self._connection.set_trace_callback(lambda _sql: self._install())
+    def _trace(self, sql: str) -> None:
+        """Keep the application's savepoints out of the cache: after a rollback, the authorizer must see them."""
+        if "savepoint" in sql.lower():
+            self._install()
 
     def _stop(self) -> None:
         self._stop_intercepting()
@@ -99,8 +95,9 @@ class Authorizer:
                 return sqlite3.SQLITE_DENY
             self._guard.note_savepoint(name)
             self._counter.begin()
-            self._has_named_savepoint |= not name.startswith("tallymq_")
-            self._bypass_cache_if_needed()
+            if not self._is_tracing and not name.startswith("tallymq_"):
+                self._is_tracing = True
+                self._connection.set_trace_callback(self._trace)
         elif action in _CHANGES and self._guard is not None and verb != "tallymq_txn":
             self._guard.history.changed()
         return sqlite3.SQLITE_OK
@@ -113,7 +110,6 @@ class Authorizer:
         elif verb == "ROLLBACK" or not self._connection.in_transaction:
             if self._guard is not None:
                 self._guard.note_rollback()
-                self._bypass_cache_if_needed()
             if verb != "COMMIT":
                 return sqlite3.SQLITE_OK
         elif verb == "COMMIT" and self._guard is not None:

@@ -6,11 +6,11 @@ import sqlite3
 import pytest
 import sqlalchemy.orm
 
-from tallymq import Tally
-from tests.sdk.adapters import SUBTRACT, sqlite_bank
+from tallymq import ConfigurationError, Tally
+from tests.sdk.adapters import DUPLICATE, SUBTRACT, sqlite_bank
 
 
-@pytest.mark.parametrize("steps", ["save method", "save ROLLBACK", "ROLLBACK BEGIN save ROLLBACK"])
+@pytest.mark.parametrize("steps", ["save method", "save ROLLBACK", "save conflict", "ROLLBACK BEGIN save ROLLBACK"])
 def test_a_cached_savepoint_commits_nothing_after_a_rollback(place, path, steps):
     def save(db):
         for sql in ("SAVEPOINT mine", SUBTRACT, "RELEASE mine"):
@@ -21,6 +21,9 @@ def test_a_cached_savepoint_commits_nothing_after_a_rollback(place, path, steps)
             for step in steps.split():
                 if step == "save":
                     save(db)
+                elif step == "conflict":
+                    with contextlib.suppress(sqlite3.IntegrityError):
+                        db.execute(DUPLICATE.replace("INSERT", "INSERT OR ROLLBACK"))
                 else:
                     db.rollback() if step == "method" else db.execute(step)
             save(db)
@@ -36,21 +39,23 @@ def test_a_cached_savepoint_commits_nothing_after_a_rollback(place, path, steps)
 
 
 @pytest.mark.parametrize("raises", [False, True])
-def test_a_savepoint_that_a_session_cannot_end_keeps_its_messages_with_its_rows(place, path, raises):
+@pytest.mark.parametrize("by_driver", [False, True])
+def test_a_session_that_fails_to_end_a_savepoint_cannot_commit(place, path, raises, by_driver):
     books = sqlite_bank(path)
     sessions = sqlalchemy.orm.sessionmaker(sqlalchemy.create_engine(books.url(), poolclass=sqlalchemy.NullPool))
     with Tally(place.url, group="bank", checker=books.url()) as tally:
         tally.bind(sessions)
-        with sessions.begin() as db:
+        with sessions() as db:
             db.execute(sqlalchemy.text("SAVEPOINT mine"))
             with contextlib.suppress(sqlalchemy.exc.OperationalError), db.begin_nested():
                 db.execute(sqlalchemy.text("ROLLBACK TO mine"))
                 db.execute(sqlalchemy.text(SUBTRACT))
-                tally.publish(db, "out", "kept")
+                tally.publish(db, "out", b"")
+                if by_driver:
+                    db.connection().connection.rollback()
                 if raises:
                     raise KeyError
-            with contextlib.suppress(KeyError), db.begin_nested():
-                tally.publish(db, "out", "withdrawn")
-                raise KeyError
+            with pytest.raises(ConfigurationError, match="No message was sent"):
+                db.commit()
         place.wait_until_idle()
-    assert (books.balance(), [each.text() for each in place.messages("out")]) == (900, ["kept"])
+    assert (books.balance(), place.messages("out")) == (1_000, [])
