@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Self
 
+from sqlalchemy import event
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import await_only, greenlet_spawn
@@ -36,6 +37,9 @@ class Guarded:
             self._stops.append(intercept(db, of_async)[1])
         self._connection_stops: list[Stop] = []
         self._watch(connection)
+        if isinstance(target, Session):
+            event.listen(target, "after_begin", self._after_begin)
+            self._stops.append(lambda: event.remove(target, "after_begin", self._after_begin))
 
     def hooks(self) -> Hooks:
         """Return what the guard needs."""
@@ -61,12 +65,21 @@ class Guarded:
             ends = {name: self._overrides[name] for name in ("commit", "rollback")}
             self._connection_stops.append(intercept(connection, ends)[1])
 
+    def _after_begin(self, _session: Session, transaction: SessionTransaction, connection: Connection) -> None:
+        """Follow a session to its next connection, however its last transaction ended."""
+        if transaction.parent is None and connection.engine is self._connection.engine:
+            _stop_all(self._connection_stops)
+            self._watch(connection)
+
     def restart(self, session: Session) -> None:
         """Roll a session back, and guard its next transaction."""
         _stop_all(self._connection_stops)
         Session.rollback(session)
         Session.begin(session)
-        self._watch(session.connection())
+        connection = session.connection()
+        if not self._connection_stops:
+            # get_bind() has chosen another engine.
+            self._watch(connection)
 
     def call(self, function: Callable[..., object], *arguments: object) -> object:
         """Call blocking SQLAlchemy code from a flow."""

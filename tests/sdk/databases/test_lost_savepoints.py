@@ -59,3 +59,24 @@ def test_a_session_that_fails_to_end_a_savepoint_cannot_commit(place, path, rais
                 db.commit()
         place.wait_until_idle()
     assert (books.balance(), place.messages("out")) == (1_000, [])
+
+
+@pytest.mark.parametrize("ending", ["rollback", "close"])
+def test_a_sessions_next_connection_is_guarded_too(place, path, ending):
+    def program(db):
+        with tally.transaction(db) as tx:
+            with tx.savepoint():
+                getattr(db, ending)()
+            db.execute(sqlalchemy.text(SUBTRACT))
+            tx.publish("out", b"")
+            db.execute(sqlalchemy.text("COMMIT"))
+
+    books = sqlite_bank(path)
+    engine = sqlalchemy.create_engine(books.url(), poolclass=sqlalchemy.NullPool)
+    with Tally(place.url, group="bank", checker=books.url()) as tally, sqlalchemy.orm.Session(engine) as db:
+        with pytest.raises(ConfigurationError, match="No message was sent"):
+            program(db)
+        assert books.balance() == 1_000
+        db.execute(sqlalchemy.text(SUBTRACT))
+        db.commit()
+    assert books.balance() == 900
