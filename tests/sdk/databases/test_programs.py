@@ -26,7 +26,9 @@ pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::sqlalchemy.e
 STEPS = {"publish": 16, "write": 2, "commit": 3, "rollback": 2, "COMMIT": 1, "ROLLBACK": 1, "BEGIN": 0.5}
 STEPS |= {"script": 0.5, "ddl": 0.5, "error": 1, "fatal": 0.5, "raise": 1}
 BLOCKS = {"savepoint": 4, "by hand": 4, "with": 2, "try": 2, "try and roll back": 2}
-SIZES = [pytest.param(range(16), id="few"), pytest.param(range(16, 250), id="many", marks=pytest.mark.soak)]
+FEW = [*range(16), 158]
+"""Seed 158 goes on after an error with which SQLite has rolled back."""
+SIZES = [pytest.param(FEW, id="few"), pytest.param(range(16, 250), id="many", marks=pytest.mark.soak)]
 
 
 def generate(rng, depth=0):
@@ -100,8 +102,12 @@ def maybe_crash(place, seed, mode):
 
 def check_books(place, ask):
     place.wait_until_idle(WAIT_S)
-    place.advance(60)
-    place.wait_until_idle(WAIT_S)
+    # Hundreds of transactions in doubt take several rounds of checks.
+    for _ in range(5):
+        place.advance(60)
+        place.wait_until_idle(WAIT_S)
+        if all(str(each.state) != "in doubt" for each in place.transactions()):
+            break
     rows = sorted(row[0] for row in ask("SELECT id FROM account WHERE id <> 'it'"))
     sent = sorted(message.text() for message in place.messages("out"))
     seeds = sorted({int(each.partition("-")[0]) for each in set(rows) ^ set(sent)})
