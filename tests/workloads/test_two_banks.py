@@ -17,12 +17,12 @@ def test_settle_fails_if_a_clerk_dies_while_money_is_in_flight(tmp_path: Path) -
 
         def totals_after_the_clerk_died() -> SimpleNamespace:
             clerk.kill()
-            return SimpleNamespace(done=1, sent=5, received=0, refunded=0, undone=0, open_sagas=0)
+            return SimpleNamespace(sent=5, received=0, refunded=0, undone=0, open_sagas=0)
 
         run.banks[0].books = SimpleNamespace(
-            totals=lambda: SimpleNamespace(done=1, sent=5, received=0, refunded=0, undone=0, open_sagas=0)
+            done=lambda: 1, totals=lambda: SimpleNamespace(sent=5, received=0, refunded=0, undone=0, open_sagas=0)
         )
-        run.banks[1].books = SimpleNamespace(totals=totals_after_the_clerk_died)
+        run.banks[1].books = SimpleNamespace(done=lambda: 1, totals=totals_after_the_clerk_died)
         clerk.start()
         try:
             with pytest.raises(RuntimeError, match="bank_clerk"):
