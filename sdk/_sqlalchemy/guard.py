@@ -67,9 +67,13 @@ class Guarded:
 
     def _after_begin(self, _session: Session, transaction: SessionTransaction, connection: Connection) -> None:
         """Follow a session to its next connection, however its last transaction ended."""
-        if transaction.parent is None and connection.engine is self._connection.engine:
+        if transaction.parent is None and self._is_successor(connection):
             _stop_all(self._connection_stops)
             self._watch(connection)
+
+    def _is_successor(self, connection: Connection) -> bool:
+        watched = self._connection
+        return connection.engine is watched.engine or (watched.closed and connection.engine.url == watched.engine.url)
 
     def restart(self, session: Session) -> None:
         """Roll a session back, and guard its next transaction."""

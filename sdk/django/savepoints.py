@@ -7,12 +7,10 @@ from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from tallymq._db.control import Kind, controls_in, early_end, ending_in
+from tallymq._db.control import controls_in, early_end, ending_in
 from tallymq._db.guard import guard_of
 from tallymq._db.savepoints import Savepoints
-from tallymq._db.undone import undone
 from tallymq.databases.schema import DIALECTS
-from tallymq.django.undone import is_undone
 
 
 class Withdrawable:
@@ -55,16 +53,7 @@ class Watcher:
         if self.refuses_endings and (ending := ending_in(controls_in(self._connection.vendor, sql))):
             self.refused = ending
             raise early_end(ending)
-        if self.refuses_endings and self._would_commit_alone(sql):
-            raise undone()
         return self._follow(sql, execute, *others)
-
-    def _would_commit_alone(self, sql: str) -> bool:
-        """Return whether SQLite has rolled the block back. Django's cleanup of savepoints must get SQLite's error."""
-        if self._connection.vendor != "sqlite" or self._connection.connection.in_transaction:
-            return False
-        is_cleanup = any(each.kind in {Kind.ROLLBACK_TO, Kind.RELEASE} for each in controls_in("sqlite", sql))
-        return is_undone(self._connection) and not is_cleanup
 
     def _follow(self, sql: str, execute: Callable[..., object], *others: object) -> object:
         if not self._connection.run_on_commit:

@@ -68,3 +68,6 @@ def _note(connection: BaseDatabaseWrapper, error: BaseException) -> None:
         # The marker was rolled back too, and no hook runs before Django commits and reports success.
         connection.needs_rollback = True
     connection.run_on_commit.append((set(), Undone(), True))
+    if connection.vendor == "sqlite":
+        # Each later statement of the block would commit by itself.
+        driver.execute("BEGIN")

@@ -62,11 +62,14 @@ def test_a_session_that_fails_to_end_a_savepoint_cannot_commit(place, path, rais
 
 
 @pytest.mark.parametrize("ending", ["rollback", "close"])
-def test_a_sessions_next_connection_is_guarded_too(place, path, ending):
+@pytest.mark.parametrize("is_rerouted", [False, True])
+def test_a_sessions_next_connection_is_guarded_too(place, path, ending, is_rerouted):
     def program(db):
         with tally.transaction(db) as tx:
             with tx.savepoint():
                 getattr(db, ending)()
+            if is_rerouted:
+                db.bind = engine.execution_options(logging_token=None)
             db.execute(sqlalchemy.text(SUBTRACT))
             tx.publish("out", b"")
             db.execute(sqlalchemy.text("COMMIT"))
