@@ -174,11 +174,12 @@ else
 endif
 
 soak-tests: .venv/installed
-	@$(PYTEST) -m 'soak and not alone and not needs_mysql' --durations 12 $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql' --durations 12 \
+		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 soak-python314: .venv/installed
 	@$(NEEDS314); $(INSTALL314) $(SDK_SOAK_TOOLS); \
-	$(PYTEST314) tests/sdk $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+	$(IN_MEMORY) $(PYTEST314) tests/sdk $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 soak-faults: .venv/installed
 	@$(PYTEST) -m 'soak and alone' -rA tests/cluster
