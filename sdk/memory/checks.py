@@ -81,6 +81,8 @@ class Session:
             asked = self._open.pop(request.answer.check, None)
             if asked is not None:
                 self._answered(asked, *answer_of(request.answer))
+            if not self._open:
+                self._checks.resume()
 
     def left(self) -> None:
         """Reschedule the unanswered checks for after the orphan delay."""
@@ -121,6 +123,8 @@ class Checks:
         self._sessions: deque[Session] = deque()
         self._left_ms: dict[int, int] = {}
         self._joined_ms: dict[str, int] = {}
+        self._deferred: set[tuple[int, int]] = set()
+        """The half batches whose check was put off because all sessions were busy."""
 
     @property
     def asked(self) -> int:
@@ -153,6 +157,11 @@ class Checks:
             while len(self._left_ms) > INSTANCES_MAX:
                 del self._left_ms[next(iter(self._left_ms))]
 
+    def resume(self) -> None:
+        """Make the deferred checks due. The clock may be stopped, and the broker must not seem idle before them."""
+        self._record([CheckSent(*half, self._state.now_ms, counted=False) for half in sorted(self._deferred)])
+        self._deferred.clear()
+
     def ask_due(self) -> bool:
         """Send the checks that are due. Return whether there were any."""
         due = lookup.checks_due(self._state.shard.view, self._state.now_ms, AT_ONCE)
@@ -166,6 +175,7 @@ class Checks:
     def _ask(self, half: HalfInfo) -> CheckSent:
         """Send a check if a session is available, and return when to check again."""
         now_ms = self._state.now_ms
+        self._deferred.discard((half.index, half.batch))
         candidates = [session for session in self._sessions if session.belongs_to(half.producer_group, half.instance)]
         if not candidates:
             wait_ms = self._left_ms.get(half.instance, self._began_ms) + self._state.orphan_after_ms - now_ms
@@ -174,6 +184,7 @@ class Checks:
             candidates = [session for session in self._sessions if session.belongs_to(half.producer_group)]
         ready = [session for session in candidates if session.asked < BUDGET]
         if candidates and not ready:
+            self._deferred.add((half.index, half.batch))
             return CheckSent(half.index, half.batch, now_ms + BUSY_WAIT_MS, counted=False)
         who = half.asked if ready else ""
         if ready and not any(session.has_open_check(half) for session in candidates):

@@ -102,12 +102,8 @@ def maybe_crash(place, seed, mode):
 
 def check_books(place, ask):
     place.wait_until_idle(WAIT_S)
-    # Hundreds of transactions in doubt take several rounds of checks.
-    for _ in range(5):
-        place.advance(60)
-        place.wait_until_idle(WAIT_S)
-        if all(str(each.state) != "in doubt" for each in place.transactions()):
-            break
+    place.advance(60)
+    place.wait_until_idle(WAIT_S)
     rows = sorted(row[0] for row in ask("SELECT id FROM account WHERE id <> 'it'"))
     sent = sorted(message.text() for message in place.messages("out"))
     seeds = sorted({int(each.partition("-")[0]) for each in set(rows) ^ set(sent)})

@@ -19,6 +19,7 @@ from tallymq import (
     Tally,
 )
 from tallymq.memory import Broker, SimulatedCrash
+from tallymq.memory.checks import BUDGET
 from tests.sdk.conftest import Bank, ask, balance
 
 WAIT_S = 60.0
@@ -90,6 +91,18 @@ def test_an_injected_fault_fires_once(place: Broker, tally: Tally, connection: s
     transfer(tally, connection)
     place.wait_until_idle(WAIT_S)
     assert (balance(lilei), bodies(place)) == (900, ["100"])
+
+
+def test_one_advance_checks_more_transactions_than_a_session_takes_at_once(place, tally, connection):
+    place.stop_clock()
+    for _ in range(BUDGET + 2):
+        place.crash_after("database_commit")
+        with pytest.raises(SimulatedCrash):
+            transfer(tally, connection)
+    place.wait_until_idle(WAIT_S)
+    place.advance(60)
+    place.wait_until_idle(WAIT_S)
+    assert (len(bodies(place)), place.in_doubt()) == (BUDGET + 2, [])
 
 
 def test_exception_handlers_do_not_catch_an_injected_crash(
