@@ -77,17 +77,14 @@ def create(run: Run, url: str, max_rate: int, full: bool) -> None:
 @_as_failure()
 def list_backups(run: Run, url: str) -> None:
     """List the backups, oldest first. Needs no server."""
-    repository, items = open_repository(url), list[Item]()
-    ids = repository.ids()
+    repository = open_repository(url)
 
     @_as_failure()
-    def read(backup_id: str) -> None:
-        items.append(item_of(backup_of(repository.read_manifest(backup_id))))
+    def read(backup_id: str) -> Item:
+        return item_of(backup_of(repository.read_manifest(backup_id)))
 
-    try:
-        for_each(run, ids, read)
-    finally:
-        run.printer.list(items, COLUMNS, "" if ids else f"No backups at {repository.storage.url}.")
+    if not for_each(run, repository.ids(), read, COLUMNS) and not run.printer.for_programs:
+        run.printer.say(f"No backups at {repository.storage.url}.")
 
 
 @backup.command(examples=("tallymq backup verify /mnt/backups", "tallymq backup verify /mnt/backups --all"))
@@ -100,17 +97,14 @@ def verify(run: Run, url: str, wanted: str | None, every: bool) -> None:
     """Read every file of a backup and compare its checksum. Needs no server."""
     if every and wanted is not None:
         raise click.UsageError("Give either --backup or --all.")
-    repository, items, intact = open_repository(url), list[Item](), set[str]()
+    repository, intact = open_repository(url), set[str]()
     found = repository.find("latest" if wanted is None else wanted)
 
     @_as_failure()
-    def check(backup_id: str) -> None:
-        items.append(item_of(backup_of(repository.verify(backup_id, intact, run.printer.say)), intact=True))
+    def check(backup_id: str) -> Item:
+        return item_of(backup_of(repository.verify(backup_id, intact, run.printer.say)), intact=True)
 
-    try:
-        for_each(run, repository.ids() if every else [found], check)
-    finally:
-        run.printer.list(items, (*COLUMNS, Column("INTACT", "intact")), "")
+    for_each(run, repository.ids() if every else [found], check, (*COLUMNS, Column("INTACT", "intact")))
 
 
 @backup.command(

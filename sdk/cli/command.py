@@ -349,33 +349,36 @@ def confirm(question: str, *, yes: bool) -> None:
         raise Failure(Exit.FAILURE, "Given up.", definite=True)
 
 
-def for_each(run: Run, targets: Sequence[str], act: Callable[[str], None]) -> None:
+def for_each(run: Run, targets: Sequence[str], act: Callable[[str], Item], columns: Sequence[Column]) -> list[Item]:
     """Act on each target, printing each failure as it happens, and stop once the service is unavailable.
 
-    Raises the failure itself for a single target, and PartlyDone for several.
+    The items of those that succeeded are printed at the end, also after a failure or Ctrl-C. Raises the failure itself
+    for a single target, and PartlyDone for several.
     """
     failures: list[Failure] = []
-    done = 0
-    for place, target in enumerate(targets):
-        try:
-            act(target)
-            done += 1
-        except Failure as failure:
-            if len(targets) == 1:
-                raise
-            # Name the target, but only once.
-            failure.message = f"{target}: {failure.message.removesuffix(f' ({target})')}"
-            run.printer.failure(failure)
-            failures.append(failure)
-            if failure.exit is Exit.UNAVAILABLE:
-                skipped = len(targets) - place - 1
-                run.printer.say(f"{skipped} more not tried." if skipped else "Nothing more to try.")
-                break
+    done: list[Item] = []
+    try:
+        for place, target in enumerate(targets):
+            try:
+                done.append(act(target))
+            except Failure as failure:
+                if len(targets) == 1:
+                    raise
+                # Name the target, but only once.
+                failure.message = f"{target}: {failure.message.removesuffix(f' ({target})')}"
+                run.printer.failure(failure)
+                failures.append(failure)
+                if failure.exit is Exit.UNAVAILABLE:
+                    skipped = len(targets) - place - 1
+                    run.printer.say(f"{skipped} more not tried." if skipped else "Nothing more to try.")
+                    break
+    finally:
+        run.printer.list(done, columns, "")
     if not failures:
-        return
+        return done
     if not done:
         raise PartlyDone(failures[0].exit, "Nothing was done.")
-    raise PartlyDone(Exit.PARTLY_DONE, f"{done} of {len(targets)} done.")
+    raise PartlyDone(Exit.PARTLY_DONE, f"{len(done)} of {len(targets)} done.")
 
 
 names_to_delete = parameters(
@@ -386,13 +389,9 @@ names_to_delete = parameters(
 def delete_each(run: Run, names: Sequence[str], remove: Callable[[str], object], question: str, *, yes: bool) -> None:
     """Ask `question` with the names for its braces, delete each, and print what was deleted. Raises like `for_each`."""
     confirm(question.format(", ".join(names)), yes=yes)
-    deleted: list[Item] = []
 
-    def act(name: str) -> None:
+    def act(name: str) -> Item:
         remove(name)
-        deleted.append({"name": name, "deleted": True})
+        return {"name": name, "deleted": True}
 
-    try:
-        for_each(run, names, act)
-    finally:
-        run.printer.list(deleted, (Column("DELETED", "name"),), "")
+    for_each(run, names, act, (Column("DELETED", "name"),))

@@ -55,14 +55,10 @@ def list_delayed(run: Run, topic: str, delayed: bool, limit: int, after: bytes) 
 @pass_run
 def cancel(run: Run, message_ids: tuple[bytes, ...]) -> None:
     """Cancel delayed messages, so that they are never delivered. A repeat succeeds for a day."""
-    items: list[Item] = []
 
-    def act(message_id: str) -> None:
+    def act(message_id: str) -> Item:
         reply = run.writer.cancel_delayed(bytes.fromhex(message_id))
         item = {"message_id": message_id, "topic": reply.topic, "delivery_time": time_text(reply.delivery_time_ms)}
-        items.append({**item, "already_cancelled": reply.already_cancelled})
+        return {**item, "already_cancelled": reply.already_cancelled}
 
-    try:
-        for_each(run, [each.hex() for each in message_ids], act)
-    finally:
-        run.printer.list(items, CANCELLED_COLUMNS, "")
+    for_each(run, [each.hex() for each in message_ids], act, CANCELLED_COLUMNS)

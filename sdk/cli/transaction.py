@@ -127,16 +127,12 @@ def show(run: Run, transaction_id: bytes) -> None:
 @pass_run
 def check(run: Run, transaction_ids: tuple[bytes, ...]) -> None:
     """Check transactions with their producer group now, instead of when the check is due."""
-    items: list[Item] = []
 
-    def act(text: str) -> None:
-        items.append({"transaction_id": text, "sessions": run.writer.check_transaction(text)})
+    def act(text: str) -> Item:
+        return {"transaction_id": text, "sessions": run.writer.check_transaction(text)}
 
-    try:
-        for_each(run, [transaction_id.hex() for transaction_id in transaction_ids], act)
-    finally:
-        columns = (Column("TRANSACTION", "transaction_id"), Column("PRODUCERS", "sessions", right=True))
-        run.printer.list(items, columns, "")
+    columns = (Column("TRANSACTION", "transaction_id"), Column("PRODUCERS", "sessions", right=True))
+    items = for_each(run, [transaction_id.hex() for transaction_id in transaction_ids], act, columns)
     if any(item["sessions"] == 0 for item in items):
         run.printer.say("No producer of the group is connected to any node; the check is sent when one connects.")
 
@@ -182,15 +178,11 @@ def _decide(run: Run, ids: tuple[bytes, ...], *, commit: bool, operator: str | N
     texts = [transaction_id.hex() for transaction_id in ids]
     confirm(f"{verb} {', '.join(texts)}? The first decision is final.", yes=yes)
     who = operator or _user()
-    items: list[Item] = []
 
-    def act(text: str) -> None:
-        items.append(transaction_item(run.writer.decide_transaction(text, commit=commit, operator=who, reason=reason)))
+    def act(text: str) -> Item:
+        return transaction_item(run.writer.decide_transaction(text, commit=commit, operator=who, reason=reason))
 
-    try:
-        for_each(run, texts, act)
-    finally:
-        run.printer.list(items, LIST_COLUMNS, "")
+    for_each(run, texts, act, LIST_COLUMNS)
 
 
 def _user() -> str:
