@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import click
 
@@ -151,7 +151,3 @@ def _wait_for_end(run: Run, change: NodeChange, *, waits: bool) -> None:
     if not run.printer.for_programs:
         run.printer.one(item_of(ended), SHOW_COLUMNS)
     ended_well(ended)
-
-
-CHANGES: Sequence[click.Command] = (add, remove, replace)
-"""The commands that this module adds to `tallymq node`."""

@@ -12,6 +12,7 @@ from typing import NoReturn
 import click
 from click.shell_completion import shell_complete
 
+from tallymq.cli import node_changes, scaling  # noqa: F401 - they add commands to `node` and `shard`
 from tallymq.cli.acl import acl
 from tallymq.cli.audit import audit
 from tallymq.cli.auth import auth
@@ -38,13 +39,11 @@ from tallymq.cli.migrate import migrate
 from tallymq.cli.mirror import mirror
 from tallymq.cli.mqtt import mqtt
 from tallymq.cli.node import node
-from tallymq.cli.node_changes import CHANGES
 from tallymq.cli.operation import operation
 from tallymq.cli.printer import Printer
 from tallymq.cli.reconcile import reconcile
 from tallymq.cli.relay import relay
 from tallymq.cli.saga import saga
-from tallymq.cli.scaling import NODE_VERBS, SHARD_VERBS
 from tallymq.cli.shard import shard
 from tallymq.cli.sink import sink
 from tallymq.cli.tenant import tenant, user_defaults, user_quota
@@ -56,14 +55,6 @@ from tallymq.cli.worker import worker
 from tallymq.exceptions import TallyError
 
 PROGRAM = "tallymq"
-
-
-def _show_version(ctx: click.Context, _param: click.Parameter, asked: bool) -> None:
-    if asked:
-        from importlib.metadata import version
-
-        click.echo(f"{PROGRAM} {version(PROGRAM)}")
-        ctx.exit()
 
 
 root = Group(
@@ -81,11 +72,7 @@ root = Group(
     ),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
-root.params.append(
-    click.Option(
-        ["--version"], is_flag=True, is_eager=True, expose_value=False, callback=_show_version, help="Show the version."
-    )
-)
+click.version_option(package_name=PROGRAM, message="%(package)s %(version)s", help="Show the version.")(root)
 NOUNS = (
     topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
     completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay, sink,
@@ -96,10 +83,6 @@ for noun in NOUNS:
 cluster.add_command(cluster_init)
 user.add_command(user_quota)
 user.add_command(user_defaults)
-for verb in (*CHANGES, *NODE_VERBS):
-    node.add_command(verb)
-for verb in SHARD_VERBS:
-    shard.add_command(verb)
 
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
@@ -140,13 +123,13 @@ def run_command(run: Run, words: list[str]) -> Exit:
     except click.exceptions.Exit as done:
         return Exit(done.exit_code)
     except PartlyDone as partly:
-        _printer(run).say(partly.message)
+        run.printer.say(partly.message)
         return partly.exit
     except (Failure, TallyError) as error:
         failure = error if isinstance(error, Failure) else failure_of_error(error)
         if run.repeat_hint and failure.retryable and (failure.definite is False or failure.exit is Exit.PARTLY_DONE):
             failure.retryable, failure.hint = False, run.repeat_hint
-        _printer(run).failure(failure)
+        run.printer.failure(failure)
         return failure.exit
     except click.ClickException as error:
         code = Exit.USAGE if isinstance(error, click.UsageError) else Exit.FAILURE
@@ -156,7 +139,7 @@ def run_command(run: Run, words: list[str]) -> Exit:
             error.show()
         return code
     except (KeyboardInterrupt, click.Abort):
-        _printer(run).say("Interrupted; it may have happened." if run.changing else "Interrupted.")
+        run.printer.say("Interrupted; it may have happened." if run.changing else "Interrupted.")
         return Exit.INTERRUPTED
     return Exit.OK
 
@@ -166,7 +149,3 @@ def _is_for_programs(run: Run, words: list[str]) -> bool:
     given = run.settings.get("output") or os.environ.get("TALLYMQ_OUTPUT", "")
     pairs = {("-o", "json"), ("--output", "json")} & set(pairwise(words))
     return given == "json" or bool(pairs) or not {"-ojson", "--output=json"}.isdisjoint(words)
-
-
-def _printer(run: Run) -> Printer:
-    return Printer(run.settings.get("output", "table"))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
 
 import click
 
@@ -115,7 +114,3 @@ def _print_size(run: Run, size: ClusterSize, *, waits: bool) -> None:
         run.printer.one(item, SIZE_COLUMNS)
     if run.printer.for_programs or size.steps:
         print_plan(run.printer, item, size.steps)
-
-
-SHARD_VERBS: Sequence[click.Command] = (add, set_replication_factor, moves)
-NODE_VERBS: Sequence[click.Command] = (drain, undrain)
