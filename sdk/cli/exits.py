@@ -26,19 +26,6 @@ class Exit(IntEnum):
     INTERRUPTED = 130
 
 
-MEANINGS: dict[Exit, str] = {
-    Exit.OK: "done",
-    Exit.FAILURE: "failure",
-    Exit.USAGE: "usage: the command line is wrong",
-    Exit.NOT_FOUND: "not found",
-    Exit.REFUSED: "refused",
-    Exit.UNAVAILABLE: "unavailable: no server answered in time",
-    Exit.NOT_ALLOWED: "not allowed",
-    Exit.PARTLY_DONE: "partly done",
-    Exit.DIFFERENT: "differences found",
-    Exit.INTERRUPTED: "interrupted",
-}
-
 BY_STATUS: dict[str, Exit] = {
     "NOT_FOUND": Exit.NOT_FOUND,
     "INVALID_ARGUMENT": Exit.REFUSED,

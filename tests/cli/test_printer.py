@@ -1,12 +1,13 @@
 """Tables have borders on a wide enough terminal and are plain elsewhere. Cells are never truncated."""
 
 import io
+import re
 import sys
 from pathlib import Path
 
 import pytest
 
-from tallymq.cli.exits import MEANINGS, Exit
+from tallymq.cli.exits import Exit
 from tallymq.cli.printer import Column, Printer
 from tallymq.cli.program import root
 from tallymq.proto import admin_pb2 as admin
@@ -97,8 +98,9 @@ def test_the_document_names_every_command_and_exit_code() -> None:
         assert rows, noun
         for verb in getattr(command, "commands", {}):
             assert f"`{noun} {verb}`" in rows or f"`{verb}`" in rows, f"{noun} {verb}"
+    meanings = dict(re.findall(r"(\d+) ([a-z ]+)", str(root.help).partition("Exit codes:")[2]))
     for code in Exit:
-        assert f"| {int(code)} | {MEANINGS[code].partition(':')[0]}" in text
+        assert f"| {int(code)} | {meanings[str(int(code))]}" in text
 
 
 def keys(value: object) -> set[str]:

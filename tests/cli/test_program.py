@@ -13,7 +13,6 @@ import click
 import pytest
 
 from tallymq._base.formats import duration_text, size_text, time_text
-from tallymq.cli.exits import MEANINGS, Exit
 from tallymq.cli.program import root
 from tallymq.cli.values import servers
 from tallymq.proto import admin_pb2 as admin
@@ -41,13 +40,6 @@ def test_every_command_has_help_with_an_example(bare: Tallymq, words: tuple[str,
     # A noun's own help lists its verbs, each with its example.
     is_noun = len(words) == 1 and isinstance(root.commands[words[0]], click.Group)
     assert is_noun or " ".join(("tallymq", *words)) in example
-
-
-def test_the_help_tells_the_exit_codes(bare: Tallymq) -> None:
-    text = " ".join(bare("--help").out.split())
-    for code, meaning in MEANINGS.items():
-        assert f"{int(code)} {meaning.partition(':')[0]}" in text
-    assert set(MEANINGS) == set(Exit)
 
 
 def test_the_version_is_that_of_the_package(bare: Tallymq) -> None:
