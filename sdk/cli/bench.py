@@ -115,32 +115,28 @@ def bench(
     # NaN passes the range check, and a share of 0 would mean a closed loop at full load.
     if rate is not None and (math.isnan(rate) or rate / processes == 0):
         raise click.UsageError(f"--rate is {rate}: it must be a number above 0, for each of --processes.")
-    offers = _split_load(
-        Offer(
-            url=f"tally://{','.join(run.servers)}",
-            kind=kind,
-            topic=f"bench-{secrets.token_hex(4)}",
-            body_bytes=body_bytes,
-            in_flight=in_flight,
-            rate=rate or 0.0,
-            seconds=duration_ms / 1000,
-            warm_up_s=warm_up_ms / 1000,
-            timeout_s=min(TIMEOUT_S_MAX, run.timeout_ms / 1000),
-            cluster=run.cluster,
-            forwarding=run.forwarding,
-            credential_file=run.credential_file,
-            **run.tls_files(),
-        ),
-        processes,
+    offer = Offer(
+        url=f"tally://{','.join(run.servers)}",
+        kind=kind,
+        topic=f"bench-{secrets.token_hex(4)}",
+        body_bytes=body_bytes,
+        in_flight=in_flight,
+        rate=rate or 0.0,
+        seconds=duration_ms / 1000,
+        warm_up_s=warm_up_ms / 1000,
+        timeout_s=min(TIMEOUT_S_MAX, run.timeout_ms / 1000),
+        cluster=run.cluster,
+        forwarding=run.forwarding,
+        credential_file=run.credential_file,
+        **run.tls_files(),
     )
     # The load processes are in their own sessions, so only this process can stop them and delete the topic.
     undo = terminated_as_interrupted()
     try:
-        results, of_nodes, is_left = _run_measurement(run, offers, repeats, queues, keep)
+        results, of_nodes, is_left = _run_measurement(run, _split_load(offer, processes), repeats, queues, keep)
     finally:
         undo()
-    item = _item(offers[0].topic, kind, body_bytes, in_flight, rate, processes, duration_ms, results)
-    _print(run, {**item, **of_nodes})
+    _print(run, {**_item(offer, processes, duration_ms, results), **of_nodes})
     failed = sum(result.failures.total() for result in results)
     if failed or is_left:
         reported = [f"{failed} operations failed, the last: {results[-1].last_failure}"] if failed else []
@@ -232,26 +228,17 @@ def _run_item(number: int, result: Result) -> dict[str, object]:
     }
 
 
-def _item(
-    topic: str,
-    kind: str,
-    body_bytes: int,
-    in_flight: int,
-    rate: float | None,
-    processes: int,
-    duration_ms: int,
-    results: Sequence[Result],
-) -> Item:
+def _item(offer: Offer, processes: int, duration_ms: int, results: Sequence[Result]) -> Item:
     """Return the JSON item: the parameters, the medians and each run."""
     runs = [_run_item(number, result) for number, result in enumerate(results, 1)]
     rates = [result.operations_per_s for result in results]
     median = statistics.median(rates)
     return {
-        "kind": kind,
-        "topic": topic,
-        "body_bytes": body_bytes,
-        "in_flight": in_flight,
-        "rate": rate,
+        "kind": offer.kind,
+        "topic": offer.topic,
+        "body_bytes": offer.body_bytes,
+        "in_flight": offer.in_flight,
+        "rate": offer.rate or None,
         "processes": processes,
         "duration_ms": duration_ms,
         **{name: round(statistics.median(float(str(each[name])) for each in runs), 3) for name in FIGURES},

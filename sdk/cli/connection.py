@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from collections.abc import Sequence
+from typing import Any
 
 import click
 
 from tallymq.admin.connections import LISTED_MAX
-from tallymq.cli.command import Group, Run, confirm, pass_run
+from tallymq.cli.command import Group, Run, confirm, parameters, pass_run, yes_option
 from tallymq.cli.printer import Column, item_of
 from tallymq.cli.values import valid_text
 
@@ -28,13 +28,12 @@ _FILTERS = (
     ("--tenant", "tenant", "NAME", "Only those of this tenant's users."),
     ("--client-id", "client_id", "ID", "Only those with this MQTT or RocketMQ client id."),
 )
-_Command = TypeVar("_Command", bound=Callable[..., None])
-
-
-def _filters(command: _Command) -> _Command:
-    for flag, name, metavar, text in reversed(_FILTERS):
-        command = click.option(flag, name, type=valid_text, default="", metavar=metavar, help=text)(command)
-    return command
+_filters = parameters(
+    *(
+        click.option(flag, name, type=valid_text, default="", metavar=metavar, help=text)
+        for flag, name, metavar, text in _FILTERS
+    )
+)
 
 
 @click.group(cls=Group, examples=("tallymq connection list",))
@@ -57,7 +56,7 @@ def list_connections(run: Run, /, node: str, **fields: Any) -> None:  # noqa: AN
 
 @connection.command("close", examples=("tallymq connection close --user acme/billing",))
 @_filters
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @pass_run
 def close_connections(run: Run, /, node: str, yes: bool, **fields: Any) -> None:  # noqa: ANN401 - from click
     """Close the connections that match all filters. Their clients may connect again."""

@@ -8,13 +8,13 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from tallymq._base.formats import duration_text, plain_text
 from tallymq._base.records import check_name
-from tallymq.cli.command import Group, Run, pass_run
+from tallymq.cli.command import Group, Run, parameters, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, usage_errors
 from tallymq.cli.printer import Column
@@ -45,24 +45,27 @@ _REJECTED = (
 
 # Any number of arguments, because click's error for an extra one would quote the password.
 url_argument = click.argument("urls", nargs=-1, metavar="[DATABASE_URL]")
-table_option = click.option("--table", default="tallymq_messages", show_default=True, help="The source table.")
-columns_option = click.option(
-    "--columns",
-    default="",
-    metavar="FIELD=COLUMN,...",
-    help="Its columns for id, topic, key, body, body_bytes, headers, tag, deliver_at, created_at and order; "
-    "or the preset debezium; or both.",
-)
-topic_option = click.option(
-    "--topic", default="{}", help="The topic of all rows, or a pattern with {} for the topic column."
-)
-where_option = click.option(
-    "--where", default="", metavar="SQL", help="Send and delete only the rows that meet this condition."
-)
 listen_option = click.option("--listen-http", default="", metavar="HOST:PORT", help="Serve /metrics and /health there.")
-row_security_option = click.option(
-    "--allow-row-security", is_flag=True, help="A policy is meant to show this role only some of the rows."
+_table_option = click.option("--table", "name", default="tallymq_messages", show_default=True, help="The source table.")
+_source_options = parameters(
+    _table_option,
+    click.option(
+        "--columns",
+        default="",
+        metavar="FIELD=COLUMN,...",
+        help="Its columns for id, topic, key, body, body_bytes, headers, tag, deliver_at, created_at and order; "
+        "or the preset debezium; or both.",
+    ),
+    click.option("--topic", default="{}", help="The topic of all rows, or a pattern with {} for the topic column."),
+    click.option("--where", default="", metavar="SQL", help="Send and delete only the rows that meet this condition."),
+    click.option(
+        "--allow-row-security",
+        "allows_row_security",
+        is_flag=True,
+        help="A policy is meant to show this role only some of the rows.",
+    ),
 )
+"""The arguments of `table_of`."""
 
 
 class _RunByDefault(Group):
@@ -90,11 +93,7 @@ relay = _RunByDefault(
     ),
 )
 @url_argument
-@table_option
-@columns_option
-@topic_option
-@where_option
-@row_security_option
+@_source_options
 @click.option(
     "--group",
     default="",
@@ -109,18 +108,7 @@ relay = _RunByDefault(
 )
 @listen_option
 @pass_run
-def run_(
-    run: Run,
-    urls: Sequence[str],
-    table: str,
-    columns: str,
-    topic: str,
-    where: str,
-    allow_row_security: bool,
-    group: str,
-    on_rejected: str,
-    listen_http: str,
-) -> None:
+def run_(run: Run, /, urls: Sequence[str], group: str, on_rejected: str, listen_http: str, **table: Any) -> None:  # noqa: ANN401 - from click
     """Publish and delete the table's rows until SIGTERM or Ctrl-C.
 
     Each row enters its topic exactly once, and in order per key. Several relays may run, and any may be killed. The URL
@@ -128,10 +116,7 @@ def run_(
     """
     from tallymq.relay.running import prepare, run_relay
 
-    with (
-        _opened(urls, table, columns, topic, group, where, allow_row_security) as (database, source),
-        listening(listen_http) as listener,
-    ):
+    with _opened(urls, group, **table) as (database, source), listening(listen_http) as listener:
         default_group = database.ask(lambda dialect: prepare(dialect, source))
         client = run.client(
             group=group or default_group, checker=database.source, mode="outbox", on_rejected=on_rejected
@@ -142,32 +127,19 @@ def run_(
 
 @relay.command(examples=("tallymq relay status postgresql://bank@localhost/bank", "tallymq relay status -o json"))
 @url_argument
-@table_option
-@columns_option
-@topic_option
-@where_option
-@row_security_option
+@_source_options
 @click.option(
     "--limit", type=click.IntRange(0, 10_000), default=20, show_default=True, help="Rejected rows to list of each line."
 )
 @pass_run
-def status(
-    run: Run,
-    urls: Sequence[str],
-    table: str,
-    columns: str,
-    topic: str,
-    where: str,
-    allow_row_security: bool,
-    limit: int,
-) -> None:
+def status(run: Run, /, urls: Sequence[str], limit: int, **table: Any) -> None:  # noqa: ANN401 - from click
     """Show the backlog, its age and the rows that were set aside.
 
     It covers the source table, and each producer group in tallymq_outbox. It only reads the database.
     """
     from tallymq.relay.status import backlogs, rejected_rows
 
-    with _opened(urls, table, columns, topic, "", where, allow_row_security) as (database, source):
+    with _opened(urls, **table) as (database, source):
         counted = database.ask(lambda dialect: backlogs(dialect, source))
         rejected = [asdict(each) for each in database.ask(lambda dialect: rejected_rows(dialect, counted, limit))]
     items = [asdict(each) for each in counted]
@@ -180,13 +152,13 @@ def status(
 
 @relay.command(examples=("tallymq relay retry sqlite:///bank.db", "tallymq relay retry --group bank-a --id 17"))
 @url_argument
-@table_option
+@_table_option
 @click.option("--group", default="", help="Retry this producer group's rows in tallymq_outbox instead.")
 @click.option(
     "--id", "ids", type=click.IntRange(0, 2**63 - 1), multiple=True, help="Only this row of `status`; may be repeated."
 )
 @pass_run
-def retry(run: Run, urls: Sequence[str], table: str, group: str, ids: Sequence[int]) -> None:
+def retry(run: Run, urls: Sequence[str], name: str, group: str, ids: Sequence[int]) -> None:
     """Let the relay try rejected rows again, after you have corrected them or the cause.
 
     A message that was rolled back is sent only if --id names it.
@@ -195,7 +167,7 @@ def retry(run: Run, urls: Sequence[str], table: str, group: str, ids: Sequence[i
 
     if len(ids) > IDS_MAX:
         raise click.UsageError(f"--id may be given at most {IDS_MAX} times.")
-    with _opened(urls, table, group=group) as (database, source):
+    with _opened(urls, group, name=name) as (database, source):
         count = database.ask(lambda dialect: rows.retry(dialect, source, group, ids))
     if ids and not count:
         raise Failure(Exit.NOT_FOUND, "No rejected row has such an id.", hint="A row of tallymq_outbox needs --group.")
@@ -211,15 +183,7 @@ def one_url(urls: Sequence[str], hint: str = "") -> str:
 
 
 @contextmanager
-def _opened(
-    urls: Sequence[str],
-    table: str,
-    columns: str = "",
-    topic: str = "{}",
-    group: str = "",
-    where: str = "",
-    allows_row_security: bool = False,
-) -> Iterator[tuple[Database, Table]]:
+def _opened(urls: Sequence[str], group: str = "", **table: Any) -> Iterator[tuple[Database, Table]]:  # noqa: ANN401 - from click
     """Validate the arguments, and report the block's configuration errors as wrong usage."""
     from tallymq.relay.database import Database
     from tallymq.relay.table import table_of
@@ -228,7 +192,7 @@ def _opened(
     with usage_errors():
         if group:
             check_name(group, "Producer group")
-        yield Database(url), table_of(table, columns, topic, where, allows_row_security=allows_row_security)
+        yield Database(url), table_of(**table)
 
 
 @contextmanager
