@@ -523,7 +523,7 @@ def health_of(cluster: Survey, health: Health, now_ms: int) -> ClusterHealth:
     for finding in health.findings:
         checks[finding.check] = PROBLEM if checks[finding.check] == PROBLEM else finding.severity
     return ClusterHealth(
-        healthy=PROBLEM not in checks.values(),
+        healthy=health.is_healthy,
         cluster=cluster.cluster,
         time=utc_time(now_ms),
         nodes=len(cluster.answers),

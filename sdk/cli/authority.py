@@ -51,19 +51,9 @@ class Authority:
             bundle = x509.load_pem_x509_certificates((directory / "ca.pem").read_bytes())
             key = serialization.load_pem_private_key((directory / "ca-key.pem").read_bytes(), password=None)
         except (ValueError, TypeError) as error:
-            raise Failure(
-                Exit.REFUSED,
-                f"The CA in {directory} cannot be read: {error}.",
-                hint="Choose another --out.",
-                definite=True,
-            ) from error
+            raise _unusable(f"The CA in {directory} cannot be read: {error}.") from error
         if not isinstance(key, ec.EllipticCurvePrivateKey) or not (own := certificates.authority_of(key, bundle)):
-            raise Failure(
-                Exit.REFUSED,
-                f"ca.pem and ca-key.pem in {directory} are not a CA made by `tallymq certs`.",
-                hint="Choose another --out.",
-                definite=True,
-            )
+            raise _unusable(f"ca.pem and ca-key.pem in {directory} are not a CA made by `tallymq certs`.")
         return cls(directory, own, key)
 
     @classmethod
@@ -97,6 +87,10 @@ class Authority:
         _write_key(key_path, key)
         _write(certificate_path, certificate.public_bytes(serialization.Encoding.PEM), mode=0o644)
         return name, certificate_path, key_path
+
+
+def _unusable(message: str) -> Failure:
+    return Failure(Exit.REFUSED, message, hint="Choose another --out.", definite=True)
 
 
 def _write_key(path: Path, key: ec.EllipticCurvePrivateKey) -> None:

@@ -17,6 +17,23 @@ def node_item(answer: Answer, cluster_view: Survey) -> Item:
     """Return a node as `-o json` prints it. Fields that only the node itself knows are null if it does not answer."""
     status, report, responds = cluster_view.addresses.get(answer.node), answer.report, not answer.silent
     others = [other for other in cluster_view.responding if other.node != answer.node]
+    own = {
+        "version": report.version,
+        "uptime_ms": report.uptime_ms,
+        "clock_ahead_ms": round(answer.clock_ahead_ms),
+        "clock_error_ms": round(answer.clock_error_ms),
+        "shards_led": report.shards_led,
+        "free_bytes": report.free_bytes,
+        "free_bytes_min": report.free_bytes_min,
+        "log_bytes": report.log_bytes,
+        "refusal": report.refusal or None,
+        "connected_nodes": list(report.connected_nodes),
+        "admits": report.admits,
+        "certificates": [
+            {"shown_to": each.shown_to, "ends": time_text(each.end_time_ms)} for each in report.certificates
+        ],
+        "gateways": [each.gateway for each in report.gateways],
+    }
     return {
         "node": answer.node,
         "client_address": (status.client_address if status else answer.address) or None,
@@ -27,23 +44,7 @@ def node_item(answer: Answer, cluster_view: Survey) -> Item:
         "answers": responds,
         "silent_because": answer.silent or None,
         "seen_by": sorted(other.node for other in others if answer.node in other.report.connected_nodes),
-        "version": report.version if responds else None,
-        "uptime_ms": report.uptime_ms if responds else None,
-        "clock_ahead_ms": round(answer.clock_ahead_ms) if responds else None,
-        "clock_error_ms": round(answer.clock_error_ms) if responds else None,
-        "shards_led": report.shards_led if responds else None,
-        "free_bytes": report.free_bytes if responds else None,
-        "free_bytes_min": report.free_bytes_min if responds else None,
-        "log_bytes": report.log_bytes if responds else None,
-        "refusal": report.refusal or None,
-        "connected_nodes": list(report.connected_nodes) if responds else None,
-        "admits": report.admits if responds else None,
-        "certificates": [
-            {"shown_to": each.shown_to, "ends": time_text(each.end_time_ms)} for each in report.certificates
-        ]
-        if responds
-        else None,
-        "gateways": [each.gateway for each in report.gateways] if responds else None,
+        **(own if responds else dict.fromkeys(own)),
     }
 
 

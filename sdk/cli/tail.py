@@ -42,12 +42,11 @@ class Tail:
 
     def show_last(self, count: int) -> None:
         """Print the last `count` messages over all queues, in the order in which they became visible."""
-        items: list[Item] = []
-        for queue in list(self.next_offsets):
-            if count:
-                items.extend(self._read_end(queue, count))
+        if not count:
+            return
+        items = [item for queue in list(self.next_offsets) for item in self._read_end(queue, count)]
         items.sort(key=lambda item: (str(item["visible_time"]), str(item["queue"])))
-        for item in items[-count:] if count else []:
+        for item in items[-count:]:
             self._print(item)
 
     def show_since(self, since_ms: int, key: str = "", limit: int | None = None) -> int:

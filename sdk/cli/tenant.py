@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple, Unpack
 import click
 
 from tallymq._base.formats import size_text
-from tallymq.admin import Account, QuotaChanges
+from tallymq.admin import Account, QuotaChanges, Quotas
 from tallymq.cli.command import Command, Group, Run, delete_each, names_to_delete, parameters, pass_run
 from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import byte_rate, rate, size, valid_text
@@ -67,18 +67,18 @@ _quota_options = parameters(
 )
 
 
+def _limits(quotas: Quotas) -> Item:
+    return {field: limit or None for field, limit in item_of(quotas).items()}
+
+
 def quota_item(account: Account) -> Item:
     """Return the quotas of a tenant or user as `-o json` prints them."""
-    return {"name": account.name, **{each.field: getattr(account.quotas, each.field) or None for each in _QUOTAS}}
+    return {"name": account.name, **_limits(account.quotas)}
 
 
 def usage_item(account: Account) -> Item:
     """Return the usage of a tenant or user as `-o json` prints it."""
-    return {
-        "name": account.name,
-        "usage": item_of(account.usage),
-        "quotas": {each.field: getattr(account.quotas, each.field) or None for each in _QUOTAS},
-    }
+    return {"name": account.name, "usage": item_of(account.usage), "quotas": _limits(account.quotas)}
 
 
 def _usage_row(account: Account) -> Item:
@@ -189,7 +189,7 @@ def _defaults_command(kind: Literal["tenant", "user"]) -> click.Command:
         found = (
             run.writer.update_default_quotas(kind, **quotas) if is_change else run.reader.describe_default_quotas(kind)
         )
-        run.printer.one({each.field: getattr(found, each.field) or None for each in _QUOTAS}, QUOTA_COLUMNS[1:])
+        run.printer.one(_limits(found), QUOTA_COLUMNS[1:])
 
     return defaults
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import getpass
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
@@ -137,34 +137,29 @@ def check(run: Run, transaction_ids: tuple[bytes, ...]) -> None:
         run.printer.say("No producer of the group is connected to any node; the check is sent when one connects.")
 
 
-def reason_text(text: str) -> str:
-    """Return the reason of a decision, 1 to 255 bytes. Raises BadParameter."""
-    return _limited(text, REASON_BYTES_MAX)
+def _text_up_to(bytes_max: int) -> Callable[[str], str]:
+    """Return a parser of texts that are neither empty nor longer than this."""
 
+    def parse(text: str) -> str:
+        if not 1 <= len(valid_text(text).encode()) <= bytes_max:
+            raise click.BadParameter(f"it must be 1 to {bytes_max} bytes long.")
+        return text
 
-def operator_text(text: str) -> str:
-    """Return an operator's name, 1 to 64 bytes. Raises BadParameter."""
-    return _limited(text, OPERATOR_BYTES_MAX)
-
-
-def _limited(text: str, bytes_max: int) -> str:
-    if not 1 <= len(valid_text(text).encode()) <= bytes_max:
-        raise click.BadParameter(f"it must be 1 to {bytes_max} bytes long.")
-    return text
+    return parse
 
 
 _decision_options = parameters(
     click.argument("transaction_ids", type=identity, nargs=-1, required=True, metavar="ID..."),
     click.option(
         "--reason",
-        type=reason_text,
+        type=_text_up_to(REASON_BYTES_MAX),
         metavar="TEXT",
         required=True,
         help="Why; shown with the transaction for an hour, then only in the log of a node. 1 to 255 bytes.",
     ),
     click.option(
         "--operator",
-        type=operator_text,
+        type=_text_up_to(OPERATOR_BYTES_MAX),
         metavar="NAME",
         envvar="TALLYMQ_OPERATOR",
         help="Who decides.  [default: your user name]",
