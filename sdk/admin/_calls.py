@@ -59,18 +59,6 @@ class Caller:
         """Make the call that `request` is named after, at the node that can serve it. A lost call is repeated."""
         return await self._access.call(path_of(request), request, reply_type, self._timeout(timeout_s))
 
-    async def _ask(
-        self,
-        reply_type: type[Reply],
-        timeout_s: float | None,
-        request_type: Callable[Parameters, Protobuf],
-        /,
-        *args: Parameters.args,
-        **fields: Parameters.kwargs,
-    ) -> Reply:
-        """Like `_call`, with a request that is built from the caller's arguments."""
-        return await self._call(built(request_type, *args, **fields), reply_type, timeout_s)
-
     async def _pages(
         self, request: PagedRequest, reply_type: type[Reply], field: str, limit: int, timeout_s: float | None
     ) -> list[Reply]:

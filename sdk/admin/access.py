@@ -241,7 +241,8 @@ class AccessOperations(Caller):
         if request.expires_time_ms and any(
             key.key_id == request.key_id and not key.expires_time_ms for key in user.keys
         ):
-            await self._ask(pb.UserReply, timeout_s, pb.DeleteUserKeyRequest, name=request.name, key_id=request.key_id)
+            deletion = built(pb.DeleteUserKeyRequest, name=request.name, key_id=request.key_id)
+            await self._call(deletion, pb.UserReply, timeout_s)
             raise ConfigurationError(
                 f"The server stored the key of {request.name} without its expiry, so the key was deleted again.",
                 hint="Upgrade all nodes and gateways, then add a new key to the user.",
@@ -303,7 +304,7 @@ class AccessOperations(Caller):
         Example:
             print(tally.admin.describe_user("billing").grants)
         """
-        return read(User, (await self._ask(pb.UserReply, timeout_s, pb.GetUserRequest, name=name)).user)
+        return read(User, (await self._call(built(pb.GetUserRequest, name=name), pb.UserReply, timeout_s)).user)
 
     @operation
     async def delete_user(self, name: str, *, timeout_s: float | None = None) -> None:
@@ -321,7 +322,7 @@ class AccessOperations(Caller):
         Example:
             tally.admin.delete_user("billing")
         """
-        await self._ask(pb.DeleteUserReply, timeout_s, pb.DeleteUserRequest, name=name)
+        await self._call(built(pb.DeleteUserRequest, name=name), pb.DeleteUserReply, timeout_s)
 
     @operation
     async def suspend_user(self, name: str, *, timeout_s: float | None = None) -> User:
@@ -340,7 +341,7 @@ class AccessOperations(Caller):
         Example:
             tally.admin.suspend_user("billing")
         """
-        return read(User, (await self._ask(pb.UserReply, timeout_s, pb.SuspendUserRequest, name=name)).user)
+        return read(User, (await self._call(built(pb.SuspendUserRequest, name=name), pb.UserReply, timeout_s)).user)
 
     @operation
     async def resume_user(self, name: str, *, timeout_s: float | None = None) -> User:
@@ -359,7 +360,7 @@ class AccessOperations(Caller):
         Example:
             tally.admin.resume_user("billing")
         """
-        return read(User, (await self._ask(pb.UserReply, timeout_s, pb.ResumeUserRequest, name=name)).user)
+        return read(User, (await self._call(built(pb.ResumeUserRequest, name=name), pb.UserReply, timeout_s)).user)
 
     @operation
     async def add_grants(self, name: str, grants: Iterable[Grant], *, timeout_s: float | None = None) -> User:
@@ -376,7 +377,8 @@ class AccessOperations(Caller):
         Example:
             tally.admin.add_grants("billing", Grant.of_role("producer", "topic", "invoices*"))
         """
-        reply = await self._ask(pb.UserReply, timeout_s, pb.AddGrantsRequest, name=name, grants=_messages(grants))
+        request = built(pb.AddGrantsRequest, name=name, grants=_messages(grants))
+        reply = await self._call(request, pb.UserReply, timeout_s)
         return read(User, reply.user)
 
     @operation
@@ -394,7 +396,8 @@ class AccessOperations(Caller):
         Example:
             tally.admin.remove_grants("billing", [Grant("publish", "topic", "invoices*")])
         """
-        reply = await self._ask(pb.UserReply, timeout_s, pb.RemoveGrantsRequest, name=name, grants=_messages(grants))
+        request = built(pb.RemoveGrantsRequest, name=name, grants=_messages(grants))
+        reply = await self._call(request, pb.UserReply, timeout_s)
         return read(User, reply.user)
 
     @operation
@@ -461,7 +464,7 @@ class AccessOperations(Caller):
         Example:
             print(tally.admin.auth_status().principal)
         """
-        return read(AuthStatus, await self._ask(pb.GetAuthStatusReply, timeout_s, pb.GetAuthStatusRequest))
+        return read(AuthStatus, await self._call(pb.GetAuthStatusRequest(), pb.GetAuthStatusReply, timeout_s))
 
 
 def _messages(grants: object) -> list[pb.Grant]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from tallymq._base.compression import plain_body
 from tallymq._base.records import checked_id, readable
 from tallymq._consume.received import message_of
-from tallymq.admin._calls import Caller, check_count, operation
+from tallymq.admin._calls import Caller, built, check_count, operation
 from tallymq.admin._reading import read, result
 from tallymq.admin.messages import PAGE_MAX
 from tallymq.admin.transactions import Transaction
@@ -75,16 +75,8 @@ class BrowsingOperations(Caller):
             latest = tally.admin.browse_messages("transfers", 0, last=10)
         """
         check_count("limit", limit, 1, PAGE_MAX)
-        reply = await self._ask(
-            pb.BrowseReply,
-            timeout_s,
-            pb.BrowseRequest,
-            topic=topic,
-            queue=queue,
-            offset=offset,
-            from_end=last,
-            records_max=limit,
-        )
+        request = built(pb.BrowseRequest, topic=topic, queue=queue, offset=offset, from_end=last, records_max=limit)
+        reply = await self._call(request, pb.BrowseReply, timeout_s)
         return [
             replace(message_of(delivery, number, record), body=plain_body(record))
             for delivery in reply.deliveries
@@ -108,7 +100,8 @@ class BrowsingOperations(Caller):
         Example:
             print(tally.admin.get_message(receipt.id).body)
         """
-        reply = await self._ask(pb.GetMessageReply, timeout_s, pb.GetMessageRequest, message_id=checked_id(message_id))
+        request = built(pb.GetMessageRequest, message_id=checked_id(message_id))
+        reply = await self._call(request, pb.GetMessageReply, timeout_s)
         content = readable(reply.record) | {"body": plain_body(reply.record)} if reply.HasField("record") else {}
         return read(
             StoredMessage, reply, **{name: content.get(name) for name in ("key", "tag", "keys", "headers", "body")}

@@ -361,7 +361,7 @@ class ClusterOperations(Caller):
         Example:
             leaders = {shard.shard: shard.leader for shard in tally.admin.cluster_status().shards}
         """
-        return read(ClusterStatus, await self._ask(pb.GetClusterStatusReply, timeout_s, pb.GetClusterStatusRequest))
+        return read(ClusterStatus, await self._call(pb.GetClusterStatusRequest(), pb.GetClusterStatusReply, timeout_s))
 
     @operation
     async def cluster_health(self, *, timeout_s: float | None = None) -> ClusterHealth:

@@ -250,7 +250,7 @@ class MembershipOperations(Caller):
         Example:
             change = tally.admin.remove_node("node-4")
         """
-        reply = await self._ask(pb.RemoveNodeReply, timeout_s, pb.RemoveNodeRequest, node=name, dry_run=dry_run)
+        reply = await self._call(built(pb.RemoveNodeRequest, node=name, dry_run=dry_run), pb.RemoveNodeReply, timeout_s)
         return read(NodeChange, reply, token=None, join_command=None)
 
     @operation
@@ -271,7 +271,8 @@ class MembershipOperations(Caller):
             running = [each for each in tally.admin.list_operations() if not each.has_ended]
         """
         check_count("limit", limit, 1, 1_000)
-        reply = await self._ask(pb.ListOperationsReply, timeout_s, pb.ListOperationsRequest, limit=limit, before=before)
+        request = built(pb.ListOperationsRequest, limit=limit, before=before)
+        reply = await self._call(request, pb.ListOperationsReply, timeout_s)
         return read_all(NodeOperation, reply.operations)
 
     @operation
@@ -291,7 +292,7 @@ class MembershipOperations(Caller):
         Example:
             print(tally.admin.describe_operation(4711).stage)
         """
-        reply = await self._ask(pb.GetOperationReply, timeout_s, pb.GetOperationRequest, operation=number)
+        reply = await self._call(built(pb.GetOperationRequest, operation=number), pb.GetOperationReply, timeout_s)
         return read(NodeOperation, reply.operation)
 
     @operation
@@ -377,7 +378,7 @@ class MembershipOperations(Caller):
         Example:
             tally.admin.drain_node("node-2")
         """
-        reply = await self._ask(pb.DrainNodeReply, timeout_s, pb.DrainNodeRequest, node=name, dry_run=dry_run)
+        reply = await self._call(built(pb.DrainNodeRequest, node=name, dry_run=dry_run), pb.DrainNodeReply, timeout_s)
         return read_all(PlanStep, reply.steps)
 
     @operation
@@ -394,7 +395,7 @@ class MembershipOperations(Caller):
         Example:
             tally.admin.undrain_node("node-2")
         """
-        await self._ask(pb.UndrainNodeReply, timeout_s, pb.UndrainNodeRequest, node=name)
+        await self._call(built(pb.UndrainNodeRequest, node=name), pb.UndrainNodeReply, timeout_s)
 
     @operation
     async def transfer_shard(
@@ -461,7 +462,7 @@ class MembershipOperations(Caller):
         Example:
             print(tally.admin.get_authority())
         """
-        return (await self._ask(pb.GetAuthorityReply, timeout_s, pb.GetAuthorityRequest)).authority or None
+        return (await self._call(pb.GetAuthorityRequest(), pb.GetAuthorityReply, timeout_s)).authority or None
 
     @operation
     async def redeem_join_token(

@@ -155,7 +155,7 @@ class MirrorOperations(Caller):
         Example:
             names = [mirror.name for mirror in tally.admin.list_mirrors()]
         """
-        return read_all(Mirror, (await self._ask(pb.ListMirrorsReply, timeout_s, pb.ListMirrorsRequest)).mirrors)
+        return read_all(Mirror, (await self._call(pb.ListMirrorsRequest(), pb.ListMirrorsReply, timeout_s)).mirrors)
 
     @operation
     async def describe_mirror(self, name: str, *, timeout_s: float | None = None) -> Mirror:
@@ -174,7 +174,7 @@ class MirrorOperations(Caller):
         Example:
             behind = max(topic.lag for topic in tally.admin.describe_mirror("from-paris").topics)
         """
-        return read(Mirror, (await self._ask(pb.MirrorReply, timeout_s, pb.GetMirrorRequest, name=name)).mirror)
+        return read(Mirror, (await self._call(built(pb.GetMirrorRequest, name=name), pb.MirrorReply, timeout_s)).mirror)
 
     @operation
     async def delete_mirror(self, name: str, *, timeout_s: float | None = None) -> None:
@@ -190,7 +190,7 @@ class MirrorOperations(Caller):
         Example:
             tally.admin.delete_mirror("from-paris")
         """
-        await self._ask(pb.DeleteMirrorReply, timeout_s, pb.DeleteMirrorRequest, name=name)
+        await self._call(built(pb.DeleteMirrorRequest, name=name), pb.DeleteMirrorReply, timeout_s)
 
     @operation
     async def describe_mirror_source(

@@ -73,14 +73,8 @@ class MqttOperations(Caller):
             offline = [each for each in tally.admin.list_mqtt_sessions(tenant="acme") if not each.connected]
         """
         check_count("limit", limit, 1, PAGE_MAX)
-        reply = await self._ask(
-            pb.ListMqttSessionsReply,
-            timeout_s,
-            pb.ListMqttSessionsRequest,
-            tenant=tenant,
-            after=place_of(after),
-            limit=limit,
-        )
+        request = built(pb.ListMqttSessionsRequest, tenant=tenant, after=place_of(after), limit=limit)
+        reply = await self._call(request, pb.ListMqttSessionsReply, timeout_s)
         return Page(read_all(MqttSession, reply.sessions), reply.next)
 
     @operation
@@ -102,9 +96,8 @@ class MqttOperations(Caller):
             packed = bytes.fromhex(session_id)
         except (TypeError, ValueError):
             raise ConfigurationError(f"session_id is 64 hexadecimal digits, not {session_id!r}.") from None
-        reply = await self._ask(
-            pb.DeleteMqttSessionReply, timeout_s, pb.DeleteMqttSessionRequest, session_id=packed, tenant=tenant
-        )
+        request = built(pb.DeleteMqttSessionRequest, session_id=packed, tenant=tenant)
+        reply = await self._call(request, pb.DeleteMqttSessionReply, timeout_s)
         return reply.deleted
 
     @operation
@@ -159,7 +152,6 @@ class MqttOperations(Caller):
         Example:
             tally.admin.delete_retained_message("home", "home/kitchen/lamp")
         """
-        reply = await self._ask(
-            pb.DeleteRetainedMessageReply, timeout_s, pb.DeleteRetainedMessageRequest, topic=topic, name=name
-        )
+        request = built(pb.DeleteRetainedMessageRequest, topic=topic, name=name)
+        reply = await self._call(request, pb.DeleteRetainedMessageReply, timeout_s)
         return reply.deleted

@@ -133,7 +133,7 @@ class TenantOperations(Caller):
         Example:
             stored = {tenant.name: tenant.usage.stored_bytes for tenant in tally.admin.list_tenants()}
         """
-        return read_all(Account, (await self._ask(pb.ListTenantsReply, timeout_s, pb.ListTenantsRequest)).tenants)
+        return read_all(Account, (await self._call(pb.ListTenantsRequest(), pb.ListTenantsReply, timeout_s)).tenants)
 
     @operation
     async def describe_tenant(self, name: str, *, timeout_s: float | None = None) -> TenantStatus:
@@ -152,7 +152,7 @@ class TenantOperations(Caller):
         Example:
             print(tally.admin.describe_tenant("acme").tenant.usage)
         """
-        return read(TenantStatus, await self._ask(pb.GetTenantReply, timeout_s, pb.GetTenantRequest, name=name))
+        return read(TenantStatus, await self._call(built(pb.GetTenantRequest, name=name), pb.GetTenantReply, timeout_s))
 
     @operation
     async def delete_tenant(self, name: str, *, timeout_s: float | None = None) -> None:
@@ -169,7 +169,7 @@ class TenantOperations(Caller):
         Example:
             tally.admin.delete_tenant("acme")
         """
-        await self._ask(pb.DeleteTenantReply, timeout_s, pb.DeleteTenantRequest, name=name)
+        await self._call(built(pb.DeleteTenantRequest, name=name), pb.DeleteTenantReply, timeout_s)
 
     @operation
     async def update_user_quotas(
@@ -205,7 +205,7 @@ class TenantOperations(Caller):
         Example:
             print(tally.admin.describe_user_quotas("acme/importer").usage)
         """
-        reply = await self._ask(pb.GetUserQuotasReply, timeout_s, pb.GetUserQuotasRequest, name=name)
+        reply = await self._call(built(pb.GetUserQuotasRequest, name=name), pb.GetUserQuotasReply, timeout_s)
         return read(Account, reply.user)
 
     @operation
@@ -244,5 +244,5 @@ class TenantOperations(Caller):
         Example:
             print(tally.admin.describe_default_quotas("tenant").stored_bytes)
         """
-        reply = await self._ask(pb.DefaultQuotasReply, timeout_s, pb.GetDefaultQuotasRequest, kind=kind)
+        reply = await self._call(built(pb.GetDefaultQuotasRequest, kind=kind), pb.DefaultQuotasReply, timeout_s)
         return read(Quotas, reply.quotas)

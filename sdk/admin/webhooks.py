@@ -175,7 +175,7 @@ class WebhookOperations(Caller):
         Example:
             down = [hook.name for hook in tally.admin.list_webhooks() if hook.state == "down"]
         """
-        return read_all(Webhook, (await self._ask(pb.ListWebhooksReply, timeout_s, pb.ListWebhooksRequest)).webhooks)
+        return read_all(Webhook, (await self._call(pb.ListWebhooksRequest(), pb.ListWebhooksReply, timeout_s)).webhooks)
 
     @operation
     async def describe_webhook(self, name: str, *, checks: bool = False, timeout_s: float | None = None) -> Webhook:
@@ -195,7 +195,7 @@ class WebhookOperations(Caller):
         Example:
             print(tally.admin.describe_webhook("billing").last_error)
         """
-        reply = await self._ask(pb.WebhookReply, timeout_s, pb.GetWebhookRequest, name=name, checks=checks)
+        reply = await self._call(built(pb.GetWebhookRequest, name=name, checks=checks), pb.WebhookReply, timeout_s)
         return read(Webhook, reply.webhook)
 
     @operation
@@ -213,4 +213,4 @@ class WebhookOperations(Caller):
         Example:
             tally.admin.delete_webhook("billing")
         """
-        await self._ask(pb.DeleteWebhookReply, timeout_s, pb.DeleteWebhookRequest, name=name, checks=checks)
+        await self._call(built(pb.DeleteWebhookRequest, name=name, checks=checks), pb.DeleteWebhookReply, timeout_s)
