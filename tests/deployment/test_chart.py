@@ -152,7 +152,7 @@ def test_a_relay_gets_valid_options_its_url_from_a_secret_and_no_private_key(obj
     template = objects["Deployment", "tallymq-relay"]["spec"]["template"]
     (container,) = template["spec"]["containers"]
     options = relay.commands["run"].make_context("run", container["command"][2:] + container["args"]).params
-    assert (options["table"], options["listen_http"]) == ("outbox", f"0.0.0.0:{container['ports'][0]['containerPort']}")
+    assert (options["name"], options["listen_http"]) == ("outbox", f"0.0.0.0:{container['ports'][0]['containerPort']}")
     secret = {"secretKeyRef": {"name": "bank", "key": "database-url"}}
     assert {"name": URL_VARIABLE, "valueFrom": secret} in container["env"]
     assert [each["key"] for each in template["spec"]["volumes"][0]["secret"]["items"]] == ["ca.pem"]
