@@ -6,14 +6,15 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
 
+from tallymq.proto.broker_logic.model import Accepted, ConsumerOptions, Frame, HalfFrame, SessionOptions
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_subscription
 from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.consume.filter_holds import FilterHolds
 from tallymq.service.core.consume.leases import Leases
-from tallymq.service.core.consume.model import ConsumerOptions, Sink
 from tallymq.service.core.consume.queue_reads import QueueReads
+from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.dispatch import Dispatcher
 from tallymq.service.core.errors import Error, Refused
@@ -22,10 +23,8 @@ from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations import permissions
 from tallymq.service.core.operations.permissions import produce
 from tallymq.service.core.produce.frames import Frames
-from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame
 from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.transactions.checks import Checks
-from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.sessions import Session
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.commands import Decision

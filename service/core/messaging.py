@@ -8,16 +8,14 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from tallymq.proto.broker_logic.model import Route
+from tallymq.proto.broker_logic.model import Accepted, ConsumerOptions, Delivered, Frame, HalfFrame, Handle, Route
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_fetch
 from tallymq.service.core.consume.filter_holds import FilterHolds
-from tallymq.service.core.consume.model import ConsumerOptions, Delivered
 from tallymq.service.core.consume.presence import Usage
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.metadata_wait import MetadataWait
-from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame, Handle
 from tallymq.service.core.routing import find_route
 from tallymq.service.core.time_slices import Pace
 from tallymq.service.core.transactions.halves import Half, read_halves

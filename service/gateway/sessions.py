@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 
+from tallymq.proto.broker_logic.model import Check, SessionOptions
 from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Error, Refused
@@ -20,7 +21,6 @@ from tallymq.service.core.forwarding.router import TRANSIENT
 from tallymq.service.core.forwarding.rpc import Rpc, Unreachable
 from tallymq.service.core.shares.pool import Shares
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.transactions.model import Check, SessionOptions
 from tallymq.service.core.transactions.sessions import CHECKS_MAX, Session, check_options
 
 HOLD, ANSWER, DISMISS, CHECK = "gateway.hold_session", "gateway.answer_check", "gateway.dismiss_check", "gateway.check"

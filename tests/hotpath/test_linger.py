@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.raftlog.node.shard import ShardHandle
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.consume.member import Member
-from tallymq.service.core.consume.model import ConsumerOptions, Delivered
 from tallymq.service.core.consume.unsent import Unsent
 from tallymq.txn.model.commands import Barrier
 from tests.hotpath.loop import VirtualLoop

@@ -10,7 +10,7 @@ from tallymq._base import records as sdk
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic import batches as service_batches
 from tallymq.proto.broker_logic import validation
-from tallymq.service.core.produce.model import EncodedBatch
+from tallymq.proto.broker_logic.model import EncodedBatch
 from tests.proto import vectors
 
 VECTORS: dict[str, list[dict[str, Any]]] = json.loads(vectors.PATH.read_text(encoding="utf-8"))

@@ -9,6 +9,7 @@ from functools import partial
 
 import structlog
 
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.proto.broker_logic.validation import (
     FETCH_BYTES_MAX,
     LEASE_MS_MAX,
@@ -26,9 +27,9 @@ from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.groups import admit_group, ensure_in_metadata
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
-from tallymq.service.core.consume.model import ConsumerOptions, Delivered, Sink
 from tallymq.service.core.consume.positions import join_led_shards, join_shard
 from tallymq.service.core.consume.presence import Presence
+from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.consume.undelivered import Undelivered
 from tallymq.service.core.consume.unsent import Unsent

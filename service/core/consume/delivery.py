@@ -16,13 +16,13 @@ import structlog
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.layout import first_count
+from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.translation import delivery_of, lease_command
 from tallymq.proto.slices import Sliced
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.filtering import FilteredLeases
 from tallymq.service.core.consume.groups import ensure_on_shard
 from tallymq.service.core.consume.member import Member
-from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.consume.priorities import PriorityGate, PriorityGates
 from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.host import Shard

@@ -8,8 +8,8 @@ from typing import Protocol
 
 import structlog
 
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.proto.broker_logic.validation import LEASE_BYTES_MAX, RECORDS_DEFAULT
-from tallymq.service.core.consume.model import ConsumerOptions, Delivered
 from tallymq.service.core.consume.unsent import SMALL_LEASE_BYTES, Unsent
 from tallymq.service.core.consume.window import Window
 from tallymq.txn.model.commands import LeasedRange

@@ -6,10 +6,10 @@ import asyncio
 
 import structlog
 
+from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.proto.broker_logic.validation import LEASE_MS_MIN
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_on_shard
-from tallymq.service.core.consume.model import ConsumerOptions
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import enable_version, require_version

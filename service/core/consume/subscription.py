@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from tallymq.proto.broker_logic.model import Delivered
 from tallymq.service.core.consume.member import Member
-from tallymq.service.core.consume.model import Delivered, Sink
+from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.model.commands import LeasedRange

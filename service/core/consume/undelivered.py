@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
+from tallymq.proto.broker_logic.model import Delivered
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
-from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks

@@ -14,7 +14,16 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.batches import check_batch_count
 from tallymq.proto.broker_logic.layout import has_had
-from tallymq.proto.broker_logic.model import Ranges, Route
+from tallymq.proto.broker_logic.model import (
+    ConsumerOptions,
+    Delivered,
+    Frame,
+    HalfFrame,
+    Handle,
+    Ranges,
+    Route,
+    SessionOptions,
+)
 from tallymq.proto.broker_logic.validation import (
     FETCH_BYTES_MAX,
     RANGES_MAX,
@@ -30,7 +39,7 @@ from tallymq.service.core.consume.consumers import check_fetch, check_subscripti
 from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.consume.filter_holds import FilterHolds
 from tallymq.service.core.consume.leases import Leases
-from tallymq.service.core.consume.model import ConsumerOptions, Delivered, Sink
+from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.forwarding.poller import Poller, Waiter
@@ -41,13 +50,11 @@ from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.operations.model import Arguments, Operation
 from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
-from tallymq.service.core.produce.model import Frame, HalfFrame, Handle
 from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.revocation import until_denied
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.time_slices import Pace
-from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.sessions import Session
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo

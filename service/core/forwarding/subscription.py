@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
+from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import FETCH_BYTES_MAX, RECORDS_DEFAULT
-from tallymq.service.core.consume.model import Delivered, Sink
+from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.consume.subscription import SINK_BYTES_MAX, check_credit, stalled_error
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Error, Refused, from_exception

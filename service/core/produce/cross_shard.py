@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from tallymq.proto.broker_logic.model import HalfFrame
 from tallymq.proto.broker_logic.translation import with_role
 from tallymq.proto.broker_logic.validation import PARTICIPANTS_MAX, TIME_MS_MAX, check_items, check_present, check_range
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.produce.model import HalfFrame
 from tallymq.txn.model.commands import Prepare, machine_version
 from tallymq.txn.model.types import Participant
 from tallymq.txn.queries.apply_cost import TRANSACTION_COST_MAX, cost_of_participants

@@ -13,6 +13,7 @@ import google_crc32c
 from tallymq.proto.broker_logic.batches import check_batch_count, check_frame, describe_batch, hashes_of_keys
 from tallymq.proto.broker_logic.layout import adapt, first_count
 from tallymq.proto.broker_logic.limits import PAUSED_RETRY_MS
+from tallymq.proto.broker_logic.model import Accepted, Frame, HalfFrame, Handle
 from tallymq.proto.broker_logic.requests import check_record_requests, check_request, with_window
 from tallymq.proto.broker_logic.reserved_groups import check_producer_group
 from tallymq.proto.broker_logic.validation import (
@@ -34,7 +35,6 @@ from tallymq.service.core.overload.admission import Admission
 from tallymq.service.core.produce.cross_shard import cross_shard_command
 from tallymq.service.core.produce.decisions import propose_decisions
 from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
-from tallymq.service.core.produce.model import Accepted, Frame, HalfFrame, Handle
 from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.service.core.produce.stale_routes import StaleRoutes

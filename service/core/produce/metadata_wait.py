@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 
 from tallymq.proto.broker_logic.batches import check_frame
+from tallymq.proto.broker_logic.model import Frame
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.service.core.cluster import TOPIC_WAIT_S, Cluster
-from tallymq.service.core.produce.model import Frame
 
 WAITING_BYTES_MAX = 64 << 20
 """Total size of the waiting frames. Their calls also hold the requests, as received and as parsed."""

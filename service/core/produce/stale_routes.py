@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
+from tallymq.proto.broker_logic.model import Frame
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.produce.model import Frame
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import TopicInfo
 

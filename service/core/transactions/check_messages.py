@@ -5,10 +5,10 @@ from __future__ import annotations
 import structlog
 
 from tallymq.proto import frames_pb2
+from tallymq.proto.broker_logic.model import Check
 from tallymq.proto.broker_logic.translation import check_of
 from tallymq.proto.broker_logic.validation import bits_of
 from tallymq.service.core.host import Shard
-from tallymq.service.core.transactions.model import Check
 from tallymq.service.observability.logs import LogThrottle
 from tallymq.txn.model.answers import HalfInfo
 

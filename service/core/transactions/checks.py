@@ -14,11 +14,11 @@ from random import Random
 
 import structlog
 
+from tallymq.proto.broker_logic.model import SessionOptions
 from tallymq.service.core.alarm import PerShard
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.producers import AnySession, CheckQueue, OpenCheck, Producers, describe
 from tallymq.service.core.transactions.relay import Relay
 from tallymq.service.core.transactions.sessions import Session, Sessions, check_options

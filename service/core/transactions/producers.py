@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Protocol
 
+from tallymq.proto.broker_logic.model import Check
 from tallymq.service.core.errors import clipped
 from tallymq.service.core.produce.identities import producer_part
-from tallymq.service.core.transactions.model import Check
 from tallymq.txn.model.commands import ANY_PRINCIPAL
 
 INSTANCES_REMEMBERED_MAX = 100_000

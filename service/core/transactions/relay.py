@@ -15,10 +15,10 @@ from random import Random
 
 from tallymq.proto import relay_pb2
 from tallymq.proto.broker_logic.encoding import check_message
+from tallymq.proto.broker_logic.model import Check
 from tallymq.proto.broker_logic.validation import bits_of, bits_to_bytes
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.transactions.check_messages import parse_check
-from tallymq.service.core.transactions.model import Check
 from tallymq.service.core.transactions.producers import CheckQueue, CheckTimeout, OpenCheck, Producers
 from tallymq.service.core.transactions.sessions import ANSWER_WAIT_S, Session, Sessions
 

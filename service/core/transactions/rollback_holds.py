@@ -5,11 +5,11 @@ Such a checker has no fence: it finds no row while the local transaction is stil
 
 from __future__ import annotations
 
+from tallymq.proto.broker_logic.model import Handle
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.core.produce.model import Handle
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.producers import OpenCheck
 from tallymq.txn.model.answers import HalfInfo

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from tallymq.proto.broker_logic.model import Check, SessionOptions
 from tallymq.proto.broker_logic.reserved_groups import check_producer_group
 from tallymq.proto.broker_logic.validation import check_present, check_range, check_text
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.transactions.model import Check, SessionOptions
 from tallymq.service.core.transactions.producers import CheckQueue, CheckTimeout, OpenCheck
 
 ANSWER_WAIT_S = 30.0

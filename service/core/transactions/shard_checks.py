@@ -15,13 +15,13 @@ from random import Random
 
 import structlog
 
+from tallymq.proto.broker_logic.model import Check
 from tallymq.proto.broker_logic.reserved_groups import is_reserved
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.transactions.check_messages import read_check
-from tallymq.service.core.transactions.model import Check
 from tallymq.service.core.transactions.producers import AnySession, CheckQueue, OpenCheck, Producers, describe
 from tallymq.service.observability.logs import LogThrottle
 from tallymq.service.observability.metrics import Metrics

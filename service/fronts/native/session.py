@@ -7,11 +7,11 @@ import asyncio
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.decoding import answer_of
 from tallymq.proto.broker_logic.encoding import check_message
+from tallymq.proto.broker_logic.model import SessionOptions
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.core.transactions.sessions import Session, unless_stalled
 from tallymq.service.fronts.grpc.calls import Writer, read_first
 from tallymq.service.fronts.grpc.fields import decode

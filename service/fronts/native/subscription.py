@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.decoding import options_of
 from tallymq.proto.broker_logic.encoding import delivery_message, to_message
+from tallymq.proto.broker_logic.model import Delivered
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker, AnySubscription
-from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.fronts.grpc.calls import Writer, read_first

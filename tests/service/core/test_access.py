@@ -13,7 +13,7 @@ from tallymq.proto import admin_pb2
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.proto.broker_logic import resets
 from tallymq.proto.broker_logic.groups import GroupSettings
-from tallymq.proto.broker_logic.model import encode_id
+from tallymq.proto.broker_logic.model import Frame, HalfFrame, Handle, SessionOptions, encode_id
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.proto.refusals import Error
 from tallymq.service.controllers import access as controller
@@ -24,9 +24,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.policy import Policy
-from tallymq.service.core.produce.model import Frame, HalfFrame, Handle
 from tallymq.service.core.simple.model import Message
-from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState
 from tallymq.txn.model.commands import RaiseVersion, UpdateGroup

@@ -7,15 +7,13 @@ import pytest
 
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, Handle, SessionOptions
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import load
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.consume.model import ConsumerOptions
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.produce.model import EncodedBatch, Frame, HalfFrame, Handle
-from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.node import now_ms
 from tallymq.service.server.wiring import Parts

@@ -20,7 +20,7 @@ from tallymq.proto import admin_pb2
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.filters import Filter
-from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame
+from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, SessionOptions
 from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan
 from tallymq.proto.broker_logic.resets import ResetRequest
 from tallymq.proto.broker_logic.search import Search
@@ -33,7 +33,6 @@ from tallymq.service.core.clients.registry import ConnectionFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.operations.model import Also, Servers
-from tallymq.service.core.transactions.model import SessionOptions
 from tallymq.service.features import admin_handlers
 from tallymq.service.features.mirrors.model import Login, Read
 from tallymq.service.features.remoting.model import Place

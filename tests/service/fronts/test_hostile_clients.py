@@ -14,8 +14,8 @@ from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic import batches
 from tallymq.proto.broker_logic.batches import FRAME_HEADERS_MAX, HEADERS_MAX, check_frame
 from tallymq.proto.broker_logic.decoding import batches_of
+from tallymq.proto.broker_logic.model import EncodedBatch
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.produce.model import EncodedBatch
 from tallymq.service.core.time_slices import ITERATION_BYTES_MAX, Pace
 from tallymq.service.core.transactions import sessions
 from tallymq.service.fronts.grpc import calls, fields

@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import dataclass, field
 
 from tallymq.proto.broker_logic.layout import initial_shards
+from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.topics import (
     GROWTH_GROUPS_MAX,
     RETENTION_MS_DEFAULT,
@@ -29,7 +30,6 @@ from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, 
 from tallymq.service.core.admin.topics.shard_loads import ShardLoads
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import deliveries_of
-from tallymq.service.core.consume.model import Delivered
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import Draining

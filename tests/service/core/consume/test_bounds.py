@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from tallymq.proto import messaging_pb2
+from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.proto.broker_logic.validation import LEASE_BYTES_MAX
 from tallymq.service.core.access import Principal
 from tallymq.service.core.consume.member import Member
-from tallymq.service.core.consume.model import ConsumerOptions
 from tallymq.service.core.consume.unsent import Unsent
 from tallymq.service.core.quotas.connections import Connection
 from tallymq.service.core.shares.byte_window import ByteWindow

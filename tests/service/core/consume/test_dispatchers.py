@@ -8,11 +8,11 @@ from collections import Counter
 import pytest
 
 from tallymq.proto import messaging_pb2
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.raftlog.errors import Overloaded
 from tallymq.service.core.consume import delivery
 from tallymq.service.core.consume.delivery import RETRY_S, RETRY_S_MAX, Delivery, Dispatcher
 from tallymq.service.core.consume.member import Member
-from tallymq.service.core.consume.model import ConsumerOptions, Delivered
 from tallymq.service.core.consume.unsent import Unsent
 from tests.service.core.consume.test_consuming import Subscriber
 from tests.service.running import SECONDS, Running, batch, bodies

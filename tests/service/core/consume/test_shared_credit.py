@@ -3,8 +3,8 @@
 import pytest
 
 from tallymq.proto import messaging_pb2
+from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.service.core.consume.member import Member
-from tallymq.service.core.consume.model import ConsumerOptions
 from tallymq.service.core.consume.unsent import Unsent
 from tests.service.running import SECONDS, batch, bodies, running
 from tests.support.waiting import until

@@ -2,11 +2,11 @@
 
 import pytest
 
+from tallymq.proto.broker_logic.model import EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.produce.model import EncodedBatch, Frame, HalfFrame, Handle
 
 ALICE, BOB = Principal("alice"), Principal("bob")
 BATCHES = [EncodedBatch("orders", RecordBatch(records=[Record(body=b"a")]).SerializeToString(), [3])]

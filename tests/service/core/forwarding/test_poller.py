@@ -4,11 +4,10 @@ import asyncio
 
 import pytest
 
+from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.service.core.access import Principal
-from tallymq.service.core.consume.model import ConsumerOptions
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.produce.model import EncodedBatch, Frame
 from tests.service.bootstrapped import until
 from tests.service.running import SECONDS
 from tests.support.operations import admin_of

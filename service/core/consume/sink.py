@@ -1,13 +1,11 @@
-"""What a front passes to the core to consume messages, and what it gets back."""
+"""Where a subscription puts the messages that it has leased."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Protocol
 
-from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
-
-__all__ = ["ConsumerOptions", "Delivered", "Sink"]
+from tallymq.proto.broker_logic.model import Delivered
 
 
 class Sink(Protocol):
