@@ -17,6 +17,7 @@ __all__ = [
     "errors_page",
     "from_exception",
     "from_outcome",
+    "ignoring",
     "shards_text",
 ]
 
@@ -29,6 +30,19 @@ SHARDS_NAMED_MAX = 16
 def shards_text(shards: Collection[int]) -> str:
     """Return shard numbers as a list for a message, truncated if there are many."""
     return ", ".join(map(str, sorted(shards)[:SHARDS_NAMED_MAX])) + ("..." if len(shards) > SHARDS_NAMED_MAX else "")
+
+
+class ignoring:  # noqa: N801 - it reads like `suppress`
+    """Like `contextlib.suppress`, for a `Refused` with one of these errors."""
+
+    def __init__(self, *errors: Error) -> None:
+        self._errors = errors
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
+        return isinstance(error, Refused) and error.name in self._errors
 
 
 def from_exception(error: BaseException) -> Refused:

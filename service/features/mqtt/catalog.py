@@ -13,7 +13,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.consume.queue_reads import QueueReads
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.simple.model import Received
 from tallymq.service.core.simple.records import received_messages
@@ -64,11 +64,8 @@ class Catalog:
         return found
 
     async def _look_up_levels(self, principal: Principal, _callers: list[None]) -> frozenset[str]:
-        try:
+        with ignoring(Error.UPGRADE_UNFINISHED):
             return frozenset(await on_store(self._core, MqttStore.find_levels, principal))
-        except Refused as refused:
-            if refused.name != Error.UPGRADE_UNFINISHED:
-                raise
         # A leader of an older release names only the topics that the caller may use.
         return frozenset()
 
@@ -89,12 +86,9 @@ class Catalog:
         found = await on_store(self._core, MqttStore.find_topics, principal, name, catch_all, to_publish)
         if found.ids or name is None or not catch_all:
             return found
-        try:
+        with ignoring(Error.TOPIC_EXISTS, Error.PERMISSION_DENIED):
             # With one queue, subscribers get the messages of all names in order, as they do from other brokers.
             await self._core.forwarding.call(TopicAdmin.create_topic, principal.direct(), catch_all, 1)
-        except Refused as refused:
-            if refused.name not in (Error.TOPIC_EXISTS, Error.PERMISSION_DENIED):
-                raise
         return await on_store(self._core, MqttStore.find_topics, principal, name, catch_all, to_publish)
 
     async def end_of(self, principal: Principal, topic: str) -> Position:
@@ -132,16 +126,13 @@ class Catalog:
 
     async def load(self, principal: Principal, place: Place) -> Stored | None:
         """Return a message, or None if it is gone or the principal may no longer read it."""
-        try:
+        with ignoring(Error.UNKNOWN_TOPIC, Error.TOPIC_DELETING, Error.PERMISSION_DENIED):
             if place.retained:
                 found = [each async for each in self.retained(principal, place.topic, place.retained)]
             else:
                 found = await retrying(self._core, partial(self._read, principal, place))
-        except Refused as refused:
-            if refused.name not in (Error.UNKNOWN_TOPIC, Error.TOPIC_DELETING, Error.PERMISSION_DENIED):
-                raise
-            return None
-        return next((each for each in found if each.place == place), None)
+            return next((each for each in found if each.place == place), None)
+        return None
 
     async def _read(self, principal: Principal, place: Place) -> list[Stored]:
         forwarding = self._core.forwarding

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tallymq.proto.broker_logic.broadcast import Position
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mqtt.access import Access
 from tallymq.service.features.mqtt.calls import on_store
@@ -92,11 +92,8 @@ class Subscriptions:
         self._resumed_ms = self._services.core.forwarding.directory.clock_ms() if progress.subscriptions else 0
         self._readers = {topic: Reader(self, topic, start, []) for topic, start in progress.positions.items()}
         for each in progress.subscriptions:
-            try:
+            with ignoring(Error.PERMISSION_DENIED, Error.MQTT_LIMIT_REACHED):
                 self.by_filter[each.options.filter] = await self._bound(each)
-            except Refused as refused:
-                if refused.name not in (Error.PERMISSION_DENIED, Error.MQTT_LIMIT_REACHED):
-                    raise
 
     def start(self) -> None:
         """Begin to deliver."""
@@ -206,12 +203,9 @@ class Subscriptions:
         return topics
 
     async def _check_space(self) -> None:
-        try:
+        # A leader of the second release does not count sessions.
+        with ignoring(Error.UPGRADE_UNFINISHED):
             await on_store(self._services.core, MqttStore.check_space, self.principal)
-        except Refused as refused:
-            # A leader of the second release does not count sessions.
-            if refused.name != Error.UPGRADE_UNFINISHED:
-                raise
 
     async def _bound(self, subscription: Subscription) -> Subscription:
         """Return a subscription with a start on each topic that it now covers."""
@@ -224,7 +218,7 @@ class Subscriptions:
             )
         for name, topic_id in topics.ids.items():
             known, is_new = subscription.starts.get(name), 0 < subscription.topic_id_next <= topic_id
-            try:
+            with ignoring(*GONE):
                 if share:
                     await self._member(text, name).join(start_at_latest=not is_new)
                 if known is not None and known.topic_id == topic_id:
@@ -233,9 +227,6 @@ class Subscriptions:
                     starts[name] = Position(topic_id, [], epoch=self._services.core.forwarding.directory.epoch())
                 else:
                     starts[name] = await catalog.end_of(self.principal, name)
-            except Refused as refused:
-                if refused.name not in GONE:
-                    raise
         return Subscription(subscription.options, starts, topics.id_next)
 
     def _member(self, text: str, topic: str) -> Member:

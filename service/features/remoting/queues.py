@@ -18,7 +18,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.groups import ensure_on_shard
 from tallymq.service.core.consume.queue_reads import NO_GROUP
-from tallymq.service.core.errors import Error, Refused, from_outcome
+from tallymq.service.core.errors import Error, Refused, from_outcome, ignoring
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.upgrade import require_version
@@ -142,13 +142,10 @@ class Queues:
             return False
         if release and not state:
             return True
-        try:
+        with ignoring(Error.LEASE_LOST):
             await self._require(led, LockQueue(*_fields(place), holder, 0 if release else LOCK_MS))
-        except Refused as refused:
-            if refused.name != Error.LEASE_LOST:
-                raise
-            return False
-        return True
+            return True
+        return False
 
     async def _read(
         self,

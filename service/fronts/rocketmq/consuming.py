@@ -9,7 +9,7 @@ from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.broker_logic.filters import ANY_TAG, filter_of
 from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, LEASE_MS_MIN, WAIT_MS_MAX, check_items
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.core.lifecycle import deadline, time_left_s
 from tallymq.service.core.simple.model import MESSAGES_MAX, Received
 from tallymq.service.core.simple.records import split_by_plain_size
@@ -100,13 +100,10 @@ class Consuming:
         """Handle ForwardMessageToDeadLetterQueue."""
         kind, receipt = self._receipt(call, request, request.receipt_handle)
         self._simple.renewals.remove(call.principal, call.client_id, receipt)
-        try:
+        # Clients repeat this call until it succeeds. The message is a dead letter already, or is delivered again.
+        with ignoring(Error.LEASE_LOST, Error.UNKNOWN_GROUP, Error.UNKNOWN_TOPIC):
             if kind != DEAD:
                 await self._simple.nack(call.principal, [receipt], reason="rejected by its consumer", dead_letter=True)
-        except Refused as error:
-            # Clients repeat this call until it succeeds. The message is a dead letter already, or is delivered again.
-            if error.name not in (Error.LEASE_LOST, Error.UNKNOWN_GROUP, Error.UNKNOWN_TOPIC):
-                raise
         return pb.StatusResponse(status=OK)
 
     async def terminate(self, call: Call, _request: pb.IgnoredRequest) -> pb.StatusResponse:

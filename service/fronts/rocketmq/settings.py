@@ -9,7 +9,7 @@ from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.broker_logic.groups import GroupSettings, with_defaults
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.fronts.rocketmq.calls import Call
 from tallymq.service.fronts.rocketmq.consuming import POLLING_MS_DEFAULT
@@ -58,14 +58,11 @@ async def answer(core: Core, call: Call, given: pb.Settings) -> pb.Settings:
 
 async def _group_settings(core: Core, call: Call, group: str, topics: list[str]) -> GroupSettings | None:
     """Return the settings that a group has on all these topics, or else its own, or None if it does not exist yet."""
-    try:
+    with ignoring(Error.UNKNOWN_GROUP):
         found = (await core.forwarding.call(GroupAdmin.get_group, call.principal, group)).group
-    except Refused as error:
-        if error.name != Error.UNKNOWN_GROUP:
-            raise
-        return None
-    distinct = {found.topic_settings.get(each, found.default_settings) for each in topics}
-    return distinct.pop() if len(distinct) == 1 else found.default_settings
+        distinct = {found.topic_settings.get(each, found.default_settings) for each in topics}
+        return distinct.pop() if len(distinct) == 1 else found.default_settings
+    return None
 
 
 def _retry_policy(group: GroupSettings, language: pb.Language) -> pb.RetryPolicy:

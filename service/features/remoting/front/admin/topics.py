@@ -8,7 +8,7 @@ from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX, check_range
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.features.remoting.front.admin.listing import (
     all_groups,
     all_topics,
@@ -47,11 +47,8 @@ class TopicRequests:
 
     async def delete(self, call: Call) -> Answer:
         """Delete a topic. As in RocketMQ, a repeat succeeds."""
-        try:
+        with ignoring(Error.UNKNOWN_TOPIC):
             await self._call(TopicAdmin.delete_topic, call.principal, _name(call))
-        except Refused as error:
-            if error.name != Error.UNKNOWN_TOPIC:
-                raise
         self._core.forwarding.directory.forget(_name(call))
         return Answer()
 

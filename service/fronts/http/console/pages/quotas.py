@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from tallymq._base.formats import size_text
 from tallymq.proto import admin_pb2 as pb
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, ignoring
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.pages.topics import size_or_off
 from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, url
@@ -102,11 +102,8 @@ async def _change_defaults(kind: str, back: str, visit: Visit) -> Done:
 
 
 async def _tenant_defaults(visit: Visit) -> pb.Quotas:
-    try:
+    with ignoring(Error.UPGRADE_UNFINISHED):
         return await _defaults("tenant", visit)
-    except Refused as refused:
-        if refused.name != Error.UPGRADE_UNFINISHED:
-            raise
     # While the leader is of an older release, there are none.
     return pb.Quotas()
 

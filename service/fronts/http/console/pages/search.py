@@ -13,7 +13,7 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.encoding import transaction_message
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, ignoring
 from tallymq.service.fronts.http.console.visit import ROWS, Done, Page, View, Visit, url
 from tallymq.service.fronts.http.deliveries import Listed, listed
 
@@ -76,12 +76,8 @@ async def _page_of(visit: Visit, identifier: bytes) -> str:
         "message": lambda: admin.get_message(pb.GetMessageRequest(message_id=identifier), principal),
     }
     for page, look_up in lookups.items():
-        try:
+        with ignoring(*_NOT_FOUND):
             await look_up()
-        except Refused as refused:
-            if refused.name not in _NOT_FOUND:
-                raise
-        else:
             return page
     return ""
 
