@@ -174,11 +174,7 @@ class LeaderBalancer:
     async def _transfer(self, shard: Shard, to_node: str) -> bool:
         """Transfer leadership, and return whether the target became leader."""
         rejection = await shard.transfer(to_node)
-
-        async def leads() -> bool:
-            return shard.leader == to_node
-
-        is_done = rejection is None and await poll_until(leads, TRANSFER_S_MAX)
+        is_done = rejection is None and await poll_until(lambda: shard.leader == to_node, TRANSFER_S_MAX)
         log.info(
             "transferred leadership" if is_done else "could not transfer leadership", shard=shard.number, peer=to_node
         )

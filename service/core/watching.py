@@ -9,6 +9,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import applied_index
+from tallymq.service.core.time_slices import answer_of
 
 WAIT_S_MAX = 30.0
 POLL_S = 0.02
@@ -31,9 +32,9 @@ async def catch_up_with_leader(cluster: Cluster, shard: Shard) -> bool:
     except (Refused, TimeoutError):
         held_index = shard.last_index
         # Entries that are truncated meanwhile will never be applied.
-        await _wait_until_applied(shard, lambda: min(held_index, shard.last_index))
+        await poll_until(lambda: shard.applied_index >= min(held_index, shard.last_index), APPLY_S_MAX)
         return False
-    return await _wait_until_applied(shard, lambda: leader_index)
+    return await poll_until(lambda: shard.applied_index >= leader_index, APPLY_S_MAX)
 
 
 async def catch_up_followers(cluster: Cluster, shards: Iterable[Shard]) -> None:
@@ -41,19 +42,12 @@ async def catch_up_followers(cluster: Cluster, shards: Iterable[Shard]) -> None:
     await asyncio.gather(*(catch_up_with_leader(cluster, shard) for shard in shards if shard.is_following))
 
 
-async def _wait_until_applied(shard: Shard, index: Callable[[], int]) -> bool:
-    async def has_applied() -> bool:
-        return shard.applied_index >= index()
-
-    return await poll_until(has_applied, APPLY_S_MAX)
-
-
-async def wait_until(condition: Callable[[], Awaitable[bool]]) -> None:
+async def wait_until(condition: Callable[[], bool | Awaitable[bool]]) -> None:
     """Poll until a condition holds. Raises Refused TIMED_OUT after `WAIT_S_MAX`."""
 
     async def holds() -> bool:
         try:
-            return await condition()
+            return await answer_of(condition())
         except Refused as refused:
             if not refused.row.retryable:
                 raise
@@ -64,11 +58,11 @@ async def wait_until(condition: Callable[[], Awaitable[bool]]) -> None:
         raise Refused(Error.TIMED_OUT)
 
 
-async def poll_until(condition: Callable[[], Awaitable[bool]], seconds_max: float = APPLY_S_MAX) -> bool:
+async def poll_until(condition: Callable[[], bool | Awaitable[bool]], seconds_max: float = APPLY_S_MAX) -> bool:
     """Poll a condition and return whether it holds within `seconds_max`. Its exceptions propagate."""
     loop = asyncio.get_running_loop()
     began_s = loop.time()
-    while not await condition():
+    while not await answer_of(condition()):
         waited_s = loop.time() - began_s
         if waited_s >= seconds_max:
             return False

@@ -241,7 +241,7 @@ class AccessAdmin:
         await cluster.require(metadata, command)
         index = metadata.last_index
 
-        async def has_spread() -> bool:
+        def has_spread() -> bool:
             connected = cluster.host.connected_peers()
             return all(peer.synced_index > index for peer in metadata.peer_progress() if peer.member in connected)
 

@@ -70,11 +70,8 @@ class ScalingAdmin:
             check_applies(cluster.metadata, PutLayout(layout, ()))
             added = tuple(self._new_shard(number, layout, places) for number in new)
             await self._store(PutLayout(layout, added), dry_run=dry_run)
-
-        async def have_leaders() -> bool:
-            return dry_run or all(cluster.shards[number].leader for number in new)
-
-        await wait_until(have_leaders)
+        if not dry_run:
+            await wait_until(lambda: all(cluster.shards[number].leader for number in new))
         desired = {each.shard: members_of(cluster, layout, places, each.shard) for each in replicas}
         return ClusterSize(shard_count, replication_factor, plans.to_reach(replicas, desired))
 
@@ -88,11 +85,8 @@ class ScalingAdmin:
         steps = plans.to_drain(node, replicas, self._reachable() - drained)
         await self._set_drained(drained, dry_run=dry_run)
         votes_in = [cluster.shards[each.shard] for each in replicas if node in each.voters]
-
-        async def leads_nothing() -> bool:
-            return dry_run or all(shard.leader not in ("", node) for shard in votes_in)
-
-        await wait_until(leads_nothing)
+        if not dry_run:
+            await wait_until(lambda: all(shard.leader not in ("", node) for shard in votes_in))
         return steps
 
     async def undrain_node(self, principal: Principal, node: str) -> None:

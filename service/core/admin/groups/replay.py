@@ -98,8 +98,5 @@ class ReplayAdmin:
         return next((reset for reset, _ in logged if reset.request_id == request_id), None)
 
     async def _until_finished(self, group: str, reset: Reset) -> Reset:
-        async def is_finished() -> bool:
-            return (reset, False) not in resets.logged(self._cluster.metadata.view, group)
-
-        await wait_until(is_finished)
+        await wait_until(lambda: (reset, False) not in resets.logged(self._cluster.metadata.view, group))
         return reset

@@ -80,14 +80,10 @@ class DelayedAdmin:
 
     async def _complete_index(self, shard: Shard) -> None:
         """Wait until a shard that this node leads has indexed the messages that were delayed before the upgrade."""
-
-        async def is_complete() -> bool:
-            return delayed_index.is_complete(reading(shard.view))
-
         if not shard.is_leader:
             raise self._cluster.not_leader(shard)
         await require_version(self._cluster, shard)
-        await wait_until(is_complete)
+        await wait_until(lambda: delayed_index.is_complete(reading(shard.view)))
 
 
 def delayed_page(shard: Shard, topic: str, queues: list[int], first: DelayedInfo, limit: int) -> list[DelayedInfo]:

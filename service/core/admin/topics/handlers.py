@@ -257,7 +257,7 @@ class TopicAdmin:
                 return now is None or now.topic_id != topic.topic_id or now.deleting
         return True
 
-    async def _has_deletion_ended(self, topic: TopicInfo) -> bool:
+    def _has_deletion_ended(self, topic: TopicInfo) -> bool:
         """Return whether this deletion of the topic has completed or was aborted."""
         now = self._topic(topic.name)
         return now is None or (now.topic_id, now.deletion) != (topic.topic_id, topic.deletion) or not now.deleting
