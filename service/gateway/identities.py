@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections import OrderedDict
 
 from tallymq.service.auth.certificates import MAKE_CERTIFICATE
 from tallymq.service.core.access import MQTT_PREFIX, SYSTEM, Principal
+from tallymq.service.core.bounded import Bounded
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Signature, is_access_key
 from tallymq.service.core.identity.verifier import Verifier
@@ -26,7 +26,7 @@ class RemoteVerifier:
     def __init__(self, call: Calls, *, has_certificate: bool) -> None:
         self._call = call
         self._has_certificate = has_certificate
-        self._cache = OrderedDict[tuple[bytes, str, bool, bool], tuple[float, Principal | None]]()
+        self._cache = Bounded[tuple[bytes, str, bool, bool], tuple[float, Principal | None]](CACHED_MAX)
 
     async def verify(self, credential: str, source: str, is_protected: bool, is_only: bool) -> Principal | None:
         """See `Verifier.verify`. Without a certificate the link may be plaintext, so no credential is passed on."""
@@ -36,17 +36,14 @@ class RemoteVerifier:
                 raise Refused(Error.UNAUTHENTICATED, message=message, hint=f"Connect to a node, or {MAKE_CERTIFICATE}.")
             return None
         key = (hashlib.sha256(credential.encode()).digest(), source, is_protected, is_only)
-        until_s, principal = self._cache.get(key, (0.0, None))
+        until_s, principal = self._cache.get(key) or (0.0, None)
         if time.monotonic() >= until_s:
             try:
                 principal = await self._call(Verifier.verify, credential, source, is_protected, is_only)
             except Refused as error:
                 # The client's request has not begun, whatever became of this one.
                 raise error if error.row.definite else Refused(Error.NOT_READY, "no node has answered") from None
-            self._cache.pop(key, None)
-            self._cache[key] = time.monotonic() + CACHED_S, principal
-            if len(self._cache) > CACHED_MAX:
-                self._cache.popitem(last=False)
+            self._cache.put(key, (time.monotonic() + CACHED_S, principal))
         return principal
 
 

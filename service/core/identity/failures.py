@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-from collections import OrderedDict
+
+from tallymq.service.core.bounded import Bounded
 
 BURST_S = 5.0
 """A source's failures are answered at once until it is this far ahead of its rate."""
@@ -24,7 +25,7 @@ class FailedLogins:
 
     def __init__(self, per_second: int) -> None:
         self._step_s = 1 / per_second if per_second else 0.0
-        self._empty_s = OrderedDict[str, float]()
+        self._empty_s = Bounded[str, float](SOURCES_MAX)
         self._waiting = 0
 
     def delay_s(self, source: str, now_s: float) -> float:
@@ -32,10 +33,9 @@ class FailedLogins:
         if ":" in source:
             # One IPv6 host commonly has a whole /64.
             source = str(ipaddress.ip_network((source.partition("%")[0], 64), strict=False))
-        ahead_s = min(max(self._empty_s.pop(source, now_s) - now_s, 0) + self._step_s, BURST_S + DELAY_S_MAX)
-        self._empty_s[source] = now_s + ahead_s
-        if len(self._empty_s) > SOURCES_MAX:
-            self._empty_s.popitem(last=False)
+        empty_s = self._empty_s.get(source) or now_s
+        ahead_s = min(max(empty_s - now_s, 0) + self._step_s, BURST_S + DELAY_S_MAX)
+        self._empty_s.put(source, now_s + ahead_s)
         return max(ahead_s - BURST_S, 0)
 
     async def slow_down(self, source: str) -> None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from tallymq.proto.broker_logic.model import Check
+from tallymq.service.core.bounded import Bounded
 from tallymq.service.core.errors import clipped
 from tallymq.service.core.produce.identities import producer_part
 from tallymq.txn.model.commands import ANY_PRINCIPAL
@@ -143,7 +144,7 @@ class Producers:
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self._rings: dict[CheckQueue, _Ring] = {}
-        self._left_at: OrderedDict[int, float] = OrderedDict()
+        self._left_at = Bounded[int, float](INSTANCES_REMEMBERED_MAX)
         self._open: dict[Place, OpenCheck] = {}
         self._missed: set[Place] = set()
         self.on_opened: Callable[[AnySession], None] = lambda session: None
@@ -181,10 +182,7 @@ class Producers:
         """Unregister a closed session, and remember when its instance was last connected."""
         ring = self._rings[session.check_queue]
         if ring.remove(session):
-            self._left_at[session.instance] = self._now_s()
-            self._left_at.move_to_end(session.instance)
-            if len(self._left_at) > INSTANCES_REMEMBERED_MAX:
-                self._left_at.popitem(last=False)
+            self._left_at.put(session.instance, self._now_s())
         elif ring.instances[session.instance][0].has_capacity:
             # The instance's next session may have capacity where the closed one had none.
             self.on_capacity(session.check_queue)
@@ -225,7 +223,8 @@ class Producers:
 
     def since_left_s(self, instance: int) -> float | None:
         """Return how long an instance has had no session on any node, or None if that is unknown."""
-        left_at = self._left_at.get(instance, self._left_at.get(producer_part(instance)))
+        if (left_at := self._left_at.get(instance)) is None:
+            left_at = self._left_at.get(producer_part(instance))
         return None if left_at is None else self._now_s() - left_at
 
     def miss(self, place: Place) -> bool:

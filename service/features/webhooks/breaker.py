@@ -6,9 +6,9 @@ before, and the endpoint has answered another request since. No clock is read he
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from math import inf
 
+from tallymq.service.core.bounded import Bounded
 from tallymq.service.features.webhooks.model import Outcome, Reply
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 5.0
@@ -25,7 +25,7 @@ class Breaker:
         """When the circuit last opened, or a trial failed."""
         self._up_s = -inf
         """When the latest request began that the endpoint answered. Its end would prove less: replies can be late."""
-        self._suspects = OrderedDict[str, float]()
+        self._suspects = Bounded[str, float](SUSPECTS_MAX)
         """When each message last found the endpoint unavailable."""
 
     @property
@@ -35,16 +35,14 @@ class Breaker:
 
     def record(self, message_id: str, reply: Reply, began_s: float, now_s: float) -> bool:
         """Take note of a request, and return whether it counts as an attempt."""
-        failed_s = self._suspects.pop(message_id, inf)
+        failed_s = self._suspects.pop(message_id)
         if reply.outcome in (Outcome.OK, Outcome.REJECTED):
             self._up_s = max(self._up_s, began_s)
             return True
         self.resume_s = max(self.resume_s, now_s + reply.retry_after_ms / 1_000)
         if reply.outcome is Outcome.UNAVAILABLE:
-            self._suspects[message_id] = now_s
-            if len(self._suspects) > SUSPECTS_MAX:
-                self._suspects.popitem(last=False)
-            if failed_s < self._up_s and not self.is_open:
+            self._suspects.put(message_id, now_s)
+            if failed_s is not None and failed_s < self._up_s and not self.is_open:
                 return True
         # Requests that were in flight together are one failure.
         if began_s >= self._down_s:
