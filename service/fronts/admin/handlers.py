@@ -12,13 +12,13 @@ from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic import dead_letters, delayed, quotas, reconciliation, resets
 from tallymq.proto.broker_logic.encoding import delivery_message, transaction_message
 from tallymq.proto.broker_logic.group_options import update_of
-from tallymq.proto.broker_logic.groups import GroupSettings, group_message, settings_message, settings_of
+from tallymq.proto.broker_logic.groups import group_message, settings_message, settings_of
 from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.proto.broker_logic.search import found_reply, search_of
 from tallymq.proto.broker_logic.topics import changes_of, holder_message, options_of, topic_message
 from tallymq.proto.broker_logic.trace import trace_of
 from tallymq.service.core.access import Principal
-from tallymq.service.core.admin.access.audit import AuditAdmin
+from tallymq.service.core.admin.access.audit import AuditAdmin, AuditFilter
 from tallymq.service.core.admin.access.tenants import TenantAdmin
 from tallymq.service.core.admin.cluster.connections import ConnectionAdmin
 from tallymq.service.core.admin.cluster.joining import JoinAdmin
@@ -35,10 +35,10 @@ from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.admin.topics.trace import TraceAdmin
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
 from tallymq.service.core.api import Core
-from tallymq.service.core.clients.registry import current_address
+from tallymq.service.core.clients.registry import ConnectionFilter, current_address
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
-from tallymq.service.fronts.admin import audit, connections, replies
+from tallymq.service.fronts.admin import replies
 from tallymq.service.fronts.admin.access import AccessHandlers
 
 
@@ -108,9 +108,7 @@ class Admin(AccessHandlers):
         return frames_pb2.BrowseReply(deliveries=map(delivery_message, deliveries), next_offset=next_offset)
 
     async def put_group(self, request: pb.PutGroupRequest, principal: Principal) -> pb.PutGroupReply:
-        given, settings = request.settings, None
-        if request.HasField("settings"):
-            settings = GroupSettings(given.attempts_max, given.lease_ms, given.backoff_ms_min, given.backoff_ms_max)
+        settings = settings_of(request.settings) if request.HasField("settings") else None
         update = await self._call(GroupAdmin.put_group, principal, request.name, settings, request.topic)
         replaced = settings_message(update.replaced) if update.replaced else None
         return pb.PutGroupReply(group=group_message(update.group), group_wide=update.group_wide, replaced=replaced)
@@ -220,21 +218,25 @@ class Admin(AccessHandlers):
     async def list_audit_records(
         self, request: pb.ListAuditRecordsRequest, principal: Principal
     ) -> pb.ListAuditRecordsReply:
-        wanted, after, limit = audit.filter_of(request), request.after, request.limit
-        return audit.page_message(await self._call(AuditAdmin.list_audit_records, principal, wanted, after, limit))
+        denied = request.denied if request.HasField("denied") else None
+        wanted = AuditFilter(
+            request.since_time_ms, request.user, request.action, request.resource, request.tenant, denied
+        )
+        page = await self._call(AuditAdmin.list_audit_records, principal, wanted, request.after, request.limit)
+        return pb.ListAuditRecordsReply(records=map(replies.audit_record, page.records), next=page.next)
 
     async def list_connections(
         self, request: pb.ListConnectionsRequest, principal: Principal
     ) -> pb.ListConnectionsReply:
-        selection, after, limit = connections.selection_of(request), request.after, request.limit
-        return connections.page_message(
-            await self._call(ConnectionAdmin.list_connections, principal, selection, after, limit)
-        )
+        selection = _connection_filter(request)
+        page = await self._call(ConnectionAdmin.list_connections, principal, selection, request.after, request.limit)
+        connections = [pb.Connection(**asdict(each)) for each in page.connections]
+        return pb.ListConnectionsReply(connections=connections, next=page.next, missing_servers=page.missing_servers)
 
     async def close_connections(
         self, request: pb.CloseConnectionsRequest, principal: Principal
     ) -> pb.CloseConnectionsReply:
-        selection = connections.selection_of(request)
+        selection = _connection_filter(request)
         closed = await self._call(ConnectionAdmin.close_connections, principal, selection, current_address.get())
         return pb.CloseConnectionsReply(count=closed.count, missing_servers=closed.missing_servers)
 
@@ -467,6 +469,10 @@ class Admin(AccessHandlers):
             machine_version=request.machine_version,
         )
         return replies.admission(admission, self._cluster)
+
+
+def _connection_filter(request: pb.ListConnectionsRequest | pb.CloseConnectionsRequest) -> ConnectionFilter:
+    return ConnectionFilter(*(getattr(request, name) for name in ConnectionFilter.__struct_fields__))
 
 
 def snake_case(name: str) -> str:

@@ -14,26 +14,8 @@ from tallymq.service.core.admin.cluster.nodes import NodeReport, NodeStatus, Sha
 from tallymq.service.core.admin.cluster.plans import Step, StepKind
 from tallymq.service.core.admin.transactions.handlers import StoredMessage
 from tallymq.service.core.admin.transactions.timeline import Event
-from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
+from tallymq.txn.model.audit import AuditRecord
 
-_OPERATION_KINDS = {
-    OperationKind.ADD: pb.OPERATION_KIND_ADD,
-    OperationKind.REMOVE: pb.OPERATION_KIND_REMOVE,
-    OperationKind.REPLACE: pb.OPERATION_KIND_REPLACE,
-}
-_OPERATION_STAGES = {
-    OperationStage.RUNNING: pb.OPERATION_STAGE_RUNNING,
-    OperationStage.DONE: pb.OPERATION_STAGE_DONE,
-    OperationStage.CANCELLED: pb.OPERATION_STAGE_CANCELLED,
-    OperationStage.FAILED: pb.OPERATION_STAGE_FAILED,
-    OperationStage.CANCELLING: pb.OPERATION_STAGE_CANCELLING,
-}
-_NODE_STAGES = {
-    NodeStage.WAITING: pb.NODE_STAGE_WAITING,
-    NodeStage.JOINED: pb.NODE_STAGE_JOINED,
-    NodeStage.LEAVING: pb.NODE_STAGE_LEAVING,
-    NodeStage.REMOVED: pb.NODE_STAGE_REMOVED,
-}
 _STEP_KINDS = {
     StepKind.JOIN: pb.PLAN_STEP_KIND_JOIN,
     StepKind.ADD_LEARNER: pb.PLAN_STEP_KIND_COPY,
@@ -61,6 +43,11 @@ def event(found: Event) -> pb.TransactionEvent:
     return pb.TransactionEvent(**values)
 
 
+def audit_record(record: AuditRecord) -> pb.AuditRecord:
+    """Encode a record of the audit log."""
+    return pb.AuditRecord(**{name: getattr(record, name) for name in pb.AuditRecord.DESCRIPTOR.fields_by_name})
+
+
 def node(status: NodeStatus) -> pb.NodeStatus:
     """Encode the status of a node."""
     address, registered = status.address, status.registered
@@ -69,7 +56,7 @@ def node(status: NodeStatus) -> pb.NodeStatus:
         client_address=address.client_address,
         peer_address=address.peer_address,
         connected=status.connected,
-        stage=pb.NODE_STAGE_UNSPECIFIED if registered is None else _NODE_STAGES[registered.stage],
+        stage=pb.NODE_STAGE_UNSPECIFIED if registered is None else f"NODE_STAGE_{registered.stage.name}",
         zone="" if registered is None else registered.zone,
         drained=status.drained,
     )
@@ -141,12 +128,12 @@ def operation(found: Operation) -> pb.Operation:
     info = found.info
     return pb.Operation(
         operation=info.operation,
-        kind=_OPERATION_KINDS[info.kind],
+        kind=f"OPERATION_KIND_{info.kind.name}",
         node=info.node,
         by=info.by,
         principal=info.principal,
         begun_time_ms=info.begun_ms,
-        stage=_OPERATION_STAGES[info.stage],
+        stage=f"OPERATION_STAGE_{info.stage.name}",
         ended_time_ms=info.ended_ms,
         text=found.text,
         wants=info.node_to_add,
@@ -169,14 +156,5 @@ def change(found: MembershipChange) -> dict[str, Any]:
 
 def admission(found: Admission, cluster: str) -> pb.JoinReply:
     """Encode what an admitted node receives."""
-    return pb.JoinReply(
-        certificate=found.certificate,
-        authority=found.authority,
-        cluster=cluster,
-        node=found.node,
-        shard_count=found.shard_count,
-        nodes=map(node, found.nodes),
-        settings=[pb.Setting(name=name, value=value) for name, value in found.settings.items()],
-        client_authority=found.client_authority,
-        epoch=found.epoch,
-    )
+    settings = [pb.Setting(name=name, value=value) for name, value in found.settings.items()]
+    return pb.JoinReply(cluster=cluster, **vars(found) | {"nodes": map(node, found.nodes), "settings": settings})
