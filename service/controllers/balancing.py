@@ -127,9 +127,7 @@ class LeaderBalancer:
         for shard in shards:
             may_move = shard.is_leader and shard.number not in self._shard_cooldowns
             if may_move and to_node in shard.voters and to_node in self._eligible(shard, nodes):
-                self._shard_cooldowns[shard.number] = COOLDOWN_ROUNDS
-                if not await self._transfer(shard, to_node):
-                    self._cool_down(to_node)
+                await self._transfer(shard, to_node)
                 return
 
     async def _transfer_surplus(self, nodes: frozenset[str]) -> None:
@@ -147,9 +145,7 @@ class LeaderBalancer:
             to_node = transfer_target(self._eligible(shard, nodes), leading, node) if may_move else ""
             if not to_node:
                 continue
-            self._shard_cooldowns[shard.number] = COOLDOWN_ROUNDS
             if not await self._transfer(shard, to_node):
-                self._cool_down(to_node)
                 return
             leading[node] -= 1
             leading[to_node] += 1
@@ -172,10 +168,13 @@ class LeaderBalancer:
             self._node_cooldowns[node] = COOLDOWN_ROUNDS
 
     async def _transfer(self, shard: Shard, to_node: str) -> bool:
-        """Transfer leadership, and return whether the target became leader."""
+        """Transfer leadership, start the cooldowns, and return whether the target became leader."""
+        self._shard_cooldowns[shard.number] = COOLDOWN_ROUNDS
         rejection = await shard.transfer(to_node)
         is_done = rejection is None and await poll_until(lambda: shard.leader == to_node, TRANSFER_S_MAX)
         log.info(
             "transferred leadership" if is_done else "could not transfer leadership", shard=shard.number, peer=to_node
         )
+        if not is_done:
+            self._cool_down(to_node)
         return is_done

@@ -21,7 +21,7 @@ from tallymq.service.core.errors import shards_text
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.leaderless import Absences, leaderless_text
 from tallymq.service.core.replica_queries import Members, members
-from tallymq.service.core.topology import members_of, places_of
+from tallymq.service.core.topology import members_of, places_of, reachable_nodes
 from tallymq.txn.model.answers import NodeInfo, OperationInfo
 from tallymq.txn.model.commands import EndOperation
 from tallymq.txn.model.types import NodeStage, OperationStage
@@ -131,7 +131,7 @@ class ShardPlacement:
         """Return whether a connected node still lacks its replica or its vote."""
         voters, learners = {*self._shard.voters}, {*self._shard.learners}
         missing = (desired.voters - voters) | (desired.learners - voters - learners)
-        return not missing.isdisjoint(self._cluster.host.connected_peers() | {self._cluster.node})
+        return not missing.isdisjoint(reachable_nodes(self._cluster))
 
     def _are_bootstrap_members_registered(self) -> bool:
         """Return whether the registry can be used before the first operation, when it may lack bootstrap members.

@@ -122,7 +122,7 @@ class Registry:
     async def _register_bootstrap_members(self) -> None:
         """Register missing bootstrap members once all members support the command, until the first operation."""
         metadata = self._cluster.metadata
-        if not self._has_members or not metadata.is_leader or lookup.operations(metadata.view, 0, 1):
+        if lookup.operations(metadata.view, 0, 1):
             return
         limit = declared_nodes_max(self._cluster, len(self._bootstrap_members))
         commands = [_command(member, limit) for member in self._bootstrap_members]

@@ -143,9 +143,7 @@ class Removal:
 
     async def _advance_deletion(self, topic: TopicInfo) -> None:
         """Abort, confirm or finish a topic's deletion, depending on what its shards report."""
-        answers, refused = await self._cluster.query_each(deletion_progress, shards_of(self._cluster, topic), topic)
-        if refused:
-            raise refused[min(refused)]
+        answers = await self._cluster.query_all(deletion_progress, shards_of(self._cluster, topic), topic)
         shards = answers.values()
         command: Command | None = None
         if topic.confirmed:

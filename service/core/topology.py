@@ -75,6 +75,11 @@ def next_layout(cluster: Cluster, places: Sequence[NodePlace], shard_count: int,
     return replace(layout, replication_factor=replication_factor, nodes=nodes, zones=(*zones.values(),), voters=packed)
 
 
+def reachable_nodes(cluster: Cluster) -> frozenset[str]:
+    """Return this node and those that it is connected to."""
+    return cluster.host.connected_peers() | {cluster.node}
+
+
 def declared_nodes_max(cluster: Cluster, nodes: int) -> int:
     """Return the node limit that a command must declare to allow a cluster of `nodes` nodes.
 

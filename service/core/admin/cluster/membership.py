@@ -38,7 +38,7 @@ from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.leaderless import Absences, leaderless_text
 from tallymq.service.core.replica_queries import Members, members
-from tallymq.service.core.topology import declared_nodes_max, members_of, next_layout, places_of
+from tallymq.service.core.topology import declared_nodes_max, members_of, next_layout, places_of, reachable_nodes
 from tallymq.service.core.upgrade import is_supported, require_support, require_version
 from tallymq.txn import machine
 from tallymq.txn.model import outcomes
@@ -139,7 +139,7 @@ class MembershipAdmin:
         command = BeginRemove(node, principal.name)
         replicas = await self._replicas(removing=node)
         self._check_begin(command, replicas)
-        plans.check_removal(node, replicas, self._reachable())
+        plans.check_removal(node, replicas, reachable_nodes(self._cluster))
         steps = self._plan(replicas, removing=node)
         return MembershipChange(steps) if dry_run else MembershipChange(steps, await self._begin(command))
 
@@ -165,8 +165,8 @@ class MembershipAdmin:
         command = BeginReplace(node, by, zone, token.digest, expires_ms, principal.name)
         replicas = await self._replicas(removing=node, by=by)
         self._check_begin(command, replicas)
-        plans.check_replacement(node, by, replicas, self._reachable())
-        self._check_signers(without=node if node == by or node not in self._reachable() else "")
+        plans.check_replacement(node, by, replicas, reachable_nodes(self._cluster))
+        self._check_signers(without=node if node == by or node not in reachable_nodes(self._cluster) else "")
         steps = self._plan(replicas, adding=by, removing=node, zone=zone)
         return MembershipChange(steps) if dry_run else MembershipChange(steps, await self._begin(command), token.text)
 
@@ -183,7 +183,7 @@ class MembershipAdmin:
             raise self._cluster.not_leader(shard)
         if node not in shard.voters:
             raise Refused(Error.NOT_A_VOTER, f"{node} in shard {number}")
-        if node not in self._reachable():
+        if node not in reachable_nodes(self._cluster):
             raise Refused(Error.NODE_UNREACHABLE, node)
         if node in self._cluster.layout.drained:
             raise Refused(Error.NODE_DRAINED, node)
@@ -240,7 +240,7 @@ class MembershipAdmin:
         voters = [node for node in self._cluster.metadata.voters if node != without]
         if not self.identity.needs_certificate or self._can_sign(voters):
             return
-        if unreachable := [node for node in voters if node not in self._reachable()]:
+        if unreachable := [node for node in voters if node not in reachable_nodes(self._cluster)]:
             # A retryable error, because one of them may have the key and be back soon.
             detail = f"{', '.join(unreachable)}; no other voter of the metadata shard has `peer_ca_key`"
             raise Refused(Error.NODE_UNREACHABLE, detail)
@@ -378,9 +378,6 @@ class MembershipAdmin:
                 # A new node of the same name would have lost the old node's votes and acknowledged entries there.
                 raise Refused(Error.WOULD_LOSE_QUORUM, f"shard {number} has no leader: give the new node another name")
         return [replicas_of(shards[number], now) for number, now in sorted(answers.items())]
-
-    def _reachable(self) -> frozenset[str]:
-        return self._cluster.host.connected_peers() | {self._cluster.node}
 
     def _issue_token(self, node: str, lifetime_ms: int) -> tuple[Token, int]:
         """Return a new join token and its expiry time."""

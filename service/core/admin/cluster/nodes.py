@@ -26,6 +26,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.replica_queries import count_dead_letters
+from tallymq.service.core.topology import reachable_nodes
 from tallymq.txn.model.access import AuthMode
 from tallymq.txn.model.answers import NodeInfo
 from tallymq.txn.queries import lookup
@@ -306,7 +307,7 @@ class NodeAdmin:
 
 def node_statuses(cluster: Cluster) -> list[NodeStatus]:
     """Return the status of every node."""
-    connected = cluster.host.connected_peers() | {cluster.node}
+    connected = reachable_nodes(cluster)
     registered = {info.name: info for info in lookup.nodes(cluster.metadata.view)}
     return [
         NodeStatus(

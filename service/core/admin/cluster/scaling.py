@@ -22,7 +22,7 @@ from tallymq.service.core.admin.cluster.plans import Replicas, Step
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.replica_queries import members
-from tallymq.service.core.topology import members_of, next_layout, places_of
+from tallymq.service.core.topology import members_of, next_layout, places_of, reachable_nodes
 from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.service.core.watching import wait_until
 from tallymq.txn.model.commands import PutLayout
@@ -82,7 +82,7 @@ class ScalingAdmin:
         replicas = await self._replicas()
         self._check_member(node)
         drained = {*cluster.layout.drained, node}
-        steps = plans.to_drain(node, replicas, self._reachable() - drained)
+        steps = plans.to_drain(node, replicas, reachable_nodes(cluster) - drained)
         await self._set_drained(drained, dry_run=dry_run)
         votes_in = [cluster.shards[each.shard] for each in replicas if node in each.voters]
         if not dry_run:
@@ -118,7 +118,7 @@ class ScalingAdmin:
         bound[cluster.node] = replace(bound[cluster.node], directory=own_directory)
         if unknown := sorted(node for node in voters if node not in bound or not bound[node].directory):
             raise Refused(Error.NODE_UNREACHABLE, f"{', '.join(unknown)} has never connected")
-        if 2 * len(down := voters - self._reachable()) >= len(voters):
+        if 2 * len(down := voters - reachable_nodes(cluster)) >= len(voters):
             raise Refused(
                 Error.NODE_UNREACHABLE, f"shard {number} would have no quorum without {', '.join(sorted(down))}"
             )
@@ -143,6 +143,3 @@ class ScalingAdmin:
     def _check_member(self, node: str) -> None:
         if all(address.node != node for address in self._cluster.nodes):
             raise Refused(Error.NOT_A_MEMBER, node)
-
-    def _reachable(self) -> frozenset[str]:
-        return self._cluster.host.connected_peers() | {self._cluster.node}

@@ -79,10 +79,7 @@ class ReplayAdmin:
 
         async def plan(shard: Shard) -> list[QueuePlan]:
             arguments = (request.group, topic, by_shard[shard.number], *request.target)
-            if not shard.is_leader:
-                return await self._cluster.ask_leader(reset_plans, shard, *arguments)
-            await self._cluster.catch_up(shard)
-            return await reset_plans(shard, *arguments)
+            return await self._cluster.query_leader(reset_plans, shard, *arguments)
 
         answers, errors = await ask_each(plan, [self._cluster.shards[number] for number in by_shard])
         if errors:
