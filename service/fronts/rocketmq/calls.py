@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, NamedTuple, TypeVar
@@ -53,11 +53,9 @@ class Call(NamedTuple):
     names: Names
     context: Context
 
-    @contextmanager
-    def connection(self, core: Core) -> Iterator[Connection]:
+    def connection(self, core: Core) -> AbstractContextManager[Connection]:
         """Return the call's connection, for the quota on connections."""
-        with core.connections.stream(self.principal, self.context.peer()) as connection:
-            yield connection
+        return core.connections.stream(self.principal, self.context.peer())
 
 
 class Calls:

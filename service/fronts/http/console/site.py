@@ -6,7 +6,7 @@ import asyncio
 import hmac
 import re
 import secrets
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from typing import TypeVar
 from urllib.parse import parse_qsl, quote, unquote
@@ -89,7 +89,7 @@ class Site:
         try:
             # The credential is verified for every request, so deleting a key ends its sessions.
             headers = [f"Bearer {credential}"] if credential else request.headers.getall("Authorization", ())
-            visit = exchange.visit = await _bounded(PAGE_S_MAX, lambda: _identify(core, exchange, headers))
+            visit = exchange.visit = await _bounded(PAGE_S_MAX, _identify(core, exchange, headers))
         except Refused as refused:
             if refused.name != Error.UNAUTHENTICATED:
                 raise
@@ -103,7 +103,7 @@ class Site:
         if isinstance(route, Page):
             if exchange.is_post:
                 raise MethodNotAllowed(["GET"])
-            return await exchange.respond(await _bounded(PAGE_S_MAX, lambda: route.show(visit)))
+            return await exchange.respond(await _bounded(PAGE_S_MAX, route.show(visit)))
         return await _act(route, visit, exchange)
 
     async def _login(self, core: Core, exchange: _Exchange) -> web.Response:
@@ -118,7 +118,7 @@ class Site:
             return await exchange.show(form)
         credential = exchange.arguments.get("credential", "").strip()
         try:
-            visit = await _bounded(PAGE_S_MAX, lambda: _identify(core, exchange, [f"Bearer {credential}"]))
+            visit = await _bounded(PAGE_S_MAX, _identify(core, exchange, [f"Bearer {credential}"]))
             if visit.principal.credential in ("", "certificate"):
                 raise Refused(
                     Error.UNAUTHENTICATED, "this is neither an access key, ID:SECRET, nor a token of the issuer"
@@ -138,26 +138,26 @@ async def _act(action: Action, visit: Visit, exchange: _Exchange) -> web.Respons
     failure = None
     if exchange.is_post:
         try:
-            return await exchange.respond(await _bounded(ACTION_S_MAX, lambda: action.run(visit)))
+            return await exchange.respond(await _bounded(ACTION_S_MAX, action.run(visit)))
         except Refused as refused:
             failure = Repeat.ACTS_AGAIN.applied_to(refused)
     try:
-        prompt = await _bounded(PAGE_S_MAX, lambda: action.ask(visit))
+        prompt = await _bounded(PAGE_S_MAX, action.ask(visit))
     except Refused as refused:
         if failure is not None or not visit.text("preview"):
             raise failure or refused from None
         # The plan was rejected: show the first step again, with what was typed.
         failure, visit.arguments = refused, {**visit.arguments, "preview": ""}
-        prompt = await _bounded(PAGE_S_MAX, lambda: action.ask(visit))
+        prompt = await _bounded(PAGE_S_MAX, action.ask(visit))
     return await exchange.show(View("prompt.html", {"prompt": prompt, "path": url(action.path)}), failure)
 
 
-async def _bounded(seconds: float, work: Callable[[], Awaitable[_Result]]) -> _Result:
+async def _bounded(seconds: float, work: Awaitable[_Result]) -> _Result:
     """Run `work` within a deadline. Raises Refused for every failure."""
     try:
         with deadline(seconds):
             async with asyncio.timeout(seconds + CANCEL_AFTER_S):
-                return await work()
+                return await work
     except Exception as error:
         refused = from_exception(error)
         if refused.name == Error.INTERNAL_ERROR:

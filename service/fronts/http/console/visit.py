@@ -77,11 +77,11 @@ class Visit:
         except ValueError:
             raise invalid(f"{_label(name)}: the number is too long.") from None
 
-    def number(self, name: str, default: int = 0, most: int = 2**31 - 1) -> int:
+    def number(self, name: str, *, most: int = 2**31 - 1) -> int:
         """Return a whole number from 0 to `most`, which may have thousands separators."""
         digits = self.text(name).replace(",", "").replace("_", "")
         if not self.text(name):
-            return default
+            return 0
         if not (digits.isascii() and digits.isdigit() and len(digits) < 20 and int(digits) <= most):
             raise invalid(f"{_label(name)}: {self.text(name)[:40]!r} is not a whole number from 0 to {most:,}.")
         return int(digits)
