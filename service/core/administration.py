@@ -28,6 +28,7 @@ from tallymq.service.core.dispatch import Dispatcher
 from tallymq.service.core.identity.secrets import open_secrets
 from tallymq.service.core.leaderless import Absences
 from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.transactions.checks import Checks
 
 
@@ -40,6 +41,7 @@ class Administration:
         cluster: Cluster,
         settings: ServerSettings,
         authorizer: Authorizer,
+        pools: Pools,
         authority: Authority | None,
         consumers: Consumers,
         checks: Checks,
@@ -56,11 +58,11 @@ class Administration:
         self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority))
         add(self.groups.filter_claims)
         add(TopicAdmin(cluster, authorizer, draining, spread_queues=settings.spread_queues))
-        add(ReplayAdmin(cluster))
-        add(ReconciliationAdmin(cluster))
+        add(ReplayAdmin(cluster, pools))
+        add(ReconciliationAdmin(cluster, pools))
         add(DeadLetterAdmin(cluster))
         add(DelayedAdmin(cluster, authorizer))
-        add(TraceAdmin(cluster, authorizer))
+        add(TraceAdmin(cluster, authorizer, pools))
         add(TransactionAdmin(cluster, authorizer, checks))
         add(AccessAdmin(cluster, authorizer, open_secrets(settings)))
         add(AuditAdmin(cluster, authorizer, settings.audit_kept_ms))

@@ -24,6 +24,7 @@ from tallymq.service.core.operations import permissions
 from tallymq.service.core.operations.permissions import produce
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.pending import Pending
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.sessions import Session
 from tallymq.service.observability.metrics import Metrics
@@ -50,11 +51,12 @@ class Broker:
         consumers: Consumers,
         leases: Leases,
         filter_holds: FilterHolds,
+        pools: Pools,
         metrics: Metrics,
         draining: Draining,
     ) -> None:
-        self._handlers = dispatcher.add(Messaging(cluster, authorizer, frames, consumers, filter_holds))
-        for handlers in (leases, QueueReads(cluster, consumers.watches), DeadLetterReads(cluster, authorizer)):
+        self._handlers = dispatcher.add(Messaging(cluster, authorizer, frames, consumers, filter_holds, pools))
+        for handlers in (leases, QueueReads(cluster, consumers.watches), DeadLetterReads(cluster, authorizer, pools)):
             dispatcher.add(handlers)
         self.node = cluster.node
         self.cluster_name = cluster.name

@@ -17,7 +17,6 @@ from tallymq.service.core import current_change
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.host import Host, Shard
 from tallymq.service.core.leaderless import Leaderless
-from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.time_slices import SharedTimeSlice, answer_of
 from tallymq.txn.model import outcomes
@@ -79,14 +78,13 @@ class Cluster:
     ) -> None:
         """`replication_factor` is the one that the cluster was created with."""
         self.node = node
-        self.pools = Pools()
-        """What tenants share on this node. Set by the server."""
         self.name = name
         self.host = host
         self.initial_replication_factor = replication_factor
         self.layout = Layout()
         """The newest layout that this node has applied. The wiring keeps this current."""
         self.remote_shards: RemoteQueries | None = None
+        """Set by the wiring, because it answers the queries of peers from this object."""
         self.charges: Charges | None = None
         """Set while there are tenants or quotas."""
         self.leaderless = Leaderless(host)

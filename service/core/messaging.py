@@ -17,6 +17,7 @@ from tallymq.service.core.consume.presence import Usage
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.metadata_wait import MetadataWait
 from tallymq.service.core.routing import find_route
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.time_slices import Pace
 from tallymq.service.core.transactions.halves import Half, read_halves
 from tallymq.txn.metadata.tenant import tenant_subject
@@ -32,11 +33,17 @@ class Messaging:
     """Their rows in `operations.table` have authorized the caller."""
 
     def __init__(
-        self, cluster: Cluster, authorizer: Authorizer, frames: Frames, consumers: Consumers, filter_holds: FilterHolds
+        self,
+        cluster: Cluster,
+        authorizer: Authorizer,
+        frames: Frames,
+        consumers: Consumers,
+        filter_holds: FilterHolds,
+        pools: Pools,
     ) -> None:
         self.filter_holds = filter_holds
         self.pace = Pace()
-        self.metadata_wait = MetadataWait(cluster)
+        self.metadata_wait = MetadataWait(cluster, pools)
         self._cluster = cluster
         self._authorizer = authorizer
         self._frames = frames

@@ -35,7 +35,7 @@ class Access:
         self.secrets = open_secrets(settings)
         self.authorizer = build_authorizer(settings, self._is_revoked)
         self.standing = LocalStanding(self.authorizer)
-        cluster.pools = Pools(self.standing.is_administrator, settings.request_bytes_max)
+        self.pools = Pools(self.standing.is_administrator, settings.request_bytes_max)
         self.verifier = Verifier(cluster, self.authorizer, open_tokens(settings), self.secrets)
         self.audit = Recorder(cluster, self.authorizer, metrics, rpc, settings)
         self.policy_keeper = PolicyKeeper(cluster, self.authorizer, rpc)

@@ -106,7 +106,7 @@ class Parts:
         used = access.authorizer, data.admission, broker, core, data.consumers, data.pacing, data.traffic
         self.features = LoadedFeatures(Node(settings, access.secrets, cluster, *used), events)
         events.applied.subscribe(self._applied)
-        self.memory = MemoryAlarm(settings.memory_alarm_bytes, cluster.pools, metrics)
+        self.memory = MemoryAlarm(settings.memory_alarm_bytes, access.pools, metrics)
         self.memory.changed.subscribe(data.admission.set_memory_alarm)
         self.memory.changed.subscribe(core.clients.set_memory_alarm)
         self.memory.grew.subscribe(core.clients.shed)
@@ -143,7 +143,7 @@ class Parts:
             check_session=lambda principal, options: broker.check_session(principal, options),
             metrics=metrics,
             draining=data.draining,
-            pools=cluster.pools,
+            pools=access.pools,
             random=random,
         )
         broker: Broker = Broker(
@@ -155,6 +155,7 @@ class Parts:
             consumers=data.consumers,
             leases=data.leases,
             filter_holds=forwarding.filter_holds,
+            pools=access.pools,
             metrics=metrics,
             draining=data.draining,
         )
@@ -171,7 +172,7 @@ class Parts:
             self.gateways.statuses, lambda: data.admission.policy.stage.value, monitors.warnings, reloader.expiry_ms
         )
         used = data.consumers, data.checks, data.draining, self.nodes.absences, monitors.group_lags, sources
-        admin = Administration(dispatcher, cluster, settings, self.access.authorizer, authority, *used)
+        admin = Administration(dispatcher, cluster, settings, self.access.authorizer, self.core.pools, authority, *used)
         self.events.leadership.subscribe(admin.groups.filter_claims.leadership)
         return admin
 

@@ -16,6 +16,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import positions_of
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.answers import DeadLetterInfo, QueueInfo
 from tallymq.txn.model.commands import DiscardDeadLetters, LeasedRange
@@ -38,12 +39,12 @@ _Key = tuple[int, int, int]
 class DeadLetterReads:
     """The readers of dead letters on the shards that this node leads. Methods raise Refused."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer) -> None:
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, pools: Pools) -> None:
         self._authorizer = authorizer
         self._cluster = cluster
         self._leased: dict[str, dict[_Key, float]] = {}
         """By group, the loop time at which each lease ends."""
-        self._groups = cluster.pools.get("dead_letter_groups", GROUPS_MAX, "groups with leased dead letters")
+        self._groups = pools.get("dead_letter_groups", GROUPS_MAX, "groups with leased dead letters")
         """A group counts against its own tenant, not against its reader."""
 
     async def lease_dead_letters(

@@ -12,6 +12,7 @@ from tallymq.proto.broker_logic.batches import check_frame
 from tallymq.proto.broker_logic.model import Frame
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.service.core.cluster import TOPIC_WAIT_S, Cluster
+from tallymq.service.core.shares.pools import Pools
 
 WAITING_BYTES_MAX = 64 << 20
 """Total size of the waiting frames. Their calls also hold the requests, as received and as parsed."""
@@ -20,9 +21,9 @@ WAITING_BYTES_MAX = 64 << 20
 class MetadataWait:
     """The waiting frames of one node."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, pools: Pools) -> None:
         self._cluster = cluster
-        self._waiting = cluster.pools.get("metadata_wait_bytes", WAITING_BYTES_MAX, "bytes of waiting frames")
+        self._waiting = pools.get("metadata_wait_bytes", WAITING_BYTES_MAX, "bytes of waiting frames")
 
     def unknown(self, topics: set[str]) -> list[str]:
         """Return the topics that may exist although this node does not know them."""

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan, Scanned, Scanner, check_scan, redeliver_command
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.upgrade import is_supported, require_version
 from tallymq.txn.model.outcomes import Redelivered
 from tallymq.txn.model.types import MACHINE_VERSION_12, MACHINE_VERSION_13
@@ -18,9 +19,9 @@ SCANS_MAX = 2
 class ReconciliationAdmin:
     """Reconciliation use cases."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, pools: Pools) -> None:
         self._cluster = cluster
-        self._scans = cluster.pools.get("group_scans", SCANS_MAX, "scans")
+        self._scans = pools.get("group_scans", SCANS_MAX, "scans")
 
     async def scan_group(self, principal: Principal, scan: Scan) -> Scanned:
         """List a page of a queue's messages with their fates for a group, in time slices."""

@@ -15,6 +15,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import reset_plans
+from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.service.core.watching import wait_until
@@ -31,9 +32,9 @@ log = structlog.get_logger("tallymq.service.core.admin.replay")
 class ReplayAdmin:
     """Replay use cases."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, pools: Pools) -> None:
         self._cluster = cluster
-        self._scans = cluster.pools.get("searches", SCANS_MAX, "searches")
+        self._scans = pools.get("searches", SCANS_MAX, "searches")
 
     async def reset_group(self, principal: Principal, request: ResetRequest) -> ResetResult:
         """Plan a reset and, unless it is a dry run, log it and wait until every shard has carried it out.

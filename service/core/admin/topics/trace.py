@@ -13,15 +13,16 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.policy import Kind
+from tallymq.service.core.shares.pools import Pools
 
 
 class TraceAdmin:
     """The methods return an encoded TraceReply."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer) -> None:
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, pools: Pools) -> None:
         self._cluster = cluster
         self._authorizer = authorizer
-        self._scans = cluster.pools.get("searches", SCANS_MAX, "searches")
+        self._scans = pools.get("searches", SCANS_MAX, "searches")
 
     async def trace_transactions(self, principal: Principal, trace: Trace) -> bytes:
         """Search a part of a shard's transactions, on the topics that the caller may read."""
