@@ -124,8 +124,7 @@ class Exchange:
 
     async def answer(self, node: str, reports: dict[str, Report]) -> dict[str, Allotment]:
         """On the metadata leader: record a node's reports and return its allotments. Raises Refused NOT_LEADER."""
-        if not self._cluster.metadata.is_leader:
-            raise self._cluster.not_leader(self._cluster.metadata)
+        self._cluster.require_leader(self._cluster.metadata)
         self._ledger.record(node, reports, monotonic())
         return self._ledger.allotments(node, self._enforcer.table, monotonic())
 

@@ -285,6 +285,11 @@ class Cluster:
             raise Refused(Error.WRONG_HANDLE, f"there is no shard {number}")
         return shard
 
+    def require_leader(self, shard: Shard) -> None:
+        """Raise Refused NOT_LEADER unless this node leads the shard."""
+        if not shard.is_leader:
+            raise self.not_leader(shard)
+
     def not_leader(self, shard: Shard) -> Refused:
         """Return the error that redirects the caller to the leader of `shard`."""
         leader = shard.leader
@@ -346,8 +351,7 @@ class Cluster:
 
         This is ReadIndex: no entry is stored, and concurrent calls share one quorum check.
         """
-        if not shard.is_leader:
-            raise self.not_leader(shard)
+        self.require_leader(shard)
         try:
             await shard.read_barrier()
         except raftlog_errors.RaftLogError as error:

@@ -90,8 +90,7 @@ class Messaging:
         """Return the caller's half batches at each (index, batch) of a shard that this node leads."""
         owner = self._authorizer.owner_of_decisions(principal, group)
         found = self._cluster.shard_of_handle(shard)
-        if not found.is_leader:
-            raise self._cluster.not_leader(found)
+        self._cluster.require_leader(found)
         if any(index > found.applied_index for index, _ in places):
             # A new leader may not have applied them yet.
             await self._cluster.catch_up(found)

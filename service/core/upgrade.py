@@ -19,8 +19,7 @@ async def enable_version(cluster: Cluster, shard: Shard, version: int = MACHINE_
     """Commit the version to a shard if all nodes support it; return whether it is in force there. Raises Refused."""
     if recorded_version(shard.view) >= version:
         return True
-    if not shard.is_leader:
-        raise cluster.not_leader(shard)
+    cluster.require_leader(shard)
     if _outdated(cluster, shard, version):
         return False
     await cluster.require(shard, RaiseVersion(version))
@@ -31,8 +30,7 @@ def enable_in_order(cluster: Cluster, shard: Shard, version: int = MACHINE_VERSI
     """Like `enable_version`, without waiting: the version is in force for commands that are proposed afterwards."""
     if recorded_version(shard.view) >= version:
         return True
-    if not shard.is_leader:
-        raise cluster.not_leader(shard)
+    cluster.require_leader(shard)
     if _outdated(cluster, shard, version):
         return False
     # If this proposal fails, so does the next, whose caller gets the error.

@@ -219,8 +219,7 @@ class RemoteShards:
         await self._cluster.catch_up(shard)
         # One heartbeat round releases many waiting queries, and some take milliseconds, so yield between them.
         await self._cluster.query_slice.pause()
-        if not shard.is_leader:
-            raise self._cluster.not_leader(shard)
+        self._cluster.require_leader(shard)
         try:
             return msgspec.json.encode(await answer_of(codec.function(shard, *arguments)))
         except Refused:

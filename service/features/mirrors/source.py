@@ -61,8 +61,7 @@ class MirrorSource:
                 await tasks.until_first(self._draining, timeout_s=request.wait_ms / 1_000)
             return Page(described, request.checkpoints)
         shard = cluster.shard_of_queue(topic, request.queue)
-        if not shard.is_leader:
-            raise cluster.not_leader(shard)
+        cluster.require_leader(shard)
         await self._wait(find_stream(shard, topic, request.queue), request)
         may_read(self._authorizer, principal, request)
         await cluster.catch_up(shard)

@@ -257,8 +257,7 @@ class MqttStore:
         """Before a publish: raise Refused if it could not be retained. Return whether the storage quota is used up."""
         _check_retained(topic, name, size)
         await require_version(self._cluster, self._cluster.metadata)
-        if not self._cluster.metadata.is_leader:
-            raise self._cluster.not_leader(self._cluster.metadata)
+        self._cluster.require_leader(self._cluster.metadata)
         self._reservations.end(topic, token)
         draft, reserved = reading(self._cluster.metadata.view), self._reservations.reserved_bytes[topic]
         if size and not retained.fits(draft, self._cluster.topic(topic).topic_id, name, size + reserved):
@@ -317,8 +316,7 @@ class MqttStore:
 
     def _news(self, server: int) -> News:
         shard = self._cluster.metadata
-        if not shard.is_leader:
-            raise self._cluster.not_leader(shard)
+        self._cluster.require_leader(shard)
         draft, prefix = reading(shard.view), layout.key(layout.EVICTIONS, server)
         if not self._revision:
             topics = shard.view.range(keys.TOPICS, keys.end_of(keys.TOPICS), draft.counts().topic_id_next)

@@ -53,8 +53,7 @@ class Members:
         for client in clients:
             check_text(client, 1, CLIENT_ID_LENGTH_MAX, "client id")
         metadata, now_s = self._cluster.metadata, asyncio.get_running_loop().time
-        if not metadata.is_leader:
-            raise self._cluster.not_leader(metadata)
+        self._cluster.require_leader(metadata)
         if metadata.term != self._term:
             self._term, self._complete_s = metadata.term, now_s() + GATHER_S
         state = self._store(group, reporter, clients)

@@ -179,8 +179,7 @@ class MembershipAdmin:
         shard = self._cluster.shards.get(number)
         if shard is None:
             raise Refused(Error.UNKNOWN_SHARD, f"shard {number}")
-        if not shard.is_leader:
-            raise self._cluster.not_leader(shard)
+        self._cluster.require_leader(shard)
         if node not in shard.voters:
             raise Refused(Error.NOT_A_VOTER, f"{node} in shard {number}")
         if node not in reachable_nodes(self._cluster):

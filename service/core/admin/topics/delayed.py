@@ -80,8 +80,7 @@ class DelayedAdmin:
 
     async def _complete_index(self, shard: Shard) -> None:
         """Wait until a shard that this node leads has indexed the messages that were delayed before the upgrade."""
-        if not shard.is_leader:
-            raise self._cluster.not_leader(shard)
+        self._cluster.require_leader(shard)
         await require_version(self._cluster, shard)
         await wait_until(lambda: delayed_index.is_complete(reading(shard.view)))
 
