@@ -1,9 +1,10 @@
-"""A set of tasks with one owner, such as a stream or a scheduler."""
+"""A set of tasks with one owner, such as a stream or a scheduler, and a wait with a time limit."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from types import TracebackType
 from typing import Any
 
@@ -50,7 +51,7 @@ class Tasks:
 
         If any of `ends` failed, raises the exception of the first such one.
         """
-        drain = self.start(_begun(draining))
+        drain = self.start(draining.begun.wait())
         await asyncio.wait({drain, *ends}, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
         drain.cancel()
         ended = [end for end in ends if end.done()]
@@ -64,5 +65,8 @@ class Tasks:
             self._on_error(error)
 
 
-async def _begun(draining: Draining) -> None:
-    await draining.begun.wait()
+async def wait_up_to(seconds: float, work: Awaitable[object]) -> None:
+    """Await `work`. If it takes longer than `seconds`, cancel it and return."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await work

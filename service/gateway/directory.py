@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 
 import xxhash
 from msgspec import Struct, field
@@ -19,6 +18,7 @@ from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.routing import find_route
 from tallymq.service.core.signals import Signal
+from tallymq.service.core.tasks import wait_up_to
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.draft import encode
 
@@ -52,9 +52,7 @@ class RouteSource:
         if len(versions) > TOPICS_MAX:
             raise Refused(Error.OUT_OF_RANGE, f"{len(versions)} topics, at most {TOPICS_MAX} are allowed")
         if wait and not self._stale(versions):
-            with suppress(TimeoutError):
-                async with asyncio.timeout(POLL_S):
-                    await self._cluster.wait_for_metadata_change()
+            await wait_up_to(POLL_S, self._cluster.wait_for_metadata_change())
         return RouteUpdate(await find_route(self._cluster, ()), self._stale(versions), self._cluster.revocations)
 
     def _stale(self, versions: Mapping[str, int]) -> list[str]:

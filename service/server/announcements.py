@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable
 
 import structlog
@@ -11,6 +10,7 @@ import structlog
 from tallymq.service.config.addresses import is_wildcard, reached_at
 from tallymq.service.config.settings import Address
 from tallymq.service.config.values import parse_address
+from tallymq.service.core.tasks import wait_up_to
 from tallymq.service.server.fronts import api_line
 from tallymq.service.server.node import READY_S_MAX, Node
 
@@ -24,9 +24,7 @@ log = structlog.get_logger("tallymq.service")
 
 async def greet(node: Node, say: Callable[[str], None]) -> None:
     """Print that the node is ready. If that takes long, first print what is missing."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(READY_S_MAX):
-            await _led(node)
+    await wait_up_to(READY_S_MAX, _led(node))
     if _leaderless(node):
         log.warning("waiting", cluster=node.settings.cluster, disconnected=_disconnected(node))
         say(waiting_line(node))

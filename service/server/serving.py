@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import gc
 from collections.abc import Callable
 from typing import Any
@@ -11,7 +9,7 @@ from typing import Any
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core
-from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.tasks import Tasks, wait_up_to
 from tallymq.service.fronts.http.pages import Pages
 from tallymq.service.observability.loop_lag import LoopLag
 from tallymq.service.observability.metrics import Metrics
@@ -66,9 +64,7 @@ class Serving:
             await front.drain()
         if self._core is not None:
             self._core.draining.begun.set()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(grace_s):
-                    await self._core.draining.idle.wait()
+            await wait_up_to(grace_s, self._core.draining.idle.wait())
 
     async def stop(self) -> None:
         """Drain for up to `grace_s`, then close the ports and the remaining connections. A repeat does nothing."""

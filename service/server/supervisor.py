@@ -23,6 +23,7 @@ from tallymq.service.auth.reloading import Reloader
 from tallymq.service.bootstrap.files import DirectoryUnusable, held
 from tallymq.service.config.addresses import http_keys
 from tallymq.service.config.settings import SUPERVISOR_SECRET, ServerSettings, SettingsError
+from tallymq.service.core.tasks import wait_up_to
 from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.fronts.http.pages import Pages
 from tallymq.service.fronts.http.proxy import Proxy
@@ -108,9 +109,7 @@ class NodeProcess:
                 return
             pause_s = self._backoff.after(loop.time() - begun_s)
             log.warning("restarting a node that exited", ended=self.settings.node, exit_code=code, pause_s=pause_s)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
-                    await self._stop_requested.wait()
+            await wait_up_to(pause_s, self._stop_requested.wait())
 
     async def drain(self) -> None:
         """Tell the node to stop, and return once it has drained."""
@@ -205,9 +204,7 @@ class Processes(Collector):
 
     async def stop(self, drain_s_max: float) -> None:
         """Drain all nodes, then let them exit."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(drain_s_max + LAST_S_MAX):
-                await asyncio.gather(*(each.drain() for each in self.each))
+        await wait_up_to(drain_s_max + LAST_S_MAX, asyncio.gather(*(each.drain() for each in self.each)))
         for each in self.each:
             each.release()
         await asyncio.wait(self._keeping, timeout=LAST_S_MAX)
@@ -280,9 +277,7 @@ async def _run(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> int
 async def _greet(processes: Sequence[NodeProcess], api_url: str = "") -> None:
     """Print that all nodes are ready. If that takes long, first print which are not."""
     ready = asyncio.gather(*(each.ready.wait() for each in processes))
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(READY_S_MIN + READY_S_EACH * len(processes)):
-            await asyncio.shield(ready)
+    await wait_up_to(READY_S_MIN + READY_S_EACH * len(processes), asyncio.shield(ready))
     missing = [each.settings.node for each in processes if not each.ready.is_set()]
     if missing:
         say(f"TallyMQ waits for {', '.join(missing)} to be ready; if this persists, see their logs.")

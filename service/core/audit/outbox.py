@@ -21,6 +21,7 @@ from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.directory import NodeDirectory
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.policy import tenant_of
+from tallymq.service.core.tasks import wait_up_to
 from tallymq.service.core.upgrade import enable_in_order, require_version
 from tallymq.txn.metadata import audit
 from tallymq.txn.model.audit import STARTED, AuditRecord
@@ -167,9 +168,7 @@ class Outbox:
     async def _pause(self, seconds: float) -> None:
         """Wait until a record is queued, or the time has passed."""
         self._wanted.clear()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._wanted.wait()
+        await wait_up_to(seconds, self._wanted.wait())
 
     async def _send_next(self) -> None:
         """Store a batch of records, changes first. Without any, wait, and then let old records expire."""

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from pathlib import Path
 
 import structlog
 
 from tallymq.service.core.identity.key_formats import IssuerKey, KeysUnusable, parse_keys
 from tallymq.service.core.identity.key_sources import KeysUrl, read_file
+from tallymq.service.core.tasks import wait_up_to
 
 FILE_EVERY_S, URL_EVERY_S, RETRY_EVERY_S = 5.0, 300.0, 10.0
 PAUSE_S = 1.0
@@ -41,9 +41,7 @@ class IssuerKeys:
             loaded.set()
             await asyncio.sleep(PAUSE_S)
             url_every_s = RETRY_EVERY_S if self._problem else URL_EVERY_S
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(FILE_EVERY_S if isinstance(self._source, Path) else url_every_s):
-                    await self._wanted.wait()
+            await wait_up_to(FILE_EVERY_S if isinstance(self._source, Path) else url_every_s, self._wanted.wait())
 
     async def reload(self) -> bool:
         """Wait for a load that begins after this call. Return whether the keys are known to be current."""

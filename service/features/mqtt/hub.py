@@ -21,7 +21,7 @@ from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.simple.coalescing import Coalescer
-from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.tasks import Tasks, wait_up_to
 from tallymq.service.features.mqtt.calls import RETRY_S, from_any_host, on_store, retrying
 from tallymq.service.features.mqtt.catalog import Catalog
 from tallymq.service.features.mqtt.feeds import Feeds
@@ -83,9 +83,7 @@ class Hub:
             if previous is not None:
                 # Let it save its last progress, so that nothing is delivered twice.
                 previous[0].end(Refused(Error.SESSION_TAKEN_OVER))
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(CLOSE_S):
-                        await previous[1].wait()
+                await wait_up_to(CLOSE_S, previous[1].wait())
             if principal.name:
                 await self._update_access(session, principal)
             await session.open()

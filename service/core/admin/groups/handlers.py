@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -52,6 +51,7 @@ from tallymq.service.core.replica_queries import (
     topic_queues,
 )
 from tallymq.service.core.survey import known
+from tallymq.service.core.tasks import wait_up_to
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.core.watching import catch_up_followers, poll_until, wait_until
 from tallymq.txn.consumption.group import default_group
@@ -340,9 +340,7 @@ class GroupAdmin:
                 del pending[number]
             return not pending or wanted is None
 
-        with suppress(TimeoutError):
-            async with asyncio.timeout(COPY_WAIT_S):
-                await poll_until(is_copied, COPY_WAIT_S)
+        await wait_up_to(COPY_WAIT_S, poll_until(is_copied, COPY_WAIT_S))
 
     async def _wait_for_options(self, info: GroupInfo) -> list[int]:
         """Wait until every shard with a leader has a group's options, and return the others. Raises TIMED_OUT."""

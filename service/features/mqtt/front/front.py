@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 
 import structlog
@@ -18,7 +18,7 @@ from tallymq.service.core.clients.sockets import address_text
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.shares.pool import TenantShares
-from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.tasks import Tasks, wait_up_to
 from tallymq.service.features.mqtt import CATCH_ALL, CONNECTIONS_MAX, LISTEN
 from tallymq.service.features.mqtt.front.connection import CONNECT_S, Connection
 from tallymq.service.features.mqtt.front.packets import PACKET_BYTES_MAX
@@ -71,9 +71,7 @@ class MqttFront:
     async def stop(self, grace_s: float, /) -> None:
         """Close what remains within `grace_s`."""
         await self._listener.wait_closed()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(grace_s):
-                await self._tasks.wait()
+        await wait_up_to(grace_s, self._tasks.wait())
         self._tasks.cancel()
         await self._tasks.wait()
         if self._hub is not None:
