@@ -10,6 +10,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.consume.presence import Presence
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.overload.admission import Admission
 from tallymq.service.core.overload.pacing import Pacing, Position
@@ -48,8 +49,9 @@ class DataPath:
         self.delivery = Delivery(cluster, metrics, self.pacing)
         self.traffic = Traffic(now_s())
         self.draining = Draining()
-        self.leases = Leases(cluster, self.traffic)
-        self.consumers = Consumers(cluster, self.delivery, self.leases, self.draining)
+        presence = Presence()
+        self.leases = Leases(cluster, self.traffic, presence)
+        self.consumers = Consumers(cluster, self.delivery, self.leases, presence, self.draining)
         self.enforcer = Enforcer(cluster, metrics, self.admission.would_store)
         self.frames = Frames(
             cluster,

@@ -55,13 +55,14 @@ log = structlog.get_logger("tallymq.service.core.consume.consumers")
 class Consumers:
     """The subscriptions and fetches of one node."""
 
-    def __init__(self, cluster: Cluster, delivery: Delivery, leases: Leases, draining: Draining) -> None:
+    def __init__(
+        self, cluster: Cluster, delivery: Delivery, leases: Leases, presence: Presence, draining: Draining
+    ) -> None:
         self._cluster = cluster
         self._delivery = delivery
         self._draining = draining
         self.watches = Watches(cluster, draining)
-        self.presence = Presence()
-        leases.on_extended = self.presence.seen
+        self.presence = presence
         self._subscriptions: set[Subscription] = set()
         self._fetches: dict[asyncio.Event, tuple[TopicInfo, Member]] = {}
         self._unsent = Unsent()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.model import Ranges
@@ -19,6 +17,7 @@ from tallymq.proto.broker_logic.validation import (
 )
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.presence import Presence
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import enable_version
@@ -35,10 +34,10 @@ class Leases:
     Each method returns, per range, whether its lease was still held, or raises Refused.
     """
 
-    def __init__(self, cluster: Cluster, traffic: Traffic) -> None:
-        self.on_extended: Callable[[str], None] = lambda _group: None
+    def __init__(self, cluster: Cluster, traffic: Traffic, presence: Presence) -> None:
         self._cluster = cluster
         self._traffic = traffic
+        self._presence = presence
 
     async def acknowledge(
         self, principal: Principal, group: str, ranges: Ranges, *, may_linger: bool = False
@@ -72,7 +71,7 @@ class Leases:
         shard = self._place(group, ranges)
         begin_attempt = begin_attempt and await self._can_refund(shard, group)
         held = await self._propose(shard, Extend(group, ranges, lease_ms, begin_attempt))
-        self.on_extended(group)
+        self._presence.seen(group)
         return held
 
     async def renew(self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int) -> list[bool]:
