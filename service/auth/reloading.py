@@ -42,7 +42,7 @@ class FileGroup:
 
     def __init__(self, name: str, paths: Iterable[Path | None], check: Callable[[], str] = str) -> None:
         self.paths = [path for path in paths if path is not None]
-        self._name = name
+        self.name = name
         self._check = check
         self._users: list[tuple[Callable[[], Any], Callable[[Any], None]]] = []
         self._in_use = self._seen = self._digests()
@@ -74,13 +74,13 @@ class FileGroup:
         if problem:
             # Later polls try again, because a certificate may become valid.
             if is_requested or problem != self._problem:
-                log.error("cannot reload certificates; the old ones stay in use", files=self._name, reason=problem)
+                log.error("cannot reload certificates; the old ones stay in use", files=self.name, reason=problem)
             self._problem = problem
             return
         for (_, use), each in zip(users, loaded, strict=True):
             use(each)
         self._in_use, self._problem = self._seen, ""
-        log.info("reloaded certificates", files=self._name)
+        log.info("reloaded certificates", files=self.name)
 
     def _load(self, loads: Iterable[Callable[[], Any]]) -> tuple[list[Any], str]:
         try:
@@ -113,8 +113,8 @@ class Reloader:
         """When the certificates in use expire, by the name of their setting."""
         self.server.add(self._server_expiry, self.expiry_ms.update)
         self.peer.add(self._peer_expiry, self.expiry_ms.update)
-        groups = {"server": self.server, "peer": self.peer, "authority": self.authority, "upstream": self.upstream}
-        self._groups = {name: group for name, group in groups.items() if group.paths}
+        groups = self.server, self.peer, self.authority, self.upstream
+        self._groups = {group.name: group for group in groups if group.paths}
         self._requested = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 

@@ -146,10 +146,9 @@ def _credentials(address: str, token: Token, files: ClientFiles, end_s: float) -
 
 
 def _trusting(roots: bytes, files: ClientFiles) -> grpc.ChannelCredentials:
-    own = files.certificate is not None and files.key is not None
-    certificate = files.certificate.read_bytes() if own and files.certificate else None
-    key = files.key.read_bytes() if own and files.key else None
-    return grpc.ssl_channel_credentials(roots, key, certificate)
+    if files.certificate is None or files.key is None:
+        return grpc.ssl_channel_credentials(roots)
+    return grpc.ssl_channel_credentials(roots, files.key.read_bytes(), files.certificate.read_bytes())
 
 
 def _pinned_authority(address: str, token: Token, files: ClientFiles, end_s: float) -> bytes:

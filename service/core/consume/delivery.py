@@ -154,13 +154,9 @@ class Dispatcher:
         """Whether the queue is led here and may have messages."""
         return self._may_have_messages and self._retry is None and self.shard.is_leader
 
-    def confirm_messages(self) -> bool:
-        """Return whether a lease would find messages."""
-        return self._has_messages()
-
     def _can_work(self) -> bool:
         is_free = self._may_have_messages and self._retry is None and self.shard.is_leader
-        has_turn = is_free and self._has_capacity() and (self._gate.admit(self) if self._gate else self._has_messages())
+        has_turn = is_free and self._has_capacity() and (self._gate.admit(self) if self._gate else self.has_messages())
         return has_turn and self._pacing.allowance(self._position) > 0
 
     def _has_capacity(self) -> bool:
@@ -180,7 +176,7 @@ class Dispatcher:
                 return member, reserved
         return None
 
-    def _has_messages(self) -> bool:
+    def has_messages(self) -> bool:
         """Return whether a Lease command would find messages, or give a new group its position on the queue."""
         view = self.shard.view
         queue = lookup.queue(view, self.topic, self.queue)

@@ -22,7 +22,7 @@ class Gated(Protocol):
     def is_candidate(self) -> bool:
         """Whether its queue is led here and may have messages."""
 
-    def confirm_messages(self) -> bool:
+    def has_messages(self) -> bool:
         """Return whether its queue has messages. If not, it is no candidate until it is notified."""
 
     def wake(self) -> None:
@@ -61,7 +61,7 @@ class PriorityGate:
         candidates = self._candidates()
         while candidates:
             priority, self.records_max = self._scheduler.choose(candidates)
-            if chosen := [each for each in candidates.pop(priority) if each.confirm_messages()]:
+            if chosen := [each for each in candidates.pop(priority) if each.has_messages()]:
                 return chosen
         return []
 

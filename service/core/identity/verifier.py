@@ -40,13 +40,11 @@ def open_tokens(settings: ServerSettings) -> Tokens | None:
 class Verifier:
     """The verifier of one node. `tokens` is None if no issuer is configured."""
 
-    def __init__(
-        self, cluster: Cluster, authorizer: Authorizer, tokens: Tokens | None = None, secrets: Secrets | None = None
-    ) -> None:
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, tokens: Tokens | None, secrets: Secrets) -> None:
         self._cluster = cluster
         self._authorizer = authorizer
         self._tokens = tokens
-        self._secrets = secrets or Secrets()
+        self._secrets = secrets
         self._unreadable: set[str] = set()
         """The keys whose secrets were logged as undecryptable."""
         self._catching_up: asyncio.Task[bool] | None = None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tallymq.proto.broker_logic.model import Frame
+from tallymq.service.core.bounded import Bounded
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.model import keys
@@ -22,7 +23,7 @@ class StaleRoutes:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._since: dict[tuple[int, int, int], float] = {}
+        self._since = Bounded[tuple[int, int, int], float](REMEMBERED_MAX)
         """When each producer instance (0: any) was last found to use a queue count of a topic id."""
 
     def check(self, frame: Frame, topic: TopicInfo, queue: int, queue_count: int) -> None:
@@ -57,10 +58,7 @@ class StaleRoutes:
     def _age_s(self, key: tuple[int, int, int]) -> float:
         """Return the time since `key` was recorded, or record it and return -1 if that was not within `REMIND_S`."""
         now = asyncio.get_running_loop().time()
-        if key in self._since and now - self._since[key] < REMIND_S:
-            return now - self._since[key]
-        self._since.pop(key, None)
-        self._since[key] = now
-        if len(self._since) > REMEMBERED_MAX:
-            del self._since[next(iter(self._since))]
+        if (since := self._since.get(key)) is not None and now - since < REMIND_S:
+            return now - since
+        self._since.put(key, now)
         return -1

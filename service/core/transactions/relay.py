@@ -11,6 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import islice
 from random import Random
 
 from tallymq.proto import relay_pb2
@@ -166,10 +167,9 @@ class Relay:
 
     def _send_announcements(self, node: str, peer: _Peer) -> bool:
         while peer.changed or peer.replaces_all:
-            numbers = [number for number, _ in zip(peer.changed, range(ANNOUNCED_MAX), strict=False)]
-            if not self._send(
-                node, relay_pb2.Relay(session_changes=self._changes(numbers, replaces_all=peer.replaces_all))
-            ):
+            numbers = list(islice(peer.changed, ANNOUNCED_MAX))
+            changes = self._changes(numbers, replaces_all=peer.replaces_all)
+            if not self._send(node, relay_pb2.Relay(session_changes=changes)):
                 return False
             peer.replaces_all = False
             peer.changed.difference_update(numbers)
