@@ -13,10 +13,9 @@ from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.proposal_future import outcome_of
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.revocation import Revocations
-from tallymq.service.core import current_change
+from tallymq.service.core import current_change, leaderless
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.host import Host, Shard
-from tallymq.service.core.leaderless import Leaderless
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.time_slices import SharedTimeSlice, answer_of
 from tallymq.txn.model import outcomes
@@ -87,7 +86,7 @@ class Cluster:
         """Set by the wiring, because it answers the queries of peers from this object."""
         self.charges: Charges | None = None
         """Set while there are tenants or quotas."""
-        self.leaderless = Leaderless(host)
+        self.leaderless = leaderless.Leaderless(host)
         self.query_slice = SharedTimeSlice()
         self.nodes: tuple[NodeAddress, ...] = ()
         self.revocations = Revocations()
@@ -210,6 +209,21 @@ class Cluster:
         if errors:
             raise errors[min(errors)]
         return answers
+
+    async def query_available(
+        self, ask: Callable[[Shard], Awaitable[Answer]], shards: Sequence[Shard]
+    ) -> tuple[dict[int, Answer], list[int]]:
+        """Query shards concurrently. Return the answers by shard number, and the shards that have long had no leader.
+
+        Raises Refused if a retry may succeed. That includes a leaderless metadata shard: all nodes have a replica of
+        it, so this node is probably the one that is partitioned, and another node knows more.
+        """
+        answers, refused = await ask_each(ask, shards)
+        without_leader = self.leaderless.for_ms(leaderless.ELECTION_WAIT_MS) - {METADATA_SHARD}
+        for number, error in refused.items():
+            if number not in without_leader:
+                raise error
+        return answers, [*refused]
 
     def can_answer_locally(self, shard: Shard) -> bool:
         """Return whether to query the local replica. Without full replication it must lead or be caught up."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Protocol
 
 from tallymq.service.core.errors import shards_text
 from tallymq.service.core.host import Host
@@ -35,19 +34,13 @@ class Leaderless:
         return {number for number, since_s in self._since_s.items() if (now_s - since_s) * 1_000 >= duration_ms}
 
 
-class ClusterView(Protocol):
-    """The part of `Cluster` that is needed here. `Cluster` itself imports this module."""
-
-    node: str
-    host: Host
-    leaderless: Leaderless
-
-
 class Absences:
     """Tells a brief outage of a node or a shard from a lasting one."""
 
-    def __init__(self, cluster: ClusterView) -> None:
-        self._cluster = cluster
+    def __init__(self, node: str, host: Host, leaderless: Leaderless) -> None:
+        self._node = node
+        self._host = host
+        self._leaderless = leaderless
         self._began_s = asyncio.get_running_loop().time()
         self._left_s: dict[str, float] = {}
 
@@ -57,14 +50,14 @@ class Absences:
 
     def may_return(self, node: str) -> bool:
         """Return whether a node is connected or disconnected only recently."""
-        if node == self._cluster.node or node in self._cluster.host.connected_peers():
+        if node == self._node or node in self._host.connected_peers():
             return True
         away_s = asyncio.get_running_loop().time() - self._left_s.get(node, self._began_s)
         return away_s * 1_000 < AWAY_MS
 
     def leaderless(self) -> set[int]:
         """Return the shards that have long had no leader, because too few of their replicas are reachable."""
-        return self._cluster.leaderless.for_ms(AWAY_MS)
+        return self._leaderless.for_ms(AWAY_MS)
 
     def given_up(self, leaving: str) -> set[int]:
         """Return the shards that an operation does not wait for. `leaving` is the node it removes, or empty.

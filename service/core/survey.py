@@ -1,4 +1,4 @@
-"""Queries several shards concurrently, and tolerates those that have no leader."""
+"""Queries several shards concurrently, and tolerates those that fail."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
-from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.core import leaderless
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 
@@ -36,19 +34,3 @@ async def ask_each(
         else:
             answers[shard.number] = answer
     return answers, refused
-
-
-async def known(
-    cluster: leaderless.ClusterView, ask: Callable[[Shard], Awaitable[Answer]], shards: Sequence[Shard]
-) -> tuple[dict[int, Answer], list[int]]:
-    """Query shards concurrently. Return the answers by shard number, and the shards that have long had no leader.
-
-    Raises Refused if a retry may succeed. That includes a leaderless metadata shard: all nodes have a replica of it, so
-    this node is probably the one that is partitioned, and another node knows more.
-    """
-    answers, refused = await ask_each(ask, shards)
-    without_leader = cluster.leaderless.for_ms(leaderless.ELECTION_WAIT_MS) - {METADATA_SHARD}
-    for number, error in refused.items():
-        if number not in without_leader:
-            raise error
-    return answers, [*refused]

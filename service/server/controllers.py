@@ -81,7 +81,7 @@ class NodeControllers:
     """Those that register nodes, and place replicas and leaders on them."""
 
     def __init__(self, cluster: Cluster, settings: ServerSettings, random: Random, events: Events) -> None:
-        self.absences = Absences(cluster)
+        self.absences = Absences(cluster.node, cluster.host, cluster.leaderless)
         self.registry = Registry(cluster, cluster.nodes, has_members=bool(settings.members))
         self.placing = PlacementController(cluster, self.absences)
         self.balancing = LeaderBalancer(cluster, settings.balance_interval_ms, settings.election_ms_min, random)

@@ -50,7 +50,6 @@ from tallymq.service.core.replica_queries import (
     shards_of,
     topic_queues,
 )
-from tallymq.service.core.survey import known
 from tallymq.service.core.tasks import wait_up_to
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.core.watching import catch_up_followers, poll_until, wait_until
@@ -273,7 +272,7 @@ class GroupAdmin:
             return found
 
         await catch_up_followers(self._cluster, shards_of(self._cluster, info))
-        answers, missing = await known(self._cluster, letters_of, shards_of(self._cluster, info))
+        answers, missing = await self._cluster.query_available(letters_of, shards_of(self._cluster, info))
         letters = sorted((letter for found in answers.values() for letter in found), key=lambda letter: letter.queue)
         return letters[:limit], missing
 
@@ -347,8 +346,8 @@ class GroupAdmin:
         pending, missing = dict(self._cluster.shards), list[int]()
 
         async def is_copied() -> bool:
-            answers, missing[:] = await known(
-                self._cluster, lambda shard: self._cluster.query(group_record, shard, info.name), [*pending.values()]
+            answers, missing[:] = await self._cluster.query_available(
+                lambda shard: self._cluster.query(group_record, shard, info.name), [*pending.values()]
             )
             for number, record in answers.items():
                 if record is not None and record.info and record.info.options_version >= info.options_version:
@@ -378,14 +377,16 @@ class GroupAdmin:
 
         cluster = self._cluster
         await catch_up_followers(cluster, cluster.shards.values())
-        started, missing = await known(cluster, started_on, [*cluster.shards.values()])
+        started, missing = await cluster.query_available(started_on, [*cluster.shards.values()])
         queues = {(info.topic, info.queue): (info, position) for each in started.values() for info, position in each}
         lacking = defaultdict[int, list[TopicInfo]](list)
         for topic in filter(None, map(cluster.find_topic, {topic for topic, _ in queues})):
             shards = {shard for queue, shard in enumerate(topic.queue_shards) if (topic.name, queue) not in queues}
             for number in shards - {*missing}:
                 lacking[number].append(topic)
-        others, also_missing = await known(cluster, unstarted_on, [cluster.shards[number] for number in lacking])
+        others, also_missing = await cluster.query_available(
+            unstarted_on, [cluster.shards[number] for number in lacking]
+        )
         queues |= {(info.topic, info.queue): (info, position) for each in others.values() for info, position in each}
         return [queues[key] for key in sorted(queues)], sorted({*missing, *also_missing})
 

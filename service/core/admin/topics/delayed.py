@@ -12,7 +12,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import shards_of
-from tallymq.service.core.survey import ask_each, known
+from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.service.core.watching import wait_until
 from tallymq.txn.messages import cancellation, delayed_index
@@ -44,7 +44,7 @@ class DelayedAdmin:
                 require_support(self._cluster, shard)
             return await self._cluster.query_leader(delayed_page, shard, topic, queues, first, limit + 1)
 
-        answers, missing = await known(self._cluster, ask, shards_of(self._cluster, info))
+        answers, missing = await self._cluster.query_available(ask, shards_of(self._cluster, info))
         return page_of(sorted([each for found in answers.values() for each in found]), limit, missing)
 
     async def cancel_message(self, principal: Principal, message_id: bytes) -> Cancelled:

@@ -34,7 +34,6 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.replica_queries import deletion_progress, has_all_queues, shards_of, topic_queues
-from tallymq.service.core.survey import known
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.topic_groups import groups_of, holders_of_retention
 from tallymq.service.core.upgrade import require_version
@@ -175,8 +174,8 @@ class TopicAdmin:
         check_name(name, "name")
         cluster, topic = self._cluster, await self._read_topic(name)
         await catch_up_followers(cluster, shards_of(cluster, topic))
-        answers, missing = await known(
-            cluster, lambda shard: cluster.query(topic_queues, shard, topic), shards_of(cluster, topic)
+        answers, missing = await cluster.query_available(
+            lambda shard: cluster.query(topic_queues, shard, topic), shards_of(cluster, topic)
         )
         found = {info.queue: info for answer in answers.values() for info in answer}
         queues = [

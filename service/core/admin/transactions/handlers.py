@@ -27,7 +27,6 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import concerns
 from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
 from tallymq.service.core.host import Shard
-from tallymq.service.core.survey import known
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transaction_queries import decisions_of, halves_of, has_message, totals
 from tallymq.service.core.transactions.checks import Checks
@@ -156,7 +155,7 @@ class TransactionAdmin:
                 await self._catch_up(shard)
             return await self._cluster.query(totals, shard)
 
-        counted, missing = await known(self._cluster, count, [*self._cluster.shards.values()])
+        counted, missing = await self._cluster.query_available(count, [*self._cluster.shards.values()])
         in_doubt, unanswered = (sum(numbers) for numbers in zip(*counted.values(), strict=True))
         shards = sorted(counted)
         if criteria.unanswered or criteria.in_doubt or criteria.key:
