@@ -28,7 +28,7 @@ from tallymq.service.auth.certificates import check_server_certificate
 from tallymq.service.auth.tokens import SECRET_BYTES, Token, TokenUnreadable, parse
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed, ask, confirm_membership
 from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
-from tallymq.service.config.addresses import ANYWHERE, http_keys, is_loopback
+from tallymq.service.config.addresses import ANYWHERE, client_keys, http_keys, is_loopback
 from tallymq.service.config.loading import SETTINGS, load
 from tallymq.service.config.settings import AGREED, Address, MemberSetting, ServerSettings, SettingsError
 from tallymq.service.config.text import trimmed
@@ -187,8 +187,8 @@ def _confirm_membership(arguments: JoinArguments, settings: ServerSettings, file
 
 def _check_ports(settings: ServerSettings) -> None:
     """Raise SettingsError if a port is unavailable, before the token is spent."""
-    for key in ("listen", "listen_peers", *http_keys(settings)):
-        address: Address = getattr(settings, key)
+    for key in (*client_keys(settings), "listen_peers", *http_keys(settings)):
+        address: Address = settings.value(key)
         try:
             kind = socket.AF_INET6 if ":" in address.host else socket.AF_INET
             socket.create_server((address.host, address.port), family=kind).close()

@@ -21,7 +21,7 @@ from tallymq.raftlog.errors import DirectoryRefused
 from tallymq.raftlog.storage.epoch_file import check_may_start
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.bootstrap.files import DirectoryUnusable, held
-from tallymq.service.config.addresses import http_keys
+from tallymq.service.config.addresses import client_keys, http_keys
 from tallymq.service.config.settings import SUPERVISOR_SECRET, ServerSettings, SettingsError
 from tallymq.service.core.tasks import wait_up_to
 from tallymq.service.fronts.http.front import HttpFront
@@ -234,8 +234,8 @@ async def _refuse_taken_ports(settings: ServerSettings, nodes: Sequence[ServerSe
     for key in http_keys(settings):
         await refuse_unusable_address(getattr(settings, key), key)
     for node in nodes:
-        for key in ("listen", "listen_peers", "listen_metrics"):
-            await refuse_unusable_address(getattr(node, key), key)
+        for key in (*client_keys(node), "listen_peers", "listen_metrics"):
+            await refuse_unusable_address(node.value(key), key)
 
 
 async def _run(settings: ServerSettings, nodes: Sequence[ServerSettings]) -> int:

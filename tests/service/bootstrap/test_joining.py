@@ -255,6 +255,7 @@ def test_local_errors_are_reported_before_the_token_is_spent(
         cases = [
             (strange, {}, token_of(made), r"holds other files \(photo.jpeg\)"),
             (tmp_path / "data", {"listen": served.address}, token_of(made), "the port is in use"),
+            (tmp_path / "data", {"listen_mqtt": served.address}, token_of(made), "listen_mqtt .* in use"),
             (tmp_path / "data", {"listen": "0.0.0.0:7070"}, token_of(made), "use --listen to set the address"),
             (tmp_path / "data", {"listen_peers": "127.0.0.1:0"}, token_of(made), "use --listen-peers"),
             (tmp_path / "data", {"node": "node-5"}, token_of(made), "the token is for node-4"),

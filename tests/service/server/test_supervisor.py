@@ -28,28 +28,29 @@ from tests.support.ports import free_port, free_port_before
 from tests.support.waiting import until
 
 
-def of_two(folder: Path) -> ServerSettings:
+def of_two(folder: Path, **more: str) -> ServerSettings:
     port = free_port_before(1, 2, 3, 100, 101, 103)
     options = {"listen": port, "listen_peers": port + 1, "listen_metrics": port + 2}
     options = {key: f"127.0.0.1:{value}" for key, value in options.items()}
-    return load(None, {}, {"data": str(folder), "processes": "2", "free_bytes_min": "0", **options})
+    return load(None, {}, {"data": str(folder), "processes": "2", "free_bytes_min": "0", **options, **more})
 
 
 def one_of_two(folder: Path, said: io.StringIO) -> NodeProcess:
     return NodeProcess(prepare(of_two(folder))[0], Relay(said))
 
 
+@pytest.mark.parametrize("key", ["listen_peers", "listen_mqtt"])
 def test_a_port_in_use_is_reported_before_the_directory_is_bound_to_it(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, key: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with socket.socket() as taken:
-        settings = of_two(tmp_path / "data")
-        port = settings.listen_peers.port + 100
+        settings = of_two(tmp_path / "data", listen_mqtt=f"127.0.0.1:{free_port_before(100)}")
+        port = settings.value(key).port + 100
         taken.bind(("127.0.0.1", port))
         taken.listen()
         assert supervise(settings) == FAILURE
     assert f"cannot listen on 127.0.0.1:{port}" in (said := capsys.readouterr().err)
-    assert "--listen-peers" in said
+    assert f"--{key.replace('_', '-')}" in said
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["tallymq.lock"]
 
 
