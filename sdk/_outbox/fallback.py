@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from tallymq._base.records import Outgoing
 from tallymq._db.checker import Checker
@@ -45,14 +45,13 @@ def may_hold_keys(engine: Engine, topic: str) -> bool:
 
 
 class Outbox:
-    """Runs on the engine's loop. `reader` queries the database; `wake` tells the relay that there may be new rows."""
+    """Runs on the engine's loop. `reader` queries the database."""
 
-    def __init__(self, engine: Engine, reader: Checker, wake: Callable[[], None]) -> None:
+    def __init__(self, engine: Engine, reader: Checker) -> None:
         self.group = engine.settings.group
         self._engine = engine
         self._reach = Reach(reader, ())
         self._reader = reader
-        self._wake = wake
         self._unavailable = False
         self._held_back: frozenset[str] = frozenset()
         """Topics that are unavailable while others are available."""
@@ -101,7 +100,3 @@ class Outbox:
     def is_fully_available(self) -> bool:
         """Whether the service is available for all topics."""
         return not self._unavailable and not self._held_back
-
-    def written(self) -> None:
-        """Wake the relay: a transaction that may have written outbox rows has committed."""
-        self._wake()

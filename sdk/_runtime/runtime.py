@@ -70,18 +70,23 @@ def _unchanged(outgoing: Outgoing) -> Outgoing:
     return outgoing
 
 
+async def _probe_as_handler(spec: ConsumerSpec, timeout_s: float) -> None:
+    worker = Worker(spec, 0)
+    try:
+        await probe(worker.probe_inbox(), "tallymq_inbox", timeout_s)
+    finally:
+        await worker.close(wait=False)
+
+
 async def _with_inbox_kind(spec: ConsumerSpec, timeout_s: float) -> ConsumerSpec:
     """Let the inbox decide where a decorated async handler is called: an async connection needs the event loop."""
     if spec.source is None or spec.is_async or not spec.async_client or not wraps_async(spec.handler):
         return spec
     on_loop = replace(spec, async_inbox=True)
-    worker = Worker(on_loop, 0)
     try:
-        await probe(worker.probe_inbox(), "tallymq_inbox", timeout_s)
+        await _probe_as_handler(on_loop, timeout_s)
     except ConfigurationError:
         return spec
-    finally:
-        await worker.close(wait=False)
     return on_loop
 
 
@@ -118,7 +123,7 @@ class Runtime:
         self._relay: Relay | None = None
         if source is not None and self._checker is not None and registry.settings.has_relay:
             self._reader = Checker(source.unpooled, self._reading, keeps_connection=True)
-            self._outbox = Outbox(self.engine, self._reader, self.wake_relay)
+            self._outbox = Outbox(self.engine, self._reader)
             # In outbox mode no transaction waits for the kept connection, and the relay is always at work.
             shipper = self._reader if registry.settings.mode == "outbox" else self._checker
             self._relay = Relay(self.engine, shipper, self._outbox, self, self._cleaner)
@@ -222,11 +227,7 @@ class Runtime:
         source: Source | None = spec.source
         if source is not None and source.gives_sessions:
             # Only a session knows its database, so probe it the way a handler would use it.
-            worker = Worker(spec, 0)
-            try:
-                await probe(worker.probe_inbox(), "tallymq_inbox", timeout_s)
-            finally:
-                await worker.close(wait=False)
+            await _probe_as_handler(spec, timeout_s)
         elif source is not None:
             await probe(Checker(source, self._executor).run(probe_inbox), "tallymq_inbox", timeout_s)
 
@@ -316,7 +317,8 @@ class Runtime:
         self.engine.open_ids.difference_update(handle.id for handle in handles)
         self.cluster.channels.passed("database_commit")
         self._cleaner.commit_soon(handles)
-        self._maybe_ship(handles)
+        if not handles:
+            self.wake_relay()
 
     async def rolled_back(self, handles: Sequence[HalfHandle]) -> None:
         """The database certainly did not commit: send the rollbacks. The check resolves any that are lost."""
@@ -326,11 +328,8 @@ class Runtime:
     async def leave_to_check(self, handles: Sequence[HalfHandle]) -> None:
         """The database outcome is unknown here: leave it to the check and, for outbox rows, to the relay."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
-        self._maybe_ship(handles)
-
-    def _maybe_ship(self, handles: Sequence[HalfHandle]) -> None:
-        if self._outbox is not None and not handles:
-            self._outbox.written()
+        if not handles:
+            self.wake_relay()
 
     def _is_settled(self, streams: int) -> bool:
         """Return whether the client has no work in progress, given its number of listening streams. Thread-safe."""
