@@ -78,7 +78,10 @@ class Dispatcher:
 
     def _retry_without_leader(self, frame: Frame) -> None:
         """Retry a frame whose shard has no known leader, or fail it if that has lasted too long."""
-        problem = no_leader(frame.accumulator.shard, self._routes.connect_error)
+        problem = Unavailable(
+            f"No node leads shard {frame.accumulator.shard}: most of its nodes are down or cut off from each other, "
+            f"or an election is in progress.{self._routes.connect_error}"
+        )
         if self._is_leaderless(frame):
             unknown = OutcomeUnknown(f"It may have been stored before its shard lost its leader. {problem.message}")
             answers.fail(frame.items, unknown if frame.maybe_stored else problem)
@@ -321,14 +324,6 @@ class Dispatcher:
         self._frames.clear()
         await stop_tasks(self._searches)
         await asyncio.gather(*(link.close() for link in self._links.values()))
-
-
-def no_leader(shard: int, connect_error: str) -> TallyError:
-    """Return the error for a shard without a known leader."""
-    return Unavailable(
-        f"No node leads shard {shard}: most of its nodes are down or cut off from each other, or an election is "
-        f"in progress.{connect_error}"
-    )
 
 
 def timeout_error(frame: Frame) -> TallyError:

@@ -61,10 +61,10 @@ class Engine:
         self.on_new_instance: Callable[[], None] = lambda: None
         """Called when the instance id changes, so that the check sessions register the new one."""
         self.frames_sent = 0
+        """Also the correlation of the latest frame."""
         self._sequence = 0
         self._shuffle = Shuffle() if self.settings.credential or self.settings.tls else None
         """Without an identity there is nothing to protect, and ids in order are cheaper to index."""
-        self._correlation = 0
         self._accumulators: dict[tuple[int, Kind], BatchAccumulator] = {}
         self._lingers: dict[int, DecisionLinger] = {}
         self._dispatcher = Dispatcher(self.loop, self.routes, cluster.channels, self._reroute)
@@ -304,8 +304,8 @@ class Engine:
         """Assign a frame its identity, encode it and send it."""
         if frame.kind != "decide" and frame.accumulator.shard in self._lingers and self.settings.transport.lingers:
             self._lingers[frame.accumulator.shard].before_frame()
-        self._correlation += 1
-        frame.correlation = self._correlation
+        self.frames_sent += 1
+        frame.correlation = self.frames_sent
         if frame.kind == "decide":
             encode_decisions(frame, self.settings.group)
         else:
@@ -321,13 +321,12 @@ class Engine:
                 # Rotate the sticky queue for messages without a key.
                 if topic in self._sticky:
                     self._sticky[topic] = (self._sticky[topic] + 1) % max(1, frame.items[0].queue_count)
-        self.frames_sent += 1
         self._dispatcher.send(frame)
 
     def deadline_ms(self, deadline: float) -> int:
         """Convert a caller's deadline (loop time) to a frame deadline on the service's clock."""
         ahead_s = min(deadline - self.loop.time() + CLOCK_MARGIN_S, DEADLINE_AHEAD_S_MAX)
-        return self.routes.clock.deadline_ms(self.routes.clock.ahead_ms, ahead_s)
+        return self.routes.clock.deadline_ms(ahead_s)
 
     def next_identity(self) -> tuple[int, int]:
         """Return the instance id and sequence number for the next frame."""

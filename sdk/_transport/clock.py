@@ -32,9 +32,9 @@ class ServiceClock:
             self._reported_ahead_ms = time_ms - _monotonic_ms()
             self._by_leader = self._by_leader or by_leader
 
-    def deadline_ms(self, ahead_ms: int, in_s: float) -> int:
-        """Return the service's time `in_s` seconds from now, given the offset `ahead_ms`."""
-        return ahead_ms + _monotonic_ms() + round(in_s * 1000)
+    def deadline_ms(self, in_s: float) -> int:
+        """Return the service's time `in_s` seconds from now."""
+        return self.ahead_ms + _monotonic_ms() + round(in_s * 1000)
 
     def differs(self, ahead_ms: int) -> bool:
         """Return whether the offset has been corrected since it was `ahead_ms`."""

@@ -65,12 +65,12 @@ def test_the_leaders_time_takes_precedence_over_other_nodes(monkeypatch: pytest.
     monkeypatch.setattr("tallymq._transport.clock._monotonic_ms", lambda: 1_000)
     clock = ServiceClock()
     clock.reported(0, by_leader=False)
-    assert abs(clock.deadline_ms(clock.ahead_ms, 0) - now_ms()) < 60_000
+    assert abs(clock.deadline_ms(0) - now_ms()) < 60_000
     clock.reported(5_000, by_leader=False)
     before = clock.ahead_ms
-    assert clock.deadline_ms(before, 2) == 7_000
+    assert clock.deadline_ms(2) == 7_000
     assert not clock.differs(before)
     clock.reported(9_000, by_leader=True)
     assert clock.differs(before)
     clock.reported(3_000, by_leader=False)
-    assert clock.deadline_ms(clock.ahead_ms, 0) == 9_000
+    assert clock.deadline_ms(0) == 9_000
