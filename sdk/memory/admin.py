@@ -155,9 +155,12 @@ class Admin:
 
     def _topic(self, name: str) -> TopicInfo:
         check_name(name, "name")
-        topic = lookup.topic(self._view, name)
-        if topic is None:
-            raise Refused(Error.UNKNOWN_TOPIC, name)
+        return self._state.topic(name)
+
+    def _topic_with_queue(self, name: str, queue: int) -> TopicInfo:
+        topic = self._topic(name)
+        if queue >= len(topic.queue_shards):
+            raise Refused(Error.UNKNOWN_QUEUE, name)
         return topic
 
     def _queues(self, topic: TopicInfo) -> list[QueueInfo]:
@@ -249,8 +252,7 @@ class Admin:
         """Scan a part of a queue."""
         wanted, found = search.search_of(request), search.Found()
         search.check_search(wanted)
-        if wanted.queue >= len(self._topic(wanted.topic).queue_shards):
-            raise Refused(Error.UNKNOWN_QUEUE, wanted.topic)
+        self._topic_with_queue(wanted.topic, wanted.queue)
         for _ in search.scan(lambda: self._view, self._state.shard.read, wanted, found):
             pass
         return search.found_reply(found)
@@ -329,9 +331,7 @@ class Admin:
 
     def trace_queue(self, request: pb.TraceQueueRequest) -> pb.TraceReply:
         """Search a part of a queue."""
-        tracer, topic = self._tracer(trace.trace_of(request)), self._topic(request.topic)
-        if request.queue >= len(topic.queue_shards):
-            raise Refused(Error.UNKNOWN_QUEUE, topic.name)
+        tracer, topic = self._tracer(trace.trace_of(request)), self._topic_with_queue(request.topic, request.queue)
         list(tracer.queue(topic.topic_id))
         return tracer.reply
 
@@ -343,9 +343,7 @@ class Admin:
         """List a page of a queue's messages with their fates for a group."""
         scan = reconciliation.scan_of(request)
         reconciliation.check_scan(scan)
-        topic = self._topic(scan.topic)
-        if scan.queue >= len(topic.queue_shards):
-            raise Refused(Error.UNKNOWN_QUEUE, topic.name)
+        topic = self._topic_with_queue(scan.topic, scan.queue)
         scanner = reconciliation.Scanner(lambda: self._view, self._state.shard.read, scan)
         list(scanner.run(topic.topic_id, self._state.now_ms))
         scanner.scanned.holds_repairs = True
@@ -373,9 +371,8 @@ class Admin:
     def delete_dead_letters(self, request: pb.DeleteDeadLettersRequest) -> pb.DeleteDeadLettersReply:
         """Delete the oldest dead letters of a queue."""
         self._group(request.group)
-        topic, until_ms = self._topic(request.topic), request.until_time_ms or self._state.now_ms
-        if request.queue >= len(topic.queue_shards):
-            raise Refused(Error.UNKNOWN_QUEUE, topic.name)
+        topic = self._topic_with_queue(request.topic, request.queue)
+        until_ms = request.until_time_ms or self._state.now_ms
         if lookup.group_queue(self._view, request.group, topic.name, request.queue) is None:
             return pb.DeleteDeadLettersReply()
         result = self._state.require(

@@ -18,10 +18,9 @@ from tallymq.proto.broker_logic.broadcast import (
     start_offsets,
 )
 from tallymq.proto.broker_logic.encoding import to_message
-from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.filters import matcher_of
 from tallymq.txn.model.answers import TopicInfo
-from tallymq.txn.queries import lookup
 
 
 class Reading:
@@ -66,9 +65,7 @@ class Reading:
 
     def _read(self, options: ReadOptions) -> ShardPage:
         shard = self._state.shard
-        topic = lookup.topic(shard.view, options.topic)
-        if topic is None:
-            raise Refused(Error.UNKNOWN_TOPIC, options.topic)
+        topic = self._state.topic(options.topic)
         position = self._position = (self._position or self._start(options, topic)).on(topic)
         reader = ShardReader(shard.view, shard.read, options, topic.topic_id, matcher_of(options.filter))
         for _ in reader.read(position.by_shard(topic)[shard.number]):

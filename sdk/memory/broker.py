@@ -22,13 +22,13 @@ from tallymq.exceptions import ConfigurationError, DecodeError
 from tallymq.memory import faults
 from tallymq.memory.channel import MemoryChannels
 from tallymq.memory.core import Core
+from tallymq.memory.state import State
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.encoding import delivery_message
 from tallymq.proto.broker_logic.model import Transaction
 from tallymq.proto.broker_logic.translation import delivery_of
 from tallymq.proto.slices import Sliced
 from tallymq.txn.model.answers import DeadLetterInfo
-from tallymq.txn.model.bits import numbers
 from tallymq.txn.model.outcomes import LeasedRun
 from tallymq.txn.model.types import TransactionState
 from tallymq.txn.queries import lookup
@@ -117,14 +117,8 @@ class Broker:
         if bytes_max < 1:
             raise ConfigurationError(f"bytes_max is 1 or more, not {bytes_max}.")
         self.name = name or f"broker-{next(_numbers)}"
-        self._core = Core(
-            self.url,
-            bytes_max=bytes_max,
-            queues=queues,
-            make_topics=make_topics,
-            check_after_ms=round(check_after_s * 1_000),
-            orphan_after_ms=round(orphan_after_s * 1_000),
-        )
+        state = State(bytes_max, round(check_after_s * 1_000), round(orphan_after_s * 1_000))
+        self._core = Core(self.url, state, queues=queues, make_topics=make_topics)
         with _brokers_lock:
             if self.name in _brokers:
                 raise ConfigurationError(f"There is a broker {self.name!r} already.", hint="Close it first.")
@@ -196,7 +190,8 @@ class Broker:
         """
         if seconds < 0:
             raise ConfigurationError("Time does not go back.")
-        self._core.advance(seconds)
+        with self._core.locked():
+            self._core.state.skip_ms(round(seconds * 1_000))
 
     def wait_until_idle(self, timeout_s: float = 10.0) -> None:
         """Wait until every request is answered and every delivered message is handled and acknowledged.
@@ -326,17 +321,9 @@ class Broker:
 
     def transactions(self) -> list[KnownTransaction]:
         """Return all known transactions, oldest first. Each is forgotten an hour after its decision."""
-        found: list[KnownTransaction] = []
-        after = (0, 0)
+        shard = self._core.state.shard
         with self._core.locked():
-            while page := lookup.halves(self._core.state.shard.view, after, False, PAGE):
-                after = (page[-1].index, page[-1].batch)
-                for half in page:
-                    # A transaction with several messages is listed under its first.
-                    found += [
-                        _known(self._core.state.shard.transaction(half, bit)) for bit in numbers(half.transactions)
-                    ]
-        return found
+            return [_known(shard.transaction(half, record)) for half, record in shard.transactions()]
 
     def in_doubt(self) -> list[str]:
         """Return the ids of the undecided transactions, oldest first."""

@@ -135,8 +135,7 @@ class Consumers:
 
     def count(self, group: str) -> int:
         """Return the number of a group's subscriptions."""
-        subscriptions = (each for of_topic in self._by_topic.values() for each in of_topic)
-        return sum(each.options is not None and each.options.group == group for each in subscriptions)
+        return sum(each.group == group for topic in self._by_topic for each in self.live(topic))
 
     def live(self, topic: str) -> list[ConsumerOptions]:
         """Return the options of a topic's subscriptions."""
@@ -174,12 +173,7 @@ class Consumers:
 
     def leased(self) -> int:
         """Return the number of leased messages in groups that have a subscriber."""
-        places = {
-            (each.options.group, each.options.topic)
-            for subscriptions in self._by_topic.values()
-            for each in subscriptions
-            if each.options is not None
-        }
+        places = {(each.group, topic) for topic in self._by_topic for each in self.live(topic)}
         return sum(self._leased(group, topic) for group, topic in places)
 
     def _leased(self, group: str, topic: str) -> int:

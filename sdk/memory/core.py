@@ -57,16 +57,7 @@ class Client(Protocol):
 class Core:
     """See Broker for the arguments."""
 
-    def __init__(
-        self,
-        address: str,
-        *,
-        bytes_max: int,
-        queues: int,
-        make_topics: bool,
-        check_after_ms: int,
-        orphan_after_ms: int,
-    ) -> None:
+    def __init__(self, address: str, state: State, *, queues: int, make_topics: bool) -> None:
         self.address = address
         self._queues = queues
         self._make_topics = make_topics
@@ -74,7 +65,7 @@ class Core:
         self._lock = threading.RLock()
         self._reachable = True
         self._clients: list[Client] = []
-        self.state = State(bytes_max, check_after_ms, orphan_after_ms)
+        self.state = state
         self.consumers = Consumers(self.state)
         self.checks = Checks(self.state)
         self.admin = Admin(self.state, self.consumers, self.checks)
@@ -122,11 +113,6 @@ class Core:
         """Run what is due. A client's loop calls this when its timer fires."""
         with self.locked():
             self.state.armed_ms = 0
-
-    def advance(self, seconds: float) -> None:
-        """Advance the clock and run all that becomes due."""
-        with self.locked():
-            self.state.skip_ms(round(seconds * 1_000))
 
     # Clients and their streams.
 

@@ -128,8 +128,7 @@ class ProduceStream:
 def fence_source(state: State, raw: bytes) -> messaging_pb2.FenceSourceReply:
     """Answer a FenceSource call."""
     request = messaging_pb2.FenceSourceRequest.FromString(raw)
-    if (topic := lookup.topic(state.shard.view, request.topic)) is None:
-        raise Refused(Error.UNKNOWN_TOPIC, request.topic)
+    topic = state.topic(request.topic)
     result = state.require(FenceSource(topic.name, topic.topic_id, 0, request.source, request.token))
     assert isinstance(result, SourceFenced), "the result type of FenceSource"
     return messaging_pb2.FenceSourceReply(token=result.token_min, rows=[result.rows])

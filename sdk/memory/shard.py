@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from tallymq.exceptions import MemoryFull
 from tallymq.proto.broker_logic.model import Transaction
 from tallymq.txn import machine
 from tallymq.txn.model.answers import HalfInfo
+from tallymq.txn.model.bits import numbers
 from tallymq.txn.model.commands import Command, Entry
 from tallymq.txn.model.outcomes import Prepared, Result, Stored
 from tallymq.txn.model.types import Delete, Effect, Put, Reference
 from tallymq.txn.queries import lookup
+
+PAGE = 1_000
 
 
 class SortedView:
@@ -107,6 +110,13 @@ class Shard:
         """Return one transaction of a half batch, with its decision."""
         decision = next((each for each in half.decisions if each.bits >> record & 1), None)
         return Transaction(self.number, half, record, decision)
+
+    def transactions(self) -> Iterator[tuple[HalfInfo, int]]:
+        """Yield each transaction's half batch and first record, oldest first."""
+        after = (0, 0)
+        while page := lookup.halves(self.view, after, False, PAGE):
+            after = (page[-1].index, page[-1].batch)
+            yield from ((half, record) for half in page for record in numbers(half.transactions))
 
     def _forget_bodies(self) -> None:
         """Free the bodies that the state machine no longer references."""

@@ -13,6 +13,7 @@ from tallymq.memory.streams import ReplyQueue, StreamHandler
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.limits import GroupLimits, TopicLimits
 from tallymq.txn.consumption.group import default_group
+from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Command
 from tallymq.txn.model.outcomes import Rejection, Result
 from tallymq.txn.model.types import GroupChanged, QueueGrew
@@ -67,6 +68,12 @@ class State:
             elif isinstance(notice, GroupChanged):
                 self.woken.update(topic.name for topic in lookup.topics(self.shard.view, "", 1 << 31))
         return result
+
+    def topic(self, name: str) -> TopicInfo:
+        """Return a topic. Raises Refused if there is none."""
+        if (info := lookup.topic(self.shard.view, name)) is None:
+            raise Refused(Error.UNKNOWN_TOPIC, name)
+        return info
 
     def queue_count(self, topic: str) -> int:
         """Return how many queues a topic has; 0 if there is none."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from tallymq.memory.state import State
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2
@@ -13,11 +11,8 @@ from tallymq.proto.broker_logic.validation import LIMIT_DEFAULT, check_text
 from tallymq.proto.refusals import Error
 from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
 from tallymq.txn.model.answers import HalfInfo
-from tallymq.txn.model.bits import numbers
 from tallymq.txn.model.commands import CheckSent, Decide, Decision, RecordChecks
 from tallymq.txn.queries import cross_shard, lookup
-
-PAGE = 1_000
 
 
 class Transactions:
@@ -30,7 +25,7 @@ class Transactions:
     def list_transactions(self, request: pb.ListTransactionsRequest) -> pb.ListTransactionsReply:
         """Return a page of transactions. No epoch precedes that of a broker in memory."""
         reply, left = pb.ListTransactionsReply(), request.limit or LIMIT_DEFAULT
-        for half, record in self._all():
+        for half, record in self._state.shard.transactions():
             is_in_doubt = bool(half.in_doubt >> record & 1)
             is_unanswered = is_in_doubt and half.unanswered >= UNANSWERED_MAX
             reply.in_doubt_total += is_in_doubt
@@ -83,12 +78,6 @@ class Transactions:
         if transaction is None or transaction.state == pb.TRANSACTION_STATE_COMMITTED:
             record = messaging_pb2.RecordBatch.FromString(self._state.shard.read(found.reference)).records[found.record]
         return pb.GetMessageReply(topic=found.topic, queue=found.queue, transaction=transaction, record=record)
-
-    def _all(self) -> Iterator[tuple[HalfInfo, int]]:
-        after = (0, 0)
-        while page := lookup.halves(self._view, after, False, PAGE):
-            after = (page[-1].index, page[-1].batch)
-            yield from ((half, record) for half in page for record in numbers(half.transactions))
 
     def _find(self, transaction_id: bytes) -> tuple[HalfInfo, int]:
         found = lookup.transaction(self._view, transaction_id)
