@@ -311,22 +311,19 @@ class Channel(StdChannel):  # type: ignore[misc]
     def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
         """Acknowledge a message, or with `multiple` all up to it."""
         for tag in [tag for tag in list(self._unsettled) if tag <= delivery_tag] if multiple else [delivery_tag]:
-            self._settle(tag, "ack")
+            self.settle(tag, "ack")
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
         """Fail a message's attempt, or without `requeue` make it a dead letter."""
-        self._settle(delivery_tag, "requeue" if requeue else "reject")
-
-    def reject_as(self, delivery_tag: int, outcome: Outcome) -> None:
-        """Make a message a dead letter that a redrive takes only by name, since it may have been applied."""
-        self._settle(delivery_tag, outcome)
+        self.settle(delivery_tag, "requeue" if requeue else "reject")
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Give back all unacknowledged messages, without using their attempts."""
         for tag in list(self._unsettled):
-            self._settle(tag, "release")
+            self.settle(tag, "release")
 
-    def _settle(self, tag: int, outcome: Outcome) -> None:
+    def settle(self, tag: int, outcome: Outcome) -> None:
+        """Report the outcome of a message, unless it is settled already."""
         if (delivery := self._unsettled.pop(tag, None)) is not None:
             delivery.settle(outcome)
 

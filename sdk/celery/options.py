@@ -90,23 +90,20 @@ def options_of(given: Mapping[str, Any]) -> Options:
         from tallymq.celery.django import DJANGO
 
         known["transactional"] = DJANGO
-    namespace, lease_s = known.get("namespace", "celery"), known.get("lease_s", 30)
+    options = Options(**known)
+    namespace: object = options.namespace
+    lease_s: object = options.lease_s
     for name, is_valid, expected in (
         ("namespace", isinstance(namespace, str) and _NAMESPACE.fullmatch(namespace), "a name without dots"),
         ("lease_s", isinstance(lease_s, int | float) and 1 <= lease_s <= 43_200, "1 to 43,200"),
-        ("timeout_s", _is_timeout(known.get("timeout_s")), f"above 0 and at most {TIMEOUT_S_MAX:g}"),
-        ("reverse_priorities", isinstance(known.get("reverse_priorities", False), bool), "True or False"),
-        ("client", isinstance(known.get("client"), Tally | None), "a Tally"),
-        ("client", not (known.get("client") and known.get("transactional")), 'left out with "transactional"'),
-        (
-            "transactional",
-            _is_transactional(known.get("transactional")),
-            '"django" or a tallymq.celery.sqlalchemy.Sessions',
-        ),
+        ("timeout_s", _is_timeout(options.timeout_s), f"above 0 and at most {TIMEOUT_S_MAX:g}"),
+        ("reverse_priorities", isinstance(options.reverse_priorities, bool), "True or False"),
+        ("client", isinstance(options.client, Tally | None), "a Tally"),
+        ("client", not (options.client and options.transactional), 'left out with "transactional"'),
+        ("transactional", _is_transactional(options.transactional), '"django" or a tallymq.celery.sqlalchemy.Sessions'),
     ):
         if not is_valid:
             raise ConfigurationError(f"broker_transport_options[{name!r}] is {expected}, not {known[name]!r}.")
-    options = Options(**known)
     Retry(options.attempts_max, options.backoff)
     return options
 

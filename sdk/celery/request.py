@@ -23,5 +23,6 @@ class InboxRequest(Request):  # type: ignore[misc]
         # billiard may wrap the exception.
         error = getattr(exc_info.exception, "exc", exc_info.exception)
         if isinstance(error, Reject) and error.reason in (REASON, HELD_REASON):
-            self.message.channel.reject_as(self.message.delivery_tag, "pruned" if error.reason == REASON else "held")
+            # A redrive takes such a dead letter only by name, since it may have been applied.
+            self.message.channel.settle(self.message.delivery_tag, "pruned" if error.reason == REASON else "held")
         return super().on_failure(exc_info, *arguments, **named)
