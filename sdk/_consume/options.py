@@ -108,10 +108,9 @@ def pull_spec(consumer: ConsumerSpec, limit: object, idle_timeout_s: float | Non
     """Add the options that only `receive()` has. Raises ConfigurationError."""
     if limit is not None and not (isinstance(limit, int) and limit >= 1):
         raise ConfigurationError(f"limit is a whole number from 1, or None for no limit, not {limit!r}.")
-    for name, value in (
-        ("hold_s", WAIT_S_MAX if hold_s is None else hold_s),
-        ("idle_timeout_s", WAIT_S_MAX if idle_timeout_s is None else idle_timeout_s),
-    ):
+    for name, value in (("hold_s", hold_s), ("idle_timeout_s", idle_timeout_s)):
+        if value is None:
+            continue
         check_seconds(name, value)
         if not 0 < value <= WAIT_S_MAX:
             raise ConfigurationError(f"{name} is above 0 and at most {WAIT_S_MAX:,}, not {value}.")

@@ -16,7 +16,7 @@ from tallymq._base.topics import topic_request
 from tallymq._consume.handlers import ConsumerSpec, Handler
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
-from tallymq._consume.signature import Signature, signature_of, warn_if_not_decoded
+from tallymq._consume.signature import signature_of, warn_if_not_decoded
 from tallymq._db.adapter import adapter_of, packages_of
 from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
@@ -401,7 +401,8 @@ class Registry(ABC):
             check_function(handler, "handler")
             signature = signature_of(handler, batch=batch > 0, decode=decode)
             warn_if_not_decoded(handler, signature)
-            self._add(replace(spec, handler=handler, signature=signature, source=self._source_for(signature, source)))
+            used = source if signature.wants_database else None
+            self._add(replace(spec, handler=handler, signature=signature, source=used))
             if self.settings.service and source is not None and not (signature.wants_database or spec.broadcast):
                 log.warning(_WITHOUT_DB, name_of(handler), topic)
             return handler
@@ -409,6 +410,11 @@ class Registry(ABC):
         return register
 
     def _add(self, spec: ConsumerSpec) -> None:
+        if spec.signature.wants_database and spec.source is None:
+            raise ConfigurationError(
+                "A handler of (message, db) needs inbox= or database=.",
+                hint="Give a URL, an engine, a pool, a session maker or a function that connects.",
+            )
         if spec.is_async and not self._takes_async:
             raise ConfigurationError("A Tally runs blocking handlers.", hint="Use def, or AsyncTally.")
         if spec.group_commit and spec.source is None:
@@ -422,17 +428,6 @@ class Registry(ABC):
                 log.warning("Group %s has two consumers of %s: %s", spec.group, spec.topic, "; ".join(conflicts))
         self._groups.setdefault(spec.topic, set()).add(spec.group)
         self.consumers.append(replace(spec, async_client=self._takes_async))
-
-    @staticmethod
-    def _source_for(signature: Signature, source: Source | None) -> Source | None:
-        if not signature.wants_database:
-            return None
-        if source is None:
-            raise ConfigurationError(
-                "A handler of (message, db) needs inbox= or database=.",
-                hint="Give a URL, an engine, a pool, a session maker or a function that connects.",
-            )
-        return source
 
 
 def _not_bound(session: object) -> ConfigurationError:
