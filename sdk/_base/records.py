@@ -12,7 +12,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, Never
 
 import xxhash
 
@@ -23,7 +23,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import RELAYED_HEADER, RESERVED_HEADERS, content_hash, header_of
 from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import REQUEST_ID_BYTES_MAX, fingerprint
-from tallymq.types import CONTENT_TYPE, Body, Encoder, Headers, utc_time
+from tallymq.types import CONTENT_TYPE, Body, Encoder, Headers, MessageOptions, utc_time
 
 KEY_BYTES_MAX = 1_024
 TAG_BYTES_MAX = 255
@@ -100,8 +100,12 @@ def outgoing(
     delay: timedelta | None = None,
     compression: str | None = None,
     encoder: Encoder | None = None,
+    **unknown: Never,
 ) -> Outgoing:
-    """Validate and encode one message. Raises the error that the service would return."""
+    """Validate and encode one message. Raises TypeError, or the error that the service would return."""
+    if unknown:
+        valid = ", ".join(MessageOptions.__annotations__)
+        raise TypeError(f"A message has no option {min(unknown)!r}. Its options are {valid}.")
     check_name(topic, "Topic")
     payload, content_type = encode_body(body, encoder)
     key_bytes = _as_bytes(key, "A key")

@@ -1,10 +1,13 @@
 """The client rejects an invalid record before batching it with others."""
 
+import sqlite3
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
-from tallymq import exceptions
+from tallymq import Tally, exceptions
 from tallymq._base.records import outgoing
 from tallymq.proto import messaging_pb2
 
@@ -78,3 +81,14 @@ def test_a_time_without_zone_is_refused() -> None:
 def test_a_non_string_value_is_rejected_instead_of_converted(options: dict[str, object], says: str) -> None:
     with pytest.raises(TypeError, match=says):
         outgoing("t", b"", **options)
+
+
+def test_a_misspelt_option_is_named_with_the_valid_ones(tmp_path: Path) -> None:
+    says = "^A message has no option 'hedaers'. Its options are key, tag, keys, headers, priority, deliver_at, delay.$"
+    path = tmp_path / "bank.db"
+    with Tally("memory://", service="bank", database=f"sqlite:///{path}") as tally:
+        tally.migrate()
+        with closing(sqlite3.connect(path)) as db, tally.transaction(db) as tx:
+            for send in (tally.publish, tally.prepare, tx.publish):
+                with pytest.raises(TypeError, match=says):
+                    send("t", "x", hedaers={})
