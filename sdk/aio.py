@@ -180,7 +180,7 @@ class AsyncTally(Registry):
             receipt = await tally.publish("transfers", {"amount": 100}, key="account-1")
         """
         session, topic, body = published(arguments, options, immediate=immediate)
-        sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
+        sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
         if request_id is not None:
             sent = with_request_id(sent, request_id, session)
         if session is None:
@@ -235,7 +235,7 @@ class AsyncTally(Registry):
             await half.commit()
         """
         self._require_group("prepare()")
-        sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
+        sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
         claim = Claim()
         handle = await self._drive(flows.prepare(self._for_prepare(sent), self._timeout(timeout_s), claim))
         return AsyncHalf(self, handle, claim)

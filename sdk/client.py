@@ -211,7 +211,7 @@ class Tally(Registry):
             receipt = tally.publish("transfers", {"amount": 100}, key="account-1")
         """
         session, topic, body = published(arguments, options, immediate=immediate)
-        sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
+        sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
         if request_id is not None:
             sent = with_request_id(sent, request_id, session)
         if session is None:
@@ -274,7 +274,7 @@ class Tally(Registry):
                 half.rollback()
         """
         self._require_group("prepare()")
-        sent = outgoing(topic, body, compression=self.settings.compression, encoder=self.settings.encoder, **options)
+        sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
         claim = Claim()
         return Half(self, self._drive(flows.prepare(self._for_prepare(sent), self._timeout(timeout_s), claim)), claim)
 

@@ -90,6 +90,9 @@ def _as_bytes(value: object, what: str) -> bytes:
 def outgoing(
     topic: str,
     body: Body,
+    compression: str | None = None,
+    encoder: Encoder | None = None,
+    /,
     *,
     key: str | bytes = b"",
     tag: str = "",
@@ -98,14 +101,12 @@ def outgoing(
     priority: int = 0,
     deliver_at: datetime | None = None,
     delay: timedelta | None = None,
-    compression: str | None = None,
-    encoder: Encoder | None = None,
     **unknown: Never,
 ) -> Outgoing:
     """Validate and encode one message. Raises TypeError, or the error that the service would return."""
     if unknown:
         valid = ", ".join(MessageOptions.__annotations__)
-        raise TypeError(f"A message has no option {min(unknown)!r}. Its options are {valid}.")
+        raise TypeError(f"Unknown argument {min(unknown)!r}. Beside the call's own, a message takes {valid}.")
     check_name(topic, "Topic")
     payload, content_type = encode_body(body, encoder)
     key_bytes = _as_bytes(key, "A key")

@@ -57,7 +57,7 @@ class BaseTransaction(Forkable):
             TypeError: An argument has the wrong type.
         """
         self._require_open()
-        sent = outgoing(topic, body, compression=self._settings.compression, encoder=self._settings.encoder, **options)
+        sent = outgoing(topic, body, self._settings.compression, self._settings.encoder, **options)
         self._work.add(sent)
 
     @property

@@ -300,7 +300,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         require_no_other_block(connection)
         client.publish(topic, body, timeout_s=timeout_s, **options)
         return
-    sent = outgoing(topic, body, compression=client.settings.compression, encoder=client.settings.encoder, **options)
+    sent = outgoing(topic, body, client.settings.compression, client.settings.encoder, **options)
     if (named := identified(connection, sent)) is not None:
         send_with(connection, named, timeout_s)
 

@@ -138,9 +138,7 @@ class Coordinator:
         settings, first = self.client().settings, self._steps[0].topic
         # The application may pass on the headers of a command that it is handling.
         headers = {name: each for name, each in options.get("headers", {}).items() if not str(name).startswith(PREFIX)}
-        message = outgoing(
-            first, body, compression=settings.compression, encoder=settings.encoder, **options | {"headers": headers}
-        )
+        message = outgoing(first, body, settings.compression, settings.encoder, **options | {"headers": headers})
         # Every command has this trace context, so the saga has one trace whatever its participants do.
         record = tracing.created(message).record
         sizes = [each.ByteSize() for each in messaging_pb2.Record.FromString(record).headers]

@@ -78,8 +78,8 @@ class Invoice:
     customer: Customer | None
 
 
-def message(body: object, kind: type = Message, **options: object) -> Message:
-    facts = readable(messaging_pb2.Record.FromString(outgoing("t", body, **options).record))
+def message(body: object, kind: type = Message, encoder=None, **options: object) -> Message:
+    facts = readable(messaging_pb2.Record.FromString(outgoing("t", body, None, encoder, **options).record))
     own = {"offset": 0, "visible_time": NOW} if kind is Message else {"prepared_time": NOW}
     return kind(id="m", topic="t", queue=0, attempt=1, **facts, **own)
 

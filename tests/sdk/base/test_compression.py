@@ -90,14 +90,14 @@ def test_what_does_not_decompress_to_what_was_stated_is_a_decode_error(name: str
 
 @NAMES
 def test_only_what_gets_smaller_is_compressed(name: str) -> None:
-    sent = record_of(outgoing("t", TEXT, compression=name))
+    sent = record_of(outgoing("t", TEXT, name))
     assert (sent.compression, sent.plain_bytes, len(sent.body) < 300) == (NUMBERS[name], len(PLAIN), True)
     assert plain_body(sent) == PLAIN
     for body in (b"a" * (COMPRESS_BYTES_MIN - 1), secrets.token_bytes(4_000)):
-        found = record_of(outgoing("t", body, compression=name))
+        found = record_of(outgoing("t", body, name))
         assert (found.body, found.compression, found.plain_bytes) == (body, 0, 0)
     # A body may be larger than a frame as long as its compressed form fits.
-    assert plain_body(record_of(outgoing("t", b"a" * 2 * RECORD_BYTES_MAX, compression=name)))
+    assert plain_body(record_of(outgoing("t", b"a" * 2 * RECORD_BYTES_MAX, name)))
 
 
 @NAMES

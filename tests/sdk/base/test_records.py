@@ -84,7 +84,7 @@ def test_a_non_string_value_is_rejected_instead_of_converted(options: dict[str, 
 
 
 def test_a_misspelt_option_is_named_with_the_valid_ones(tmp_path: Path) -> None:
-    says = "^A message has no option 'hedaers'. Its options are key, tag, keys, headers, priority, deliver_at, delay.$"
+    says = "^Unknown argument 'hedaers'.* key, tag, keys, headers, priority, deliver_at, delay.$"
     path = tmp_path / "bank.db"
     with Tally("memory://", service="bank", database=f"sqlite:///{path}") as tally:
         tally.migrate()
@@ -92,3 +92,5 @@ def test_a_misspelt_option_is_named_with_the_valid_ones(tmp_path: Path) -> None:
             for send in (tally.publish, tally.prepare, tx.publish):
                 with pytest.raises(TypeError, match=says):
                     send("t", "x", hedaers={})
+                with pytest.raises(TypeError, match="Unknown argument 'compression'"):
+                    send("t", "x", compression="zstd")

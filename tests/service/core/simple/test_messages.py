@@ -45,7 +45,7 @@ async def test_a_message_arrives_with_all_its_fields(stub):
 
 
 async def test_an_sdk_message_shows_its_compression_and_outbox_id_and_survives_binary_text(node):
-    made = outgoing("orders", b"x" * 10_000, key=b"\xffk", headers={"raw": b"\xfe"}, compression="zstd")
+    made = outgoing("orders", b"x" * 10_000, "zstd", key=b"\xffk", headers={"raw": b"\xfe"})
     record = messaging_pb2.Record.FromString(numbered(made).record)
     await node.messaging.Publish(messaging_pb2.PublishRequest(batches=[batch("orders", [record])]))
     (found,) = await receive(node.simple)
