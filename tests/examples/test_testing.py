@@ -50,7 +50,7 @@ def test_in_their_own_folder_they_need_no_plugin_of_this_repository() -> None:
 BESIDE = [("self.tally.publish(session, ", "self.tally.publish(")]
 # Uses the handler's own session instead of the inbox, so a redelivery repeats the effect.
 NO_INBOX = [
-    ("Tally(url, inbox=sessionmaker(engine))", "Tally(url); self.own = sessionmaker(engine)"),
+    (", database=sessionmaker(engine))\n        self.tally.migrate()", "); self.own = sessionmaker(engine)"),
     ("    @staticmethod\n", ""),
     ("def credit(message: Message, db: Session) -> None:", "def credit(self, message: Message) -> None:"),
     ("        db.get_one(Account", "        with self.own.begin() as db: db.get_one(Account"),
