@@ -101,7 +101,8 @@ def maybe_crash(place, seed, mode):
 
 
 def check_books(place, ask):
-    place.wait_until_idle(WAIT_S)
+    # This waits for hundreds of handlers. Each that fails reconnects, and PyMySQL then loads all system certificates.
+    place.wait_until_idle(5 * WAIT_S)
     place.advance(60)
     place.wait_until_idle(WAIT_S)
     rows = sorted(row[0] for row in ask("SELECT id FROM account WHERE id <> 'it'"))
