@@ -5,7 +5,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -101,8 +101,15 @@ class Operated:
         return {node.node: (node.client_address, node.peer_address) for node in self._listed()}
 
     def _listed(self) -> Sequence[admin_pb2.NodeStatus]:
-        with next(node for node in self.cluster.nodes if node.is_running).channel() as to:
-            return admin_pb2_grpc.AdminStub(to).ListNodes(admin_pb2.ListNodesRequest(), timeout=CALL_S).nodes
+        def look() -> admin_pb2.ListNodesReply | None:
+            for node in self.cluster.nodes:
+                if node.is_running:
+                    # A node that was just restarted may not listen yet.
+                    with suppress(grpc.RpcError), node.channel() as to:
+                        return admin_pb2_grpc.AdminStub(to).ListNodes(admin_pb2.ListNodesRequest(), timeout=CALL_S)
+            return None
+
+        return wait_for("a list of the nodes", look, END_S).nodes
 
     def remove(self, name: str) -> None:
         """Remove a node, wait until it holds no replicas, and stop it."""
