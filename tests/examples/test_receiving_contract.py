@@ -24,7 +24,7 @@ from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
 from tests.support import toolchains
 from tests.support.nodes import Cluster
 from tests.support.replicas import PostgresPair
-from tests.support.waiting import wait_for
+from tests.support.waiting import suspend, wait_for
 
 pytestmark = [pytest.mark.needs_postgres, pytest.mark.usefixtures("no_waiting")]
 PLACE = ("bank-b", "transfers")
@@ -93,7 +93,7 @@ def test_a_receiver_conforms_through_a_repeat_a_pause_a_redrive_a_reset_a_replay
     with it.bank.holding("LOCK tallymq_inbox"):
         paused = it.bank.start("receive")
         it.bank.wait_for_blocked()
-        paused.process.send_signal(signal.SIGSTOP)
+        suspend(paused.process.pid)
     (taken,) = wait_for("the lease to end", lambda: it.take(wait_ms=1000))
     it.broker.Nack(broker_pb2.NackRequest(receipts=[taken.receipt], dead_letter=True, reason="late"), timeout=RUN_S)
     it.bank.start("receive")

@@ -20,7 +20,7 @@ from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb
 from tests.support import forks
 from tests.support.ports import free_port
 from tests.support.secure import Certificates, channel
-from tests.support.waiting import wait_for
+from tests.support.waiting import suspend, wait_for
 
 READY_S = 60.0
 STOP_S = 60.0
@@ -126,17 +126,9 @@ class Node:
         wait_for(f"{self.name} ready", self.is_ready, timeout_s)
 
     def freeze(self) -> None:
-        """Suspend the process with SIGSTOP and wait until none of its threads is running."""
+        """Suspend the process."""
         assert self.process is not None
-        self.process.send_signal(signal.SIGSTOP)
-        threads = Path(f"/proc/{self.process.pid}/task")
-
-        def stands_still() -> bool:
-            # The state follows the thread name, which is in parentheses.
-            states = [(each / "stat").read_text(encoding="utf-8").rpartition(") ")[2][0] for each in threads.iterdir()]
-            return "R" not in states
-
-        wait_for(f"{self.name} stands still", stands_still, pause_s=0.001)
+        suspend(self.process.pid)
 
     def thaw(self) -> None:
         """Resume a frozen node."""

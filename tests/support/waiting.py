@@ -1,9 +1,12 @@
 """Waiting for something to become true, with a deadline."""
 
 import asyncio
+import os
+import signal
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import TypeVar
 
 Found = TypeVar("Found")
@@ -37,3 +40,19 @@ async def until(condition: Callable[[], object], what: str = "", timeout_s: floa
         if loop.time() > deadline:
             raise TimeoutError(f"{what or condition}: not within {timeout_s:g} s")
         await asyncio.sleep(SHORT_PAUSE_S)
+
+
+def suspend(pid: int) -> None:
+    """Send SIGSTOP and wait until no thread is running. Until one of them takes the signal, the others go on."""
+    os.kill(pid, signal.SIGSTOP)
+    threads = Path(f"/proc/{pid}/task")
+
+    def stands_still() -> bool:
+        try:
+            # The state follows the thread name, which is in parentheses.
+            states = [(each / "stat").read_text(encoding="utf-8").rpartition(") ")[2][0] for each in threads.iterdir()]
+        except (FileNotFoundError, ProcessLookupError):
+            return False  # A thread has just ended.
+        return "R" not in states
+
+    wait_for(f"process {pid} to stand still", stands_still, pause_s=0.001)

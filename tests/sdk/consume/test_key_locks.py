@@ -20,7 +20,7 @@ from tallymq.memory import Broker
 from tests.sdk.conftest import Bank, ask, balance
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb
-from tests.support.waiting import wait_for
+from tests.support.waiting import suspend, wait_for
 
 PAUSED = Path(__file__).parents[1] / "paused_program.py"
 TOPIC = "balances"
@@ -61,7 +61,7 @@ def test_a_consumer_that_was_stopped_and_wakes_late_changes_nothing(cluster: Clu
             tally.publish(rows, 1, key="it")
             assert stopped.stdout.readline() == "about to begin\n"
             tally.publish(rows, 2, key="it")
-            stopped.send_signal(signal.SIGSTOP)
+            suspend(stopped.pid)
             with going_on(cluster.url, rows, path) as other:
                 other.start()
                 wait_for("the next message of the key", lambda: balance(path) == 2)
