@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from copy import copy
 from pathlib import Path
@@ -13,6 +14,7 @@ from structlog.testing import capture_logs
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.controllers.removal import POLL_MS
 from tallymq.service.core import leaderless
+from tallymq.service.core.admin.topics.shard_loads import ShardLoads
 from tallymq.service.core.alarm import RETRY_MS
 from tallymq.service.observability import logs
 from tallymq.service.server.announcements import waiting_line
@@ -80,6 +82,14 @@ async def test_new_topics_have_no_queue_on_a_leaderless_shard(lacking: Running) 
     for number in range(4):
         made = await lacking.create_topic(f"topic-{number}", 2)
         assert AWAY not in {*made.queue_shards}
+
+
+async def test_a_shard_that_is_changing_its_leader_gets_new_queues(lacking: Running, monkeypatch) -> None:
+    loads = ShardLoads(lacking.node.parts.cluster)
+    assert AWAY not in await loads.least_loaded()
+    monkeypatch.setattr(leaderless, "ELECTION_WAIT_MS", SECONDS * 1_000)
+    asyncio.get_running_loop().call_soon(lacking.host.lead, AWAY, NAMES[1])
+    assert AWAY in await loads.least_loaded()
 
 
 async def test_a_leaderless_remote_shard_does_not_affect_health(lacking: Running) -> None:

@@ -6,8 +6,13 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterable
 
+from tallymq.service.core import leaderless
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.replica_queries import topic_pages
+from tallymq.service.core.watching import poll_until
+
+ELECTION_S_MAX = 2.0
+"""How long new queues wait for an election. They never move, so a shard that is skipped stays without them."""
 
 
 class ShardLoads:
@@ -28,6 +33,7 @@ class ShardLoads:
         Shards without a leader are skipped unless no shard has one, because their queues could not accept messages.
         """
         metadata = self._cluster.metadata
+        await poll_until(lambda: not (metadata.is_leader and self._is_electing()), ELECTION_S_MAX)
         async with self._counting:
             if metadata.is_leader and self._counted_term != metadata.term:
                 term, queues = metadata.term, Counter[int]()
@@ -39,6 +45,10 @@ class ShardLoads:
         numbers = [shard.number for shard in [shard for shard in candidates if shard.leader] or candidates]
         # Among equals the metadata shard comes last, because it has other work.
         return sorted(numbers, key=lambda number: (self._queues[number], number == metadata.number, number))
+
+    def _is_electing(self) -> bool:
+        down = self._cluster.leaderless.for_ms(leaderless.ELECTION_WAIT_MS)
+        return any(not shard.leader and shard.number not in down for shard in self._cluster.data_shards())
 
     def add(self, queue_shards: Iterable[int]) -> None:
         """Count queues that are being created."""
