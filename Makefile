@@ -179,7 +179,7 @@ soak-tests: .venv/installed
 
 soak-python314: .venv/installed
 	@$(NEEDS314); $(INSTALL314) $(SDK_SOAK_TOOLS); \
-	$(IN_MEMORY) $(PYTEST314) tests/sdk $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+	$(IN_MEMORY) $(PYTEST314) -m 'not needs_mysql' tests/sdk $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 soak-faults: .venv/installed
 	@$(PYTEST) -m 'soak and alone' -rA tests/cluster
