@@ -23,7 +23,7 @@ class GreenletLoop(asyncio.SelectorEventLoop):
         self._gevent_selector = GeventSelector()
         super().__init__(self._gevent_selector)
         self._is_abandoned = False
-        self._thread_state: tuple[Any, Any] = (None, (None, None))
+        self._thread_state: tuple[Any, Any, Any] = (None, None, (None, None))
 
     def isolate(self) -> None:
         """Give the calling greenlet its own asyncio state. Call this before running the loop in it."""
@@ -46,8 +46,14 @@ class GreenletLoop(asyncio.SelectorEventLoop):
         return run
 
     def _swap_thread_state(self) -> None:
-        (loop, hooks), self._thread_state = self._thread_state, (asyncio._get_running_loop(), sys.get_asyncgen_hooks())
+        # Since Python 3.14 the current task, too, belongs to the thread instead of the loop.
+        running, current = asyncio._get_running_loop(), None
+        if running is not None and (current := asyncio.current_task()) is not None:
+            asyncio._leave_task(running, current)
+        (loop, task, hooks), self._thread_state = self._thread_state, (running, current, sys.get_asyncgen_hooks())
         asyncio._set_running_loop(loop)
+        if task is not None:
+            asyncio._enter_task(loop, task)
         sys.set_asyncgen_hooks(*hooks)
 
     def run_forever(self) -> None:
