@@ -12,9 +12,12 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.controllers.removal import POLL_MS
 from tallymq.service.core import leaderless
-from tallymq.service.core.admin.topics.shard_loads import ShardLoads
+from tallymq.service.core.access import Principal
+from tallymq.service.core.admin.topics import shard_loads
+from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.alarm import RETRY_MS
 from tallymq.service.observability import logs
 from tallymq.service.server.announcements import waiting_line
@@ -84,12 +87,23 @@ async def test_new_topics_have_no_queue_on_a_leaderless_shard(lacking: Running) 
         assert AWAY not in {*made.queue_shards}
 
 
-async def test_a_shard_that_is_changing_its_leader_gets_new_queues(lacking: Running, monkeypatch) -> None:
-    loads = ShardLoads(lacking.node.parts.cluster)
-    assert AWAY not in await loads.least_loaded()
-    monkeypatch.setattr(leaderless, "ELECTION_WAIT_MS", SECONDS * 1_000)
-    asyncio.get_running_loop().call_soon(lacking.host.lead, AWAY, NAMES[1])
-    assert AWAY in await loads.least_loaded()
+@pytest.mark.parametrize("grows", [False, True])
+@pytest.mark.parametrize("elects", [False, True])
+async def test_spread_and_added_queues_wait_briefly_for_an_election(tmp_path, monkeypatch, grows, elects):
+    async with running(tmp_path, instant=True) as node:
+        parts = node.node.parts
+        topics = TopicAdmin(parts.cluster, parts.access.authorizer, parts.data.draining, spread_queues=False)
+        count = len(parts.cluster.shards)
+        monkeypatch.setattr(shard_loads, "ELECTION_S_MAX", SECONDS if elects else 0.05)
+        await node.create_topic(TOPIC, 1)
+        node.host.lead(AWAY, "")
+        if elects:
+            asyncio.get_running_loop().call_later(0.05, node.host.lead, AWAY, "node-1")
+        if grows:
+            made, _ = await topics.update_topic(Principal(""), TOPIC, TopicChanges(queue_count=count))
+        else:
+            made = await topics.create_topic(Principal(""), "spread", count, spread=True)
+        assert (AWAY in made.queue_shards) == elects
 
 
 async def test_a_leaderless_remote_shard_does_not_affect_health(lacking: Running) -> None:

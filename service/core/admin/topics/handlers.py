@@ -86,6 +86,8 @@ class TopicAdmin:
     ) -> TopicInfo:
         """Create a topic. Return once its queues exist on all their shards, or it is being deleted again."""
         check_topic(name, queue_count, retention_ms, retention_bytes)
+        if spread and self._topic(name) is None:
+            await self._loads.wait_for_elections()
         shards = initial_shards(queue_count, ordered_by_key, options, await self._shards_for(spread))
         command = CreateTopic(
             name, shards, retention_ms or RETENTION_MS_DEFAULT, retention_bytes, ordered_by_key, options
@@ -103,6 +105,8 @@ class TopicAdmin:
     ) -> tuple[TopicInfo, TopicInfo]:
         """Change a topic, and return it as it is and as it was. Return once all its shards have the change."""
         check_name(name, "name")
+        if changes.queue_count is not None:
+            await self._loads.wait_for_elections()
         before = await self._read_topic(name)
         if before.deleting:
             raise Refused(Error.TOPIC_DELETING, name)

@@ -12,7 +12,6 @@ from tallymq.service.core.replica_queries import topic_pages
 from tallymq.service.core.watching import poll_until
 
 ELECTION_S_MAX = 2.0
-"""How long new queues wait for an election. They never move, so a shard that is skipped stays without them."""
 
 
 class ShardLoads:
@@ -33,7 +32,6 @@ class ShardLoads:
         Shards without a leader are skipped unless no shard has one, because their queues could not accept messages.
         """
         metadata = self._cluster.metadata
-        await poll_until(lambda: not (metadata.is_leader and self._is_electing()), ELECTION_S_MAX)
         async with self._counting:
             if metadata.is_leader and self._counted_term != metadata.term:
                 term, queues = metadata.term, Counter[int]()
@@ -45,6 +43,10 @@ class ShardLoads:
         numbers = [shard.number for shard in [shard for shard in candidates if shard.leader] or candidates]
         # Among equals the metadata shard comes last, because it has other work.
         return sorted(numbers, key=lambda number: (self._queues[number], number == metadata.number, number))
+
+    async def wait_for_elections(self) -> None:
+        """Wait briefly for shards that are changing leaders. Queues never move, so one that is skipped gets none."""
+        await poll_until(lambda: not (self._cluster.metadata.is_leader and self._is_electing()), ELECTION_S_MAX)
 
     def _is_electing(self) -> bool:
         down = self._cluster.leaderless.for_ms(leaderless.ELECTION_WAIT_MS)
