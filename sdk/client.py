@@ -24,7 +24,7 @@ from tallymq._runtime.host import Host
 from tallymq._runtime.immediate import warn_in_transaction
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.sending import Savepoint, UnitOfWork
-from tallymq._runtime.signals import on_sigterm
+from tallymq._runtime.signals import is_cancelled, on_sigterm
 from tallymq.receiving import Receiver
 from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
 
@@ -435,7 +435,7 @@ class Tally(Registry):
         with on_sigterm(self._end.set):
             try:
                 self.start()
-                while not self._end.wait(0.5):
+                while not self._end.wait(0.5) and not is_cancelled():
                     pass
             except KeyboardInterrupt:
                 pass

@@ -1,7 +1,8 @@
-"""Lets run() react to SIGTERM without taking the signal away from the rest of the program."""
+"""Lets run() react to signals without taking them away from the rest of the program."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import signal
 from collections.abc import Callable, Iterator
@@ -47,6 +48,12 @@ def on_sigterm(stop: Callable[[], object]) -> Iterator[None]:
         handler.stop = None
         with contextlib.suppress(ValueError):
             _remove_ended_handlers()
+
+
+def is_cancelled() -> bool:
+    """Return whether the caller blocks a task that was cancelled. Under asyncio.run(), Ctrl-C does only that."""
+    task = asyncio.current_task() if asyncio._get_running_loop() else None
+    return task is not None and task.cancelling() > 0
 
 
 def _remove_ended_handlers() -> None:

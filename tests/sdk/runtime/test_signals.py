@@ -78,3 +78,18 @@ signal.raise_signal(signal.SIGTERM)
 """
     ran = subprocess.run([sys.executable, "-P", "-c", code], capture_output=True, text=True, timeout=DEADLINE_S)
     assert (ran.returncode, ran.stdout) == (-signal.SIGTERM, "later\n")
+
+
+def test_ctrl_c_ends_a_blocking_run_inside_asyncio_run():
+    program = """
+import asyncio, signal, tallymq
+signal.signal(signal.SIGINT, signal.default_int_handler)
+async def main():
+    tally = tallymq.Tally("memory://")
+    tally.start = lambda: signal.raise_signal(signal.SIGINT)
+    tally.run()
+    print("closed")
+asyncio.run(main())
+"""
+    ran = subprocess.run([sys.executable, "-P", "-c", program], capture_output=True, text=True, timeout=60)
+    assert ran.stdout == "closed\n", ran.stderr
