@@ -74,6 +74,13 @@ async def test_a_manual_rollback_sends_nothing(kit: Kit, place: Broker, goes_on:
     assert len(place.messages("transfers")) == 1
 
 
+@pytest.mark.parametrize("kit", ["sqlalchemy-session-pysqlite"], indirect=True)
+async def test_an_invalidated_session_sends_nothing(kit, place, monkeypatch):  # noqa: F811 - fixtures
+    """It drops its connection, so the guard sees no rollback."""
+    monkeypatch.setattr(adapters, "roll_back", lambda session: session.invalidate())
+    await test_a_manual_rollback_sends_nothing(kit, place, goes_on=True)
+
+
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("autocommit", [True, False])
 def test_the_isolation_can_still_be_chosen_in_the_block(
