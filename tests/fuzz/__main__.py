@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import argparse
 import importlib
+import multiprocessing
 import os
-import shutil
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from tests.fuzz.targets import TARGETS
+from tests.fuzz.targets import TARGETS, Target
 
 ROOT = Path(__file__).resolve().parents[2]
 FOUND = ROOT / "build" / "fuzz"
@@ -24,14 +23,20 @@ EXECUTION_S_MAX = 10
 INSTRUMENTED = ["tallymq"]
 
 
-def fuzz_here(name: str, corpus: Path, executions: int) -> None:
-    """Fuzz one target in this process, which exits afterwards."""
-    import atheris  # needed only in the fuzzing process
+def instrumented_targets() -> dict[str, Target]:
+    """Import the targets again, with coverage. That takes longer than most of them run, so it is done once."""
+    import atheris  # not needed for a replay
 
     for loaded in [module for module in sys.modules if module.startswith(("tallymq", "tests"))]:
         del sys.modules[loaded]
     with atheris.instrument_imports(include=INSTRUMENTED):
-        target = importlib.import_module("tests.fuzz.targets").TARGETS[name]
+        return importlib.import_module("tests.fuzz.targets").TARGETS
+
+
+def fuzz_here(name: str, target: Target, corpus: Path, executions: int) -> None:
+    """Fuzz one target in this process, which exits afterwards."""
+    import atheris
+
     for number, seed in enumerate(target.seeds()):
         (corpus / f"seed-{number}").write_bytes(seed)
     FOUND.mkdir(parents=True, exist_ok=True)
@@ -45,24 +50,22 @@ def fuzz_here(name: str, corpus: Path, executions: int) -> None:
         # Decoders in C libraries report no coverage, so without this all valid seeds but one would be discarded.
         "-keep_seed=1",
     ]
+    os.dup2(sys.stdout.fileno(), sys.stderr.fileno())
     atheris.Setup([sys.argv[0], *options, str(corpus)], target.run)
     atheris.Fuzz()
 
 
-def fuzz(name: str, executions: int) -> bool:
+def fuzz(name: str, target: Target, executions: int) -> bool:
     """Fuzz one target in a child process and return whether it passed."""
-    corpus = Path(tempfile.mkdtemp(prefix=f"tallymq-fuzz-{name}-"))
-    try:
-        command = [sys.executable, "-m", "tests.fuzz", name, "--here", str(corpus), "--executions", str(executions)]
-        print(f"== {name}", flush=True)
-        environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-        ended = subprocess.run(
-            command, env=environment, stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT, check=False
+    print(f"== {name}", flush=True)
+    with tempfile.TemporaryDirectory(prefix=f"tallymq-fuzz-{name}-") as corpus:
+        child = multiprocessing.get_context("fork").Process(
+            target=fuzz_here, args=(name, target, Path(corpus), executions)
         )
-        print(f"== {name}: {'nothing found' if ended.returncode == 0 else 'FOUND'}", flush=True)
-        return ended.returncode == 0
-    finally:
-        shutil.rmtree(corpus)
+        child.start()
+        child.join()
+    print(f"== {name}: {'nothing found' if child.exitcode == 0 else 'FOUND'}", flush=True)
+    return child.exitcode == 0
 
 
 def main() -> int:
@@ -70,19 +73,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz")
     parser.add_argument("targets", nargs="*", metavar="TARGET", help=f"of {', '.join(TARGETS)}; none: all")
     parser.add_argument("--executions", type=int, default=100_000, help="of each target")
-    parser.add_argument("--here", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--replay", type=Path, help="run the one target with the bytes of this file")
     options = parser.parse_args()
     unknown = [name for name in options.targets if name not in TARGETS]
     if unknown:
         parser.error(f"no target {unknown[0]!r}; there are {', '.join(TARGETS)}")
-    if options.here is not None:
-        fuzz_here(options.targets[0], options.here, options.executions)
-        return 0
     if options.replay is not None:
         TARGETS[options.targets[0]].run(options.replay.read_bytes())
         return 0
-    clean = [fuzz(name, options.executions) for name in options.targets or TARGETS]
+    targets = instrumented_targets()
+    clean = [fuzz(name, targets[name], options.executions) for name in options.targets or TARGETS]
     return 0 if all(clean) else 1
 
 
