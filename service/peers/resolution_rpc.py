@@ -103,7 +103,7 @@ class ResolutionRpc:
             results += resolved.results
         refused = [rejection.value for rejection in results if rejection is not None and is_refused(rejection)]
         if refused:
-            # Only a faulty producer causes this. Operators should see it, but in one line however many there are.
+            # A producer is faulty, or a recovery lost the participant. Log one line, however many there are.
             self._metrics.resolutions_refused.inc(len(refused))
             text = "a participant rejected its coordinator's decision"
             log.error(text, shard=shard.number, error=refused[0], participants=len(refused))

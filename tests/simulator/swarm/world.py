@@ -76,10 +76,16 @@ class Swarm(Timeline):
             finally:
                 for node in self.running():
                     node.stop()
-        self.broken += [str(line) for line in said if line["log_level"] == "error" or "exception" in line]
+        self.broken += [str(line) for line in said if self._is_unexpected(line)]
         if self.broken:
             raise Violation(f"service: {self.broken[0]}")
         return self.figures()
+
+    def _is_unexpected(self, line: dict[str, Any]) -> bool:
+        if self.ledger.may_be_partial and line.get("error") == "WRONG_HANDLE" and "participants" in line:
+            # A recovery lost the participant. Another half batch has its index now, and must reject the decision.
+            return False
+        return line["log_level"] == "error" or "exception" in line
 
     def figures(self) -> Figures:
         """Return the statistics so far."""
