@@ -214,9 +214,9 @@ async def test_a_worker_that_missed_a_deletion_sends_nothing_for_a_successor(tmp
             await hooks.publish(1)
             await hooks.simple.prepare(SYSTEM, "shop", [Message("orders", b"2")])
             monkeypatch.setattr(Run, "note_error", lambda run, error: errors.update({run.webhook.name: error}))
-            await until(lambda: receiver.requests or len(errors) == 2)
+            # The deletion ends an open call with PERMISSION_DENIED. Only the retry meets the successor.
+            await until(lambda: receiver.requests or sum("UNAUTHENTICATED" in each for each in errors.values()) == 2)
             assert not receiver.requests
-            assert all(error.startswith("UNAUTHENTICATED") for error in errors.values()), errors
 
 
 @pytest.mark.long
