@@ -31,7 +31,7 @@ export PATH := $(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
-	soak-chaos soak-product static-checks conventions long-python314 soak-python314
+	soak-chaos soak-product static-checks conventions long-python314 soak-python314 catalogue
 
 help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -159,6 +159,9 @@ NEEDS314 = [ -e build/python314/bin/python ] || { echo 'Skipped: needs `make pyt
 long-python314: .venv/installed
 	@$(NEEDS314); $(IN_MEMORY) $(PYTEST314) -m 'not long and not soak' $(filter tests/sdk/%,$(QUICK_FILES)) \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+
+catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k 'psycopg2 and copy'")
+	@$(PYTEST) --quiet -rN tests/sdk/catalogue $(ARGS)
 
 long-faults: .venv/installed
 	@$(PYTEST) -m 'long and not soak and alone' -rA tests/cluster
