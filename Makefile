@@ -31,7 +31,8 @@ export PATH := $(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
-	soak-chaos soak-product static-checks conventions long-python314 soak-python314 catalogue
+	soak-chaos soak-product static-checks conventions long-python314 soak-python314 catalogue \
+	oldest-drivers
 
 help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -95,6 +96,14 @@ python314: .venv/installed ## Create build/python314 for the tests on Python 3.1
 	@$(PYTHON314) -m venv --clear --without-pip build/python314
 	@sed 's/^Django==.*/Django==$(DJANGO_LATEST)/' constraints.txt > build/python314/constraints.txt
 	@$(INSTALL314) --config-settings editable_mode=strict --editable '.[$(SDK_EXTRAS)]' $(SDK_TEST_TOOLS)
+
+oldest-drivers: build/oldest-drivers ## Install the oldest drivers that the extras allow (needs what mysqlclient needs)
+
+# Only the drivers: their dependencies are those of .venv.
+build/oldest-drivers: pyproject.toml tests/sdk/catalogue/oldest.py | .venv/installed
+	@rm -rf $@
+	@PYTHONSAFEPATH= $(BIN)/pip install -qq --no-deps --no-compile --target $@ \
+		$$($(BIN)/python tests/sdk/catalogue/oldest.py)
 
 demo: $(or $(wildcard .venv/installed),.venv/runs) ## Transfers between two SQLite banks on one node, with kill -9
 	@PYTHONPATH='$(CURDIR)/examples/bank' $(BIN)/python examples/bank/demo.py
@@ -160,8 +169,8 @@ long-python314: .venv/installed
 	@$(NEEDS314); $(IN_MEMORY) $(PYTEST314) -m 'not long and not soak' $(filter tests/sdk/%,$(QUICK_FILES)) \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
-catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k 'psycopg2 and copy'")
-	@$(PYTEST) --quiet -rN tests/sdk/catalogue $(ARGS)
+catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=oldest or released)
+	@$(PYTEST) --quiet -rN tests/sdk/catalogue/test_catalogue.py::test_$(or $(WITH),current) $(ARGS)
 
 long-faults: .venv/installed
 	@$(PYTEST) -m 'long and not soak and alone' -rA tests/cluster

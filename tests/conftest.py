@@ -28,6 +28,8 @@ SERVER_FOLDERS = ("/usr/sbin", "/usr/local/go/bin")
 ROOT = Path(__file__).resolve().parents[1]
 # Created by `make python314`, with what tests/sdk needs and the latest Django.
 PYTHON314 = ROOT / "build" / "python314" / "bin" / "python"
+# Created by `make oldest-drivers`. On PYTHONPATH it hides the drivers of .venv.
+OLDEST_DRIVERS = ROOT / "build" / "oldest-drivers"
 RELEASES = ("f879a525", "8beba8fb", "bcb76b45")
 FIRST_RELEASE, LATEST_RELEASE = RELEASES[0], RELEASES[-1]
 SKIPPED_BY_MARK = pytest.StashKey[bool]()
@@ -119,6 +121,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_promtool": lambda: missing_program("promtool"),
     "needs_mysqlclient": lambda: None if importlib.util.find_spec("MySQLdb") else "needs `make mysqlclient`",
     "needs_python314": lambda: None if PYTHON314.exists() else "needs `make python314`",
+    "needs_oldest_drivers": lambda: None if OLDEST_DRIVERS.exists() else "needs `make oldest-drivers`",
     "needs_release": missing_release,
     "needs_root": root_is_missing,
     "needs_fork": missing_fork,

@@ -75,11 +75,14 @@ class Database:
         for sql in self._reset:
             execute(self._connection, sql)
 
+    def ask(self, sql):
+        return execute(self._connection, sql)
+
     def rows(self):
-        return {table: execute(self._connection, sql) for table, sql in CONTENTS.items()}
+        return {table: self.ask(sql) for table, sql in CONTENTS.items()}
 
     def sent(self):
-        return [body for (body,) in execute(self._connection, "SELECT body FROM sent ORDER BY id")]
+        return [body for (body,) in self.ask("SELECT body FROM sent ORDER BY id")]
 
 
 @contextlib.contextmanager

@@ -44,6 +44,12 @@ def attributes(target, *names):
     return {"class": type(target), **{name: getattr(target, name, None) for name in names}}
 
 
+@functools.cache
+def checker_pool(url):
+    """All runs share it, because each new connection to PostgreSQL starts a process."""
+    return psycopg_pool.ConnectionPool(url, min_size=2, max_size=8, open=True)
+
+
 class Application:
     """An application with DB-API connections. One is made for each run of a program.
 
@@ -69,8 +75,10 @@ class Application:
 
     def checker(self):
         """Return the argument `checker=`."""
-        if self.driver.dialect != "mysql":
+        if self.driver.dialect == "sqlite":
             return self.url
+        if self.driver.dialect == "postgresql":
+            return checker_pool(self.url)
         # Given a URL, PyMySQL would load the system's certificates for each connection.
         parts = urlsplit(self.url)
         place = {"host": parts.hostname, "port": parts.port, "user": parts.username, "database": parts.path[1:]}

@@ -2,6 +2,7 @@
 
 It is a process of its own, so that it can have other drivers or a released client. It uses only the client's public
 API. With the argument `bare` it cannot import the client, so the oracle is free of any process-wide patch.
+With `silent-handlers`, for a release whose handlers cannot publish, they use the bare driver's stand-in for `publish`.
 """
 
 import asyncio
@@ -75,9 +76,8 @@ class Run:
             self.client.callback(tally.consumers.clear)
         else:
             kind = tallymq.AsyncTally if self.driver.is_async else tallymq.Tally
-            tally = blocking(
-                kind(self.broker.url, group="bank", checker=self.app.url, **options, **self.client_options)
-            )
+            options |= self.client_options
+            tally = blocking(kind(self.broker.url, group="bank", checker=self.app.checker(), **options))
         self.client.callback(tally.close)
         return tally
 
@@ -153,7 +153,8 @@ class Run:
         tally.start()
         self.settle()
         self.errors += [each.reason for each in self.broker.dead_letters("in", "bank")]
-        if used and used[-1] is not None:
+        # The client may close the connection of a handler that failed.
+        if used and used[-1] is not None and not self.errors:
             return used[-1]
         self.client.close()
         return self.app.take()

@@ -3,29 +3,36 @@
 import contextlib
 import functools
 import json
+import random
 import subprocess
 import sys
+from collections import defaultdict
 
 import pytest
+from packaging.version import Version
 
-from tests.compatibility.releases import python_environment
+from tests.compatibility.releases import export, python_environment, run_python
+from tests.conftest import OLDEST_DRIVERS, RELEASES, SAMPLE_SEED
 from tests.sdk.catalogue import databases
 from tests.sdk.catalogue.drivers import DRIVERS
+from tests.sdk.catalogue.oldest import versions
 from tests.sdk.catalogue.refusals import REFUSALS, refusal_of
 
 pytestmark = pytest.mark.long
 
 GROUP_SIZE = 3
+WITHOUT_PUBLISHING_HANDLERS = ("f879a525", "8beba8fb")
+VERSIONS = "import importlib.metadata as m, json, sys; print(json.dumps([*map(m.version, sys.argv[1:])]))"
 SERVERS = {"postgresql": "postgres", "mysql": "mariadb"}
 
 
 class Runner:
     """A process of `runner.py`, with a database of its own for each dialect."""
 
-    def __init__(self, name, place_of, *arguments, python=sys.executable, code=None):
+    def __init__(self, name, place_of, *arguments, code=None):
         self.name, self._place_of = name, place_of
-        self._command = [python, "-m", "tests.sdk.catalogue.runner", *arguments]
-        self._environment = python_environment(code or {})
+        self._command = [sys.executable, "-m", "tests.sdk.catalogue.runner", *arguments]
+        self._environment = python_environment({"PYTHONDONTWRITEBYTECODE": "", **(code or {})})
         self._process = None
         self._databases = {}
         self.cleanup = contextlib.ExitStack()
@@ -66,13 +73,13 @@ class Comparison:
     """Compares a client's runs with those on the bare driver."""
 
     def __init__(self, bare, client):
-        self._bare, self._client = bare, client
+        self._bare, self.client = bare, client
 
     def differences(self, driver, program, mode, **client_options):
         """Return a line for each value that differs from the bare driver's."""
         times = GROUP_SIZE if mode == "group" else 1
         expected = dict(on_bare_driver(self._bare, driver, program, times))
-        seen = self._client.observe(driver, program, mode, times, **client_options)
+        seen = self.client.observe(driver, program, mode, times, **client_options)
         if raises := DRIVERS[driver].programs[program].raises:
             for each in (expected, seen):
                 each["errors"] = [raises if raises in error else error for error in each["errors"]]
@@ -86,11 +93,11 @@ class Comparison:
         """Return a line for each way in which a run is not a refusal with nothing committed."""
         times = GROUP_SIZE if mode == "group" else 1
         on_bare_driver(self._bare, driver, program, times)
-        seen = self._client.observe(driver, program, mode, times)
+        seen = self.client.observe(driver, program, mode, times)
         seen["errors"] = [error if error in each else each for each in seen["errors"]]
         # The runner adds this row to see whether the connection still works.
         seen["table log"] = [row for row in seen.get("table log", ()) if row != ("afterwards",)]
-        rows = self._client.database(DRIVERS[driver].dialect).initial_rows
+        rows = self.client.database(DRIVERS[driver].dialect).initial_rows
         expected = {"errors": [error] * times, "messages": [], **{f"table {name}": rows[name] for name in rows}}
         return [
             f"{name}: {seen.get(name)}, but a refusal has {value}"
@@ -143,11 +150,40 @@ def current(runner, bare):
     return Comparison(bare, runner("latest"))
 
 
-def cases():
-    for name, driver in DRIVERS.items():
-        marks = [getattr(pytest.mark, f"needs_{SERVERS[driver.dialect]}")] if driver.dialect in SERVERS else []
-        marks += [pytest.mark.needs_mysqlclient] if driver.module.lower() in {"mysqldb", "mysql"} else []
-        yield from (pytest.param(name, program, marks=marks) for program in driver.programs)
+@pytest.fixture(scope="module")
+def oldest(runner):
+    code = {"PYTHONPATH": str(OLDEST_DRIVERS)}
+    installed = json.loads(run_python(code, "-c", VERSIONS, *versions()))
+    assert [*map(Version, installed)] == [*map(Version, versions().values())], "run `make oldest-drivers`"
+    return Comparison(runner("oldest_bare", "bare", code=code), runner("oldest", code=code))
+
+
+@pytest.fixture(scope="module")
+def releases(runner, bare, tmp_path_factory):
+    made = {}
+    for commit in RELEASES:
+        code = export(commit, tmp_path_factory.mktemp(commit))
+        arguments = ["silent-handlers"] * (commit in WITHOUT_PUBLISHING_HANDLERS)
+        made[commit] = Comparison(bare, runner(f"release_{commit}", *arguments, code=code))
+    return made
+
+
+def cases(*, rest=None):
+    """Return every program on every driver. With `rest`, all but one driver of each program get that mark."""
+    drivers_of = defaultdict(list)
+    for driver in DRIVERS.values():
+        for program in driver.programs.values():
+            drivers_of[program.function, program.name].append(driver)
+    found = []
+    for driver in DRIVERS.values():
+        needs = [SERVERS[driver.dialect]] if driver.dialect in SERVERS else []
+        needs += ["mysqlclient"] if driver.module.lower() in {"mysqldb", "mysql"} else []
+        for name, program in driver.programs.items():
+            marks = [getattr(pytest.mark, f"needs_{need}") for need in needs]
+            if rest and driver is not random.Random(f"{SAMPLE_SEED} {name}").choice(drivers_of[program.function, name]):
+                marks.append(rest)
+            found.append(pytest.param(driver.name, name, marks=marks))
+    return found
 
 
 def check(driver, program, faults_by_mode):
@@ -156,9 +192,47 @@ def check(driver, program, faults_by_mode):
         pytest.fail("\n".join(lines), pytrace=False)
 
 
-@pytest.mark.parametrize(("driver", "program"), list(cases()))
+@pytest.mark.parametrize(("driver", "program"), cases(rest=pytest.mark.soak))
 def test_current(current, driver, program):
     check(driver, program, {mode: current.faults(driver, program, mode) for mode in DRIVERS[driver].modes})
+
+
+@pytest.mark.needs_oldest_drivers
+@pytest.mark.sample(40)
+@pytest.mark.parametrize(("driver", "program"), cases())
+def test_oldest(oldest, driver, program):
+    check(driver, program, {mode: oldest.faults(driver, program, mode) for mode in DRIVERS[driver].modes})
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+@pytest.mark.parametrize(("driver", "program"), cases())
+def test_released(current, releases, driver, program):
+    """What a release ran like the bare driver still runs so, if need be with `guard=False`."""
+    faults = {}
+    for mode in DRIVERS[driver].modes:
+        options = {"guard": False} if refusal_of(driver, program, mode) else {}
+        # The releases matter only for a case that differs now.
+        if differences := current.differences(driver, program, mode, **options):
+            right = [commit for commit, each in releases.items() if not each.differences(driver, program, mode)]
+            if right:
+                faults[f"{mode}{' with guard=False' if options else ''} (right in {' '.join(right)})"] = differences
+    check(driver, program, faults)
+
+
+@pytest.mark.needs_release
+@pytest.mark.soak
+@pytest.mark.parametrize("mode", ["block", "handler"])
+def test_the_runner_works_under_each_release(releases, mode):
+    for commit, release in releases.items():
+        assert release.differences("sqlite3", "transfer", mode) == [], commit
+
+
+@pytest.mark.needs_postgres
+def test_the_messages_of_a_group_share_a_transaction(current):
+    seen = current.client.observe("psycopg3", "transfer", "group", GROUP_SIZE)
+    assert (len(seen["results"]), seen["errors"]) == (GROUP_SIZE, [])
+    assert current.client.database("postgresql").ask("SELECT count(DISTINCT xmin::text) FROM tallymq_inbox") == [(1,)]
 
 
 def test_each_refusal_applies_to_a_program():
