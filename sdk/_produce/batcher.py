@@ -3,6 +3,9 @@
 Each shard and frame kind has a batch accumulator. It sends at once when it has no frame in flight. Otherwise it
 collects items until a reply arrives or a frame is full, with at most WINDOW frames in flight. An accumulator knows
 nothing of streams: it calls `send`, and its `finished` is called.
+
+The service stores frames as they arrive, and any frame may be rejected and retried alone. So, to keep the order of a
+key, its messages are in at most one frame in flight.
 """
 
 from __future__ import annotations
@@ -84,6 +87,8 @@ class Item:
     """Where `id` is recorded as open before the frame is sent. The caller removes it."""
     handle: HalfHandle = field(init=False)
     commit: bool = False
+    is_alone: bool = False
+    """Whether it needs a frame of its own, because a proxy has rejected a larger one."""
 
     @property
     def size(self) -> int:
@@ -200,11 +205,11 @@ class BatchAccumulator:
         self._scheduled = True
         try:
             while self._pending and self._window_used < WINDOW and (not self._window_used or self._is_full()):
-                items = self._cut()
-                if items:
-                    frame = Frame(self, items)
-                    self.in_flight.add(frame)
-                    self._send(frame)
+                if not (items := self._cut()):
+                    break
+                frame = Frame(self, items)
+                self.in_flight.add(frame)
+                self._send(frame)
         finally:
             self._scheduled = False
 
@@ -239,6 +244,12 @@ class BatchAccumulator:
             if item.outgoing.topic == topic:
                 self.holds[topic].add(item, was_sent=True)
         self._put_back([item for item in items if item.outgoing.topic != topic])
+
+    def split(self, frame: Frame) -> None:
+        """Take back the items of a frame that was too large, to send each in a frame of its own."""
+        for item in frame.items:
+            item.is_alone = True
+        self._put_back(frame.items)
 
     def _release(self, topic: str) -> None:
         self._put_back(self.holds.pop(topic).take())
@@ -301,10 +312,12 @@ class BatchAccumulator:
         return self._pending_bytes >= BYTES_MAX or len(self._pending) >= RECORDS_FULL
 
     def _cut(self) -> list[Item]:
+        """Take the items of the next frame. It ends before a message whose key is in flight, and so may be empty."""
         items: list[Item] = []
         size = 0
         places = set()
         blocked_topics = {topic for frame in self._parked if frame.is_divisible for topic in frame.topics}
+        busy_keys = self._keys_in_flight() if self.in_flight and self.kind != "decide" else None
         count_max = min(RECORDS_MAX, max(RECORDS_FULL, len(self._pending) // 2))
         while self._pending and len(items) < count_max:
             item = self._pending[0]
@@ -312,22 +325,30 @@ class BatchAccumulator:
                 # Its caller was cancelled or timed out.
                 self._drop_first(item)
                 continue
-            if self.holds and item.outgoing.topic in self.holds:
-                self._drop_first(item)
-                self.holds[item.outgoing.topic].add(item, was_sent=False)
-                continue
+            if busy_keys and (item.outgoing.topic, item.outgoing.key) in busy_keys:
+                break
+            # Before the holds, which would otherwise release the message ahead of a parked frame's rejected items.
             if blocked_topics and item.outgoing.topic in blocked_topics:
                 self._drop_first(item)
                 self._blocked.append(item)
                 continue
+            if self.holds and item.outgoing.topic in self.holds:
+                self._drop_first(item)
+                self.holds[item.outgoing.topic].add(item, was_sent=False)
+                continue
             if self.kind != "decide":
                 places.add((item.outgoing.topic, item.queue, item.queue_count))
                 size += item.size
-                if items and (size > BYTES_MAX or len(places) > BATCHES_MAX):
+                if items and (size > BYTES_MAX or len(places) > BATCHES_MAX or item.is_alone or items[0].is_alone):
                     break
             self._drop_first(item)
             items.append(item)
         return items
+
+    def _keys_in_flight(self) -> set[tuple[str, bytes]]:
+        """Return the topics and keys of the frames that this accumulator has cut. A parked one blocks whole topics."""
+        frames = [frame for frame in self.in_flight - self._parked if frame.is_divisible]
+        return {(item.outgoing.topic, item.outgoing.key) for each in frames for item in each.items if item.outgoing.key}
 
     def _drop_first(self, item: Item) -> None:
         self._pending.popleft()

@@ -140,7 +140,7 @@ class Dispatcher:
         if frame.maybe_stored:
             answers.fail(frame.items, after_unknown_outcome(copy_of(error)))
         elif len(frame.items) > 1 and frame.kind != "decide" and frame.is_divisible:
-            self._reroute(frame, error.name, error)
+            frame.accumulator.split(frame)
         else:
             answers.fail(frame.items, error)
 

@@ -15,6 +15,7 @@ from typing import Any
 
 from tallymq._base.records import Outgoing, queue_of_key
 from tallymq._produce import answers
+from tallymq._produce.admission import Admission
 from tallymq._produce.batcher import (
     BatchAccumulator,
     CrossShardRole,
@@ -72,6 +73,7 @@ class Engine:
         self._held_bytes = 0
         self._held_items = 0
         self._waiting: deque[asyncio.Future[None]] = deque()
+        self._admission = Admission()
         self._sweep: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self.closed = False
@@ -144,22 +146,17 @@ class Engine:
 
     async def _store(self, kind: Kind, outgoing: Outgoing, deadline: float, open_ids: OpenIds | None) -> Any:  # noqa: ANN401 - a receipt or a handle
         self._check_open()
+        item = Item(self.loop.create_future(), deadline)
+        item.outgoing = outgoing
+        size = item.size
         shards = self.routes.topics.get(outgoing.topic)
-        if shards is None:
-            shards = await self.routes.queue_shards(outgoing.topic, deadline)
-            self._check_open()
+        is_half_full = 2 * self._held_items >= HELD_ITEMS_MAX or 2 * (self._held_bytes + size) > HELD_BYTES_MAX
+        if shards is None or is_half_full or self._admission.queues:
+            shards = await self._admit(item)
         if not outgoing.key and outgoing.topic in self.routes.ordered_by_key:
             # Reject it here, or the service would reject the whole frame.
             raise refusal_error(Error.KEY_MISSING)
-        item = Item(self.loop.create_future(), deadline)
-        item.outgoing = outgoing
         item.open_ids = open_ids
-        size = item.size
-        if 2 * self._held_items >= HELD_ITEMS_MAX or 2 * (self._held_bytes + size) > HELD_BYTES_MAX:
-            self._reject_if_on_hold(outgoing.topic)
-            if self._held_items >= HELD_ITEMS_MAX or self._held_bytes + size > HELD_BYTES_MAX:
-                await self._wait_for_space(deadline)
-                self._reject_if_on_hold(outgoing.topic)
         self._held_items += 1
         self._held_bytes += size
         try:
@@ -175,6 +172,25 @@ class Engine:
             self._held_items -= 1
             self._held_bytes -= size
             self._wake_waiter()
+
+    async def _admit(self, item: Item) -> tuple[int, ...]:
+        """Wait for the route, the key's earlier messages and space. The caller must place the item without awaiting."""
+        topic = item.outgoing.topic
+        with self._admission.queued(item.outgoing) as is_first:
+            shards = await self.routes.queue_shards(topic, item.deadline)
+            if not is_first.is_set():
+                try:
+                    async with asyncio.timeout_at(item.deadline):
+                        await is_first.wait()
+                except TimeoutError:
+                    raise Unavailable("An earlier message of its key could not be sent until the timeout.") from None
+            self._check_open()
+            if 2 * self._held_items >= HELD_ITEMS_MAX or 2 * (self._held_bytes + item.size) > HELD_BYTES_MAX:
+                self._reject_if_on_hold(topic)
+                if self._is_full():
+                    await self._wait_for_space(item.deadline)
+                    self._reject_if_on_hold(topic)
+        return self.routes.topics.get(topic, shards)
 
     def _reject_if_on_hold(self, topic: str) -> None:
         """Keep half of the send buffer from topics that the service makes wait, so that others can still be sent."""
@@ -344,11 +360,10 @@ class Engine:
         if by_queue:
             self.routes.refresh_soon(frame.topics)
         parts: dict[tuple[str, int], list[Item]] = {}
-        for number, item in enumerate(frame.items):
+        for item in frame.items:
             # Drop items whose caller has given up.
             if not item.future.done():
-                part = number if name == Error.BATCH_TOO_LARGE else item.queue if by_queue else 0
-                parts.setdefault((item.outgoing.topic, part), []).append(item)
+                parts.setdefault((item.outgoing.topic, item.queue if by_queue else 0), []).append(item)
         for (topic, _), items in parts.items():
             if name in RESIZED and len(parts) == 1:
                 self.routes.forget_topic(topic)

@@ -26,8 +26,9 @@ async def behind_nginx(folder, limit: str) -> AsyncIterator[AsyncTally]:
                 yield tally
 
 
-async def publish_all(tally: AsyncTally, sizes: list[int]) -> list:
-    return await asyncio.gather(*(tally.publish("orders", os.urandom(size)) for size in sizes), return_exceptions=True)
+async def publish_all(tally: AsyncTally, sizes: list[int], key: str = "") -> list:
+    calls = (tally.publish("orders", os.urandom(size), key=key) for size in sizes)
+    return await asyncio.gather(*calls, return_exceptions=True)
 
 
 async def test_only_the_message_that_exceeds_the_limit_fails_and_its_error_names_the_limit(tmp_path):
@@ -47,7 +48,7 @@ async def test_only_the_message_that_exceeds_the_limit_fails_and_its_error_names
 
 async def test_a_batch_that_exceeds_the_limit_is_split(tmp_path):
     async with behind_nginx(tmp_path, "32k") as tally:
-        results = await publish_all(tally, [10_000] * 20)
+        results = await publish_all(tally, [10_000] * 20, key="one")
     assert [receipt.offset for receipt in results] == list(range(20))
 
 
