@@ -6,7 +6,7 @@ Options that only tune another tool are dropped. Any other unknown option is an 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -115,6 +115,15 @@ def _mysql_value(name: str, value: str) -> str | bool:
     if name in _MYSQL_FILES and not Path(value).is_file():
         raise ConfigurationError(f"{name} in a MySQL URL names {value!r}, which is not a file.")
     return _BOOLEANS[value.lower()] if name in _MYSQL_FLAGS else value
+
+
+def asks_for_tls(arguments: Mapping[str, object]) -> bool:
+    """Return whether the arguments of any MySQL driver require TLS. Those from an SQLAlchemy URL may be strings."""
+    given = {name for name, value in arguments.items() if value and _BOOLEANS.get(str(value).lower(), True)}
+    mode = arguments.get("ssl_mode", "PREFERRED")
+    if mode == "DISABLED" or "ssl_disabled" in given:
+        return False
+    return mode != "PREFERRED" or any(name.startswith("ssl") for name in given - {"ssl_mode"})
 
 
 def for_mysqlclient(options: dict[str, Any]) -> dict[str, Any]:

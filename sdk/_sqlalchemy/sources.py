@@ -12,11 +12,13 @@ from sqlalchemy import create_engine, event
 from sqlalchemy.engine import Engine, make_url
 from sqlalchemy.util import greenlet_spawn
 
-from tallymq._db import url_options, urls
+from tallymq._db import mysql_tls, url_options, urls
 from tallymq._db.adapter import DRIVERS, Adapter
-from tallymq._db.sources.by_url import MEMORY, connect_mysqlclient, in_memory, require_installed
+from tallymq._db.sources.by_url import MEMORY, in_memory, require_installed
 from tallymq._db.sources.source import Source
 from tallymq.exceptions import ConfigurationError
+
+_MYSQL_FAMILIES = {"mysql", "mariadb"}
 
 
 def from_object(where: Any) -> Source:
@@ -92,11 +94,17 @@ def from_url(given: urls.DatabaseUrl) -> Source:
         require_installed("greenlet", "SQLAlchemy needs greenlet for asyncio.")
         from sqlalchemy.ext.asyncio import create_async_engine
 
-        return _from_engine(create_async_engine(url, connect_args=arguments))
-    engine = create_engine(url, connect_args=arguments)
-    if "ssl_mode" in arguments:
-        event.listen(engine, "do_connect", lambda _dialect, _record, _positional, named: connect_mysqlclient(**named))
+        engine: Any = create_async_engine(url, connect_args=arguments)
+    else:
+        engine = create_engine(url, connect_args=arguments)
+    if given.family in _MYSQL_FAMILIES:
+        event.listen(getattr(engine, "sync_engine", engine), "do_connect", _connect_mysql)
     return _from_engine(engine)
+
+
+def _connect_mysql(dialect: Any, _record: object, positional: list[object], named: dict[str, Any]) -> Any:
+    connect = mysql_tls.connect_pymysql if dialect.driver == "pymysql" else mysql_tls.connect_and_verify
+    return connect(partial(dialect.connect, *positional), **named)
 
 
 def _for_sqlalchemy(url: urls.DatabaseUrl) -> tuple[str, dict[str, Any]]:
@@ -112,13 +120,19 @@ def _for_sqlalchemy(url: urls.DatabaseUrl) -> tuple[str, dict[str, Any]]:
         inspect.signature(asyncpg.connect).bind(**{name: value for name, value in options if not name.startswith(own)})
     elif url.driver.startswith("psycopg"):
         _check_libpq_options(url)
-    elif any(name in {"ssl-mode", "sslMode"} for name, _value in options):
-        moved = tuple(each for each in options if each[0].startswith("ssl"))
-        options, arguments = tuple(each for each in options if each not in moved), url_options.mysql_options(moved)
+    elif url.family in _MYSQL_FAMILIES:
+        # mysqlclient itself takes ssl_mode.
+        modes = {"ssl-mode", "sslMode", "useSSL"} | (set() if url.driver == "mysqldb" else {"ssl_mode"})
+        if any(name in modes for name, _value in options):
+            moved = tuple(each for each in options if each[0].startswith(("ssl", "useSSL")))
+            options, arguments = tuple(each for each in options if each not in moved), url_options.mysql_options(moved)
         if url.driver == "mysqldb":
             arguments = url_options.for_mysqlclient(arguments)
         elif url.driver != "pymysql" and arguments:
             raise ConfigurationError(f"ssl-mode does not work with {url.driver}.", hint="Give an engine or a pool.")
+        elif url.driver == "aiomysql" and url_options.asks_for_tls(dict(options)):
+            # It takes only an SSLContext, so it would fail if the server offers TLS, and use plain text if not.
+            raise ConfigurationError("A URL cannot ask aiomysql for TLS.", hint="Give an engine or a pool.")
     return replace(url, options=options).text, arguments
 
 

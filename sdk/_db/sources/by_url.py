@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, cast
 from urllib.parse import unquote, urlsplit
 
-from tallymq._db import preparing, url_options, urls
+from tallymq._db import mysql_tls, preparing, url_options, urls
 from tallymq._db.sources.source import Source
 from tallymq.exceptions import ConfigurationError
 
@@ -158,10 +158,12 @@ def mysql_source(url: urls.DatabaseUrl, **arguments: object) -> Source:
     if _installed("pymysql"):
         import pymysql
 
-        connect = partial(pymysql.connect, database=database or None, **settings, **options)
+        connect = partial(mysql_tls.connect_pymysql, pymysql.connect, database=database or None, **settings, **options)
     elif _installed("MySQLdb"):
+        import MySQLdb
+
         translated = {"charset": "utf8mb4"} | url_options.for_mysqlclient(options)
-        connect = partial(connect_mysqlclient, database=database, **settings, **translated)
+        connect = partial(mysql_tls.connect_and_verify, MySQLdb.connect, database=database, **settings, **translated)
     else:
         raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql[rsa]")
     source = Source(partial(connect, **arguments))
@@ -174,18 +176,3 @@ def mysql_source(url: urls.DatabaseUrl, **arguments: object) -> Source:
 
         source.open_for_async = lambda: aiomysql.connect(db=database or None, **settings, **options)
     return source
-
-
-def connect_mysqlclient(**arguments: Any) -> Any:
-    """Connect. With MariaDB's library, the driver falls back to plain text even if `ssl_mode` requires TLS."""
-    import MySQLdb
-
-    connection: Any = MySQLdb.connect(**arguments)
-    if arguments.get("ssl_mode", "DISABLED") != "DISABLED":
-        with connection.cursor() as cursor:
-            cursor.execute("SHOW SESSION STATUS LIKE 'Ssl_cipher'")
-            is_encrypted = any(cipher for _name, cipher in cursor.fetchall())
-        if not is_encrypted:
-            connection.close()
-            raise ConfigurationError("The MySQL URL requires SSL, but the server does not offer it.")
-    return connection

@@ -94,8 +94,8 @@ async def test_an_administrator_writes_no_fence_on_a_read_only_mysql_server(mysq
 
 @pytest.mark.needs_mariadb
 def test_ssl_ca_in_a_mysql_url_verifies_the_server(mysql, certificates):
-    def cipher(query):
-        with source_of(f"{mysql.url()}?{query}").open_own() as connection, connection.cursor() as cursor:
+    def cipher(query, url=None):
+        with source_of(f"{url or mysql.url()}?{query}").open_own() as connection, connection.cursor() as cursor:
             cursor.execute("SHOW STATUS LIKE 'Ssl_cipher'")
             return cursor.fetchone()[1]
 
@@ -104,6 +104,7 @@ def test_ssl_ca_in_a_mysql_url_verifies_the_server(mysql, certificates):
     with pytest.raises(pymysql.OperationalError, match="CERTIFICATE_VERIFY_FAILED"):
         cipher(f"ssl_ca={certificates}/other/ca.pem")
     assert cipher(f"ssl_ca={certificates}/other/ca.pem&ssl_verify_cert=False")
+    assert cipher("useSSL=true", mysql.url().replace(":", "+pymysql:", 1))
 
 
 async def test_a_cancelled_check_closes_the_coroutine_that_would_have_connected():

@@ -10,7 +10,7 @@ from tallymq._db import sources, urls
 from tallymq._db.sources import by_url
 from tallymq._db.steps import Statement
 from tallymq.relay.database import Database
-from tests.sdk.databases.test_drivers import run_program
+from tests.sdk.databases.test_drivers import certificates, run_program  # noqa: F401 - a fixture
 
 
 def answer(url, sql):
@@ -46,9 +46,6 @@ def test_mysql_urls_connect_and_obey_their_ssl_mode(mariadb):
         f"mysql+pymysql://root@{place}?ssl-mode=DISABLED",
     ):
         assert answer(url, "SELECT DATABASE()") == "bank"
-    for scheme in ("mysql", "mysql+pymysql"):
-        with pytest.raises(Exception, match="SSL"):
-            answer(f"{scheme}://root@{place}?ssl-mode=REQUIRED", "SELECT 1")
 
 
 def test_a_jdbc_url_names_an_sqlite_file(path):
@@ -100,25 +97,53 @@ def test_a_url_that_cannot_work_is_refused_without_its_password(url):
     assert "hunter2" not in "".join(traceback.format_exception(raised.value))
 
 
+ASK_FOR_TLS = [
+    "ssl-mode=REQUIRED",
+    "ssl_mode=REQUIRED",
+    "sslMode=required",
+    "useSSL=true",
+    "ssl_ca={0}/ca.pem",
+    "ssl_ca={0}/ca.pem&ssl_verify_cert=false&ssl-mode=PREFERRED",
+    "ssl_ca={0}/ca.pem&ssl-mode=VERIFY_CA",
+    "ssl_ca={0}/ca.pem&ssl-mode=VERIFY_IDENTITY",
+    "ssl_cert={0}/db.pem&ssl_key={0}/db-key.pem",
+]
+
+
+@pytest.mark.needs_mariadb
+@pytest.mark.parametrize("scheme", ["mysql", "mysql+pymysql", "mariadb+pymysql", "mysql+aiomysql"])
+def test_a_url_that_asks_for_tls_is_refused_before_a_login_in_plain_text(mariadb, certificates, scheme):  # noqa: F811
+    """The password is wrong, so a login would fail with another error."""
+    for query in ASK_FOR_TLS:
+        url = f"{scheme}://root:wrong@127.0.0.1:{mariadb.port}/bank?{query.format(certificates / 'ours')}"
+        with pytest.raises(ConfigurationError, match=r"plain text|aiomysql"):
+            answer(url, "SELECT 1")
+
+
 WITHOUT_TLS = """
 import json, sys
 sys.modules["pymysql"] = sys.modules["aiomysql"] = None
+from tallymq import ConfigurationError
 from tallymq._db.sources import source_of
 
 def outcome(url):
     try:
         source_of(url).open().close()
-    except Exception as error:
-        return "refused" if "SSL" in str(error) else repr(error)
+    except ConfigurationError as error:
+        return "refused" if "plain text" in str(error) else repr(error)
     return "connected"
 
-print(json.dumps([outcome(each) for each in sys.argv[1:]]))
+print(json.dumps({each: outcome(each) for each in sys.argv[1:]}))
 """
 
 
 @pytest.mark.needs_mariadb
 @pytest.mark.needs_mysqlclient
-def test_mysqlclient_does_not_fall_back_to_plain_text_if_tls_is_required(mariadb):
-    place = f"root@127.0.0.1:{mariadb.port}/bank?ssl-mode="
-    urls = [f"{scheme}://{place}{mode}" for scheme in ("mysql", "mysql+mysqldb") for mode in ("REQUIRED", "PREFERRED")]
-    assert run_program(sys.executable, WITHOUT_TLS, *urls) == ["refused", "connected"] * 2
+def test_mysqlclient_does_not_fall_back_to_plain_text_if_tls_is_required(mariadb, certificates):  # noqa: F811
+    outcomes = dict.fromkeys(ASK_FOR_TLS, "refused") | dict.fromkeys(("ssl-mode=PREFERRED", "useSSL=0"), "connected")
+    expected = {
+        f"{scheme}://root@127.0.0.1:{mariadb.port}/bank?{query.format(certificates / 'ours')}": outcome
+        for scheme in ("mysql", "mysql+mysqldb")
+        for query, outcome in outcomes.items()
+    }
+    assert run_program(sys.executable, WITHOUT_TLS, *expected) == expected
