@@ -32,6 +32,8 @@ _QUERIES = {
 """For each dialect, a query whose result changes with a write, also with one inside a function or a trigger."""
 _ROW_LOCK = re.compile(r"\sFOR\s+UPDATE\b", re.IGNORECASE)
 """MySQL shows row locks only to privileged users."""
+_UNBUFFERED = {"SSCursor", "CursorUseResultMixIn"}
+"""The base classes of the cursors of PyMySQL and mysqlclient that read rows as the program fetches them."""
 
 
 class Writes:
@@ -44,6 +46,7 @@ class Writes:
         self._at_start = [(False,)] if connection.dialect.name == "postgresql" else self._ask()
         self._is_reported = False
         self._is_executing = False
+        self._stream: weakref.ref[DBAPICursor] | None = None
         self.is_async = connection.dialect.is_async
         event.listen(connection, "before_cursor_execute", self._before_statement, named=True)
         event.listen(connection, "after_cursor_execute", self._after_statement, named=True)
@@ -52,6 +55,11 @@ class Writes:
     def are_known(self) -> bool:
         """Whether the driver has reported a write, or a statement has failed. It runs no query."""
         return self._is_reported or self._is_executing
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether a result is open that another statement would end. A closed cursor has no connection."""
+        return self._stream is not None and getattr(self._stream(), "connection", None) is not None
 
     def exist(self) -> bool:
         """Return False only if the database confirms that the transaction has only read."""
@@ -63,6 +71,8 @@ class Writes:
 
     def _after_statement(self, cursor: DBAPICursor, context: DefaultExecutionContext | None, **_others: object) -> None:
         self._is_executing = False
+        is_unbuffered = any(each.__name__ in _UNBUFFERED for each in cursor.__class__.__mro__)
+        self._stream = weakref.ref(cursor) if is_unbuffered else None
         # A statement such as SET has the row count 0 on MySQL, and -1 elsewhere.
         has_row_count = not cursor.description and cursor.rowcount >= (1 if self._query == _MYSQL else 0)
         self._is_reported |= has_row_count or (context is not None and (context.is_crud or context.isddl))

@@ -5,6 +5,9 @@
 A session begins a transaction with its first query, and one that only reads is usually closed without a commit. Its
 tasks wait like any others, since it may still write. They are sent when it is closed, if the database confirms
 that it has only read.
+
+`delay()` runs no statement. If only the database can tell which of several sessions a task is for, the choice waits
+until one of them next runs a statement or ends. None of them can write before that, so the answer is the same.
 """
 
 from __future__ import annotations
@@ -12,9 +15,10 @@ from __future__ import annotations
 import functools
 import logging
 import weakref
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from typing import Any, Unpack
 
@@ -31,6 +35,8 @@ from sqlalchemy.orm import (
     sessionmaker,
 )
 
+from tallymq._base.records import outgoing
+from tallymq._db.guard import guard_of
 from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session, async_sessionmaker
 from tallymq._sqlalchemy.events import listen, release_quietly
 from tallymq._sqlalchemy.writes import Writes
@@ -44,9 +50,23 @@ log = logging.getLogger("tallymq")
 
 _RELOAD = "tallymq_reload"
 """The execution option of a statement that reloads attributes."""
+_CANDIDATES = "tallymq candidates"
+"""A key of session.info: the other candidates of its unassigned tasks, which must not be garbage-collected unasked."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
+class _Unassigned:
+    """A task whose session is not chosen yet. Each candidate refers to it."""
+
+    candidates: tuple[_Transaction, ...]
+    """The latest first."""
+    default: _Transaction
+    """The one that it joins if no candidate has written in a way that only the database sees."""
+    publish: Callable[[Session], object]
+    send: Callable[[], object]
+
+
+@dataclass(slots=True, eq=False)
 class _Transaction:
     """The outermost transaction of a session."""
 
@@ -66,6 +86,13 @@ class _Transaction:
     """One for each connection."""
     tasks: list[Callable[[], object]] = field(default_factory=list)
     """For each task that waits, a function that sends it at once."""
+    unassigned: deque[_Unassigned] = field(default_factory=deque)
+    is_passed_over: bool = False
+    """Whether a task joined another session while this one could not be asked."""
+
+    @property
+    def is_streaming(self) -> bool:
+        return any(each.is_streaming for each in self.writes)
 
     def has_written(self) -> bool:
         """Ask the databases, as far as a blocking call can."""
@@ -79,8 +106,8 @@ class _Transaction:
             self.is_reloading = False
 
     def __del__(self) -> None:
-        if self.tasks:
-            log.warning("%d tasks were not sent, because their session was never committed or closed", len(self.tasks))
+        if count := len(self.tasks) + sum(each.default is self for each in self.unassigned):
+            log.warning("%d tasks were not sent, because their session was never committed or closed", count)
 
 
 class Sessions:
@@ -113,6 +140,7 @@ class Sessions:
         event.listen(session_class, "after_begin", self._after_begin)
         event.listen(session_class, "after_attach", lambda session, _instance: self._use(session))
         event.listen(session_class, "do_orm_execute", self._before_query)
+        event.listen(session_class, "before_flush", lambda session, *_others: self._assign_tasks(session))
         event.listen(session_class, "after_rollback", self._require_commit)
         event.listen(session_class, "before_commit", self._before_commit, insert=True)
         # First, so that a task from the application's own listener is sent at once.
@@ -120,6 +148,8 @@ class Sessions:
         event.listen(session_class, "after_transaction_end", self._after_end)
         # No event fires before a session discards its changes or rolls back. The class belongs to one sessionmaker.
         _call_before(session_class, "expunge_all", self._note_changes)
+        _call_before(session_class, "begin", self._assign_tasks)
+        _call_before(session_class, "rollback", self._before_rollback)
         _call_before(session_class, "close", self._before_close)
         _call_before(session_class, "reset", self._before_close)
         signals.task_prerun.connect(self._before_task, dispatch_uid=f"tallymq {id(self)}")
@@ -137,18 +167,42 @@ class Sessions:
         self, topic: str, body: bytes, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]
     ) -> None:
         """Publish with that transaction."""
-        session = self._current()
-        self._tally.publish(session, topic, body, timeout_s=timeout_s, **options)
-        self._note_changes(session)
-        tasks = self._transaction_of(session).tasks
-        tasks.append(lambda: self._tally.publish(topic, body, timeout_s=timeout_s, **options))
+        context = copy_context()
+
+        def publish(session: Session) -> None:
+            context.run(lambda: self._tally.publish(session, topic, body, timeout_s=timeout_s, **options))
+
+        candidates, default = self._choices()
+        task = _Unassigned(
+            candidates, default, publish, lambda: self._tally.publish(topic, body, timeout_s=timeout_s, **options)
+        )
+        session = default.session()
+        assert session is not None
+        if len(candidates) == 1 or any(each.is_async for one in candidates for each in one.writes):
+            self._join(task, _choose(candidates, default))
+        elif default.is_committing or session.in_nested_transaction() or guard_of(session) is not None:
+            # No further event precedes this commit, or the rollback of a savepoint or a handler.
+            for each in candidates:
+                each.is_passed_over |= each is not default
+            self._join(task, default)
+        else:
+            # An invalid message raises here, and not at some later statement.
+            outgoing(topic, body, self._tally.settings.compression, self._tally.settings.encoder, **options)
+            sessions = [each.session() for each in candidates]
+            for each in candidates:
+                each.unassigned.append(task)
+            for candidate in filter(None, sessions):
+                candidate.info.setdefault(_CANDIDATES, set()).update(sessions)
 
     @contextmanager
     def transaction(self, start: Start = "delivery") -> Iterator[Session]:
         """Open a transaction, or a savepoint in the caller's. Raises ConfigurationError for async sessions."""
         if not isinstance(self._sessions, sessionmaker | scoped_session):
             raise ConfigurationError("An InboxTask needs blocking sessions.", hint="Give the worker a sessionmaker.")
-        session = self._current() if start == "eager" and self.in_transaction() else self._sessions()
+        chosen = _choose(*self._choices()) if start == "eager" and self.in_transaction() else None
+        session = (chosen.session() if chosen else None) or self._sessions()
+        if chosen and chosen.is_streaming and not self._needs_commit(session):
+            chosen.is_passed_over, session = True, self._sessions()
         with ExitStack() as stack:
             if start != "delivery" and session.in_transaction() and self._has_work(session):
                 stack.enter_context(_savepoint(session))
@@ -188,15 +242,33 @@ class Sessions:
         transaction = self._transaction_of(session)
         return transaction.needs_commit or any(each.are_known for each in transaction.writes) or _has_changes(session)
 
-    def _current(self) -> Session:
-        """Return the latest session that needs a commit or has written, or else the latest that has queried."""
-        sessions = self._candidates()
-        for session in sessions:
-            if len(sessions) == 1 or self._has_work(session):
-                return session
-        if any(each.is_async for each in self._transaction_of(sessions[0]).writes):
-            warn_once("Several async sessions are open, and a task joins the latest. Call begin() on the one it is for")
-        return sessions[0]
+    def _choices(self) -> tuple[tuple[_Transaction, ...], _Transaction]:
+        """Return the transactions that a task may be for, and the default: the latest that needs a commit, if any."""
+        found: tuple[_Transaction, ...] = ()
+        for session in self._candidates():
+            found += (self._transaction_of(session),)
+            if self._needs_commit(session):
+                return found, found[-1]
+        return found, found[0]
+
+    def _assign_tasks(self, session: Session) -> None:
+        """Choose the sessions of the tasks that may be for this one. Tasks with the same candidates ask once."""
+        if _CANDIDATES not in session.info:
+            return
+        transaction, choose = self._transaction_of(session), functools.cache(_choose)
+        while transaction.unassigned:
+            task = transaction.unassigned[0]
+            for each in task.candidates:
+                each.unassigned.remove(task)
+            self._join(task, choose(task.candidates, task.default))
+        session.info.pop(_CANDIDATES, None)
+
+    def _join(self, task: _Unassigned, transaction: _Transaction) -> None:
+        session = transaction.session()
+        if session is not None and not transaction.has_ended:
+            task.publish(session)
+            self._note_changes(session)
+        transaction.tasks.append(task.send)
 
     def _transaction_of(self, session: Session) -> _Transaction:
         if self not in session.info:
@@ -216,6 +288,7 @@ class Sessions:
         self._use(session)
 
     def _before_query(self, state: ORMExecuteState) -> None:
+        self._assign_tasks(state.session)
         transaction = self._transaction_of(state.session)
         transaction.is_reloading = state.is_column_load or state.is_relationship_load
         if not transaction.is_reloading:
@@ -228,23 +301,39 @@ class Sessions:
         if _has_changes(session):
             self._require_commit(session)
 
+    def _before_rollback(self, session: Session) -> None:
+        self._assign_tasks(session)
+        transaction = session.info.get(self)
+        if transaction is not None and transaction.is_passed_over and not self._needs_commit(session):
+            transaction.is_passed_over = False
+            if transaction.has_written():
+                log.error(
+                    "A session that may have written ends without a commit, but tasks that may be for it have joined"
+                    " another session. Call begin() on the session that a task is for"
+                )
+
     def _before_close(self, session: Session) -> None:
+        self._before_rollback(session)
         transaction = session.info.get(self)
         if transaction is not None and transaction.tasks and not self._needs_commit(session):
             transaction.is_read_only = not any(each.exist() for each in transaction.writes)
 
     def _before_task(self, task: Task, **_others: object) -> None:
-        if not task.request.is_eager and any(each.tasks for each in self._used.get()):
+        if not task.request.is_eager and any(each.tasks or each.unassigned for each in self._used.get()):
             warn_once("A task has left its session open, and the tasks that it sent wait for it. Commit or close it")
 
     def _after_task(self, task: Task, **_others: object) -> None:
         """Close the sessions that have only read and hold tasks back. A scoped session is often left open."""
-        for transaction in () if task.request.is_eager else self._used.get():
+        used = () if task.request.is_eager else self._used.get()
+        for open_session in filter(None, (each.session() for each in used)):
+            self._assign_tasks(open_session)
+        for transaction in used:
             session, is_async = transaction.session(), any(each.is_async for each in transaction.writes)
             if session is not None and transaction.tasks and not is_async and not self._has_work(session):
                 session.close()
 
     def _before_commit(self, session: Session) -> None:
+        self._assign_tasks(session)
         if self in session.info:
             session.info[self].needs_commit = session.info[self].is_committing = True
 
@@ -269,8 +358,10 @@ class Sessions:
 
     def _after_end(self, session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None and self in session.info:
+            session.info[self].has_ended = True
+            self._assign_tasks(session)
             ended = session.info.pop(self)
-            tasks, ended.tasks, ended.has_ended = ended.tasks, [], True
+            tasks, ended.tasks = ended.tasks, []
             if ended.is_read_only:
                 for send in tasks:
                     send()
@@ -282,6 +373,20 @@ class Sessions:
                     " although it may have written",
                     len(tasks),
                 )
+
+
+def _choose(candidates: tuple[_Transaction, ...], default: _Transaction) -> _Transaction:
+    """Return the latest candidate that has written, or else the default. A streaming connection is not asked."""
+    for each in candidates:
+        if each is default is candidates[-1]:
+            return default
+        if each.is_streaming:
+            each.is_passed_over |= each is not default
+        elif each.has_written():
+            return each
+    if any(each.is_async for each in default.writes):
+        warn_once("Several async sessions are open, and a task joins the latest. Call begin() on the one it is for")
+    return default
 
 
 @contextmanager
@@ -318,11 +423,12 @@ def _call_before(session_class: type[Session], name: str, listener: Callable[[Se
     method = getattr(session_class, name)
 
     @functools.wraps(method)
-    def call(session: Session, *arguments: object, **named: object) -> None:
+    def call(session: Session, *arguments: object, **named: object) -> object:
         try:
             listener(session)
         finally:
-            method(session, *arguments, **named)
+            result = method(session, *arguments, **named)
+        return result
 
     setattr(session_class, name, call)
 

@@ -1,7 +1,9 @@
 """A session that is closed without a commit sends its tasks only if the database confirms that it has only read."""
 
 import asyncio
+import gc
 from contextlib import suppress
+from itertools import product
 
 import pytest
 from sqlalchemy import create_engine, event, text
@@ -10,6 +12,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from tallymq import Tally
+from tallymq._base.records import RECORD_BYTES_MAX
 from tallymq.databases.schema import statements
 from tests.sdk.celery.test_sessions import Shop
 
@@ -76,11 +79,85 @@ def test_a_write_before_or_after_the_task_withholds_it_with_a_warning(shop, engi
 
 
 def test_a_task_joins_the_session_that_has_written_although_another_has_read_since(shop):
-    with shop.sessions() as writer, shop.sessions() as reader:
-        writer.scalar(text("SELECT spend()"))
-        reader.scalar(text("SELECT 1"))
-        shop.app.send_task("rolled back")
-    assert shop.sent() == []
+    endings = list(product(("commit", "rollback", "close"), repeat=2))
+    for (of_writer, of_reader), order in product(endings, (1, -1)):
+        with shop.sessions() as writer, shop.sessions() as reader:
+            writer.scalar(text("SELECT spend()"))
+            reader.scalar(text("SELECT 1"))
+            shop.app.send_task(of_writer)
+            for end in (getattr(writer, of_writer), getattr(reader, of_reader))[::order]:
+                end()
+    assert shop.sent() == ["commit"] * 6
+
+
+def test_a_task_joins_a_later_session_that_has_written_rather_than_one_that_was_begun(shop):
+    with shop.sessions.begin():
+        for sql in ("SELECT spend()", "SELECT 1"):
+            with shop.sessions() as inner:
+                inner.scalar(text(sql))
+                shop.app.send_task(sql)
+    assert shop.sent() == ["SELECT 1"]
+
+
+def test_what_a_session_does_after_a_task_does_not_change_the_choice(shop):
+    with shop.sessions() as earlier:
+        earlier.scalar(text("SELECT 1"))
+        with shop.sessions() as later:
+            later.scalar(text("SELECT 1"))
+            shop.app.send_task("before a savepoint")
+            later.begin_nested().rollback()
+            later.commit()
+        assert shop.take().headers["task"] == "before a savepoint"
+        with shop.sessions() as later:
+            later.scalar(text("SELECT 1"))
+            shop.app.send_task("before a write")
+            earlier.scalar(text("SELECT spend()"))
+        assert shop.take().headers["task"] == "before a write"
+
+
+def test_a_commit_takes_its_tasks_although_a_later_reader_was_left_open(shop):
+    with shop.sessions.begin():
+        shop.sessions().scalar(text("SELECT 1"))
+        shop.app.send_task("after a forgotten reader")
+        gc.collect()
+    with shop.sessions() as session, shop.sessions() as reader:
+        event.listen(session, "before_commit", lambda _: (reader.scalar(text("SELECT 1")), shop.app.send_task("hook")))
+        session.commit()
+    gc.collect()
+    assert shop.sent() == ["after a forgotten reader", "hook"]
+
+
+def test_sending_a_task_runs_no_statement(shop, path):
+    statements_run, engine = [], create_engine(f"sqlite:///{path}")
+    event.listen(engine, "connect", lambda db, _: db.set_trace_callback(statements_run.append))
+    with shop.sessions(bind=engine) as first, shop.sessions(bind=engine) as second:
+        first.scalar(text("SELECT 1"))
+        second.scalar(text("SELECT 1"))
+        statements_run.clear()
+        shop.app.send_task("report")
+        with pytest.raises(Exception, match="bytes; at most"):
+            shop.app.send_task("too large", ["x" * RECORD_BYTES_MAX], retry=False)
+        assert statements_run == []
+    engine.dispose()
+    assert shop.sent() == ["report"]
+
+
+def test_tasks_do_not_end_a_streamed_result(shop):
+    rows = text(" UNION ALL ".join(f"SELECT {number}" for number in range(5))).execution_options(yield_per=1)
+    with shop.sessions() as stream, shop.sessions() as lookup:
+        for number in stream.scalars(rows):
+            lookup.scalar(text("SELECT 1"))
+            shop.app.send_task(str(number))
+    assert shop.sent() == [*"01234"]
+
+
+def test_a_writer_that_could_not_be_asked_is_reported_if_it_does_not_commit(shop, caplog):
+    with shop.sessions.begin() as outer, outer.begin_nested():
+        for sql, errors in (("SELECT 1", 0), ("SELECT spend()", 1)):
+            with shop.sessions() as inner:
+                inner.scalar(text(sql))
+                shop.app.send_task(sql)
+            assert caplog.text.count("have joined another session") == errors
 
 
 def test_a_database_that_cannot_answer_withholds_the_task(shop, caplog):
