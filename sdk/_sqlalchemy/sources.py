@@ -12,8 +12,9 @@ from sqlalchemy import create_engine, event
 from sqlalchemy.engine import Engine, make_url
 from sqlalchemy.util import greenlet_spawn
 
-from tallymq._db import mysql_tls, url_options, urls
+from tallymq._db import url_options, urls
 from tallymq._db.adapter import DRIVERS, Adapter
+from tallymq._db.sources import mysql_tls
 from tallymq._db.sources.by_url import MEMORY, in_memory, require_installed
 from tallymq._db.sources.source import Source
 from tallymq.exceptions import ConfigurationError

@@ -10,7 +10,8 @@ from functools import partial
 from typing import Any, cast
 from urllib.parse import unquote, urlsplit
 
-from tallymq._db import mysql_tls, preparing, url_options, urls
+from tallymq._db import preparing, url_options, urls
+from tallymq._db.sources import mysql_tls
 from tallymq._db.sources.source import Source
 from tallymq.exceptions import ConfigurationError
 

@@ -120,11 +120,21 @@ def test_a_commit_takes_its_tasks_although_a_later_reader_was_left_open(shop):
         shop.sessions().scalar(text("SELECT 1"))
         shop.app.send_task("after a forgotten reader")
         gc.collect()
-    with shop.sessions() as session, shop.sessions() as reader:
-        event.listen(session, "before_commit", lambda _: (reader.scalar(text("SELECT 1")), shop.app.send_task("hook")))
-        session.commit()
     gc.collect()
-    assert shop.sent() == ["after a forgotten reader", "hook"]
+    assert shop.sent() == ["after a forgotten reader"]
+
+
+def test_a_task_from_a_commit_hook_joins_that_commit_although_the_hook_has_read(place, tally, engine):
+    def hook(_session):
+        reader.scalar(text("SELECT 1"))
+        shop.app.send_task("from a hook")
+
+    event.listen(sessions := sessionmaker(engine), "before_commit", hook, once=True)
+    shop = Shop(place, tally, sessions)
+    with shop.app, shop.connection:
+        with sessions() as reader, sessions.begin():
+            pass
+        assert shop.sent() == ["from a hook"]
 
 
 def test_sending_a_task_runs_no_statement(shop, path):
