@@ -16,6 +16,7 @@ from tests.conftest import RELEASES, ROOT
 
 RECORDINGS = Path(__file__).parent / "recordings"
 PROGRAM_S = 300
+VERSION_0_2, VERSION_0_3 = "bcb76b45", "38abd7c9"
 
 
 def recordings(pattern: str) -> list[Path]:
@@ -27,6 +28,11 @@ def recordings(pattern: str) -> list[Path]:
 
 def recording_id(path: Path) -> str:
     return f"{path.parent.name}-{path.name.partition('.')[0]}"
+
+
+def is_since(path: Path, release: str) -> bool:
+    """Return whether a recorded file is from this release or a later one."""
+    return RELEASES.index(path.parent.name) >= RELEASES.index(release)
 
 
 def cases(pattern: str, *, in_ci: str) -> list:
@@ -48,10 +54,22 @@ def export(commit: str, folder: Path) -> dict[str, str]:
     project = tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))
     for package, source in sorted(project["tool"]["setuptools"]["package-dir"].items()):
         shutil.copytree(folder / source, folder.joinpath("site", *package.split(".")))
+    _write_metadata(project["project"], folder / "site")
     code = {"PYTHONPATH": str(folder / "site"), "PYTHONDONTWRITEBYTECODE": ""}
     imported = run_python(code, "-c", "import tallymq; print(tallymq.__file__)")
     assert Path(imported.strip()).is_relative_to(folder), f"Python imports {imported} instead of {commit}"
     return code
+
+
+def _write_metadata(project: dict, site: Path) -> None:
+    """Without its own metadata, a release would report and store the version of the current code."""
+    folder = site / f"tallymq-{project['version']}.dist-info"
+    folder.mkdir()
+    (folder / "METADATA").write_text(f"Metadata-Version: 2.1\nName: tallymq\nVersion: {project['version']}\n")
+    lines = []
+    for group, entries in project.get("entry-points", {}).items():
+        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in entries.items())]
+    (folder / "entry_points.txt").write_text("\n".join(lines))
 
 
 def python_environment(code: Mapping[str, str]) -> dict[str, str]:

@@ -2,11 +2,13 @@
 
 import contextlib
 import json
+import os
 import re
 import sqlite3
 import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from sqlalchemy import Engine, NullPool, create_engine, text
@@ -24,15 +26,22 @@ EVENTS_TABLE = "CREATE TABLE events (event VARCHAR(100) NOT NULL)"
 
 
 @contextlib.contextmanager
-def empty_database(name: str, folder: Path) -> Iterator[Engine]:
+def empty_database(name: str, folder: Path, clock: Mapping[str, str] | None = None) -> Iterator[Engine]:
+    """Leases, heartbeats and horizons use the database's time, so give its server the `clock` of the node."""
     with contextlib.ExitStack() as stack:
-        if name == "postgresql":
-            url = f"postgresql+psycopg://bank@127.0.0.1:{stack.enter_context(Postgres()).port}/postgres"
-        elif name == "mariadb":
-            url = f"mysql+pymysql://root@127.0.0.1:{stack.enter_context(MariaDb()).port}/bank"
-        else:
-            url = f"sqlite:///{folder / name}.db"
+        with mock.patch.dict(os.environ, clock or {}):
+            if name == "postgresql":
+                url = f"postgresql+psycopg://bank@127.0.0.1:{stack.enter_context(Postgres()).port}/postgres"
+            elif name == "mariadb":
+                url = f"mysql+pymysql://root@127.0.0.1:{stack.enter_context(MariaDb()).port}/bank"
+            else:
+                url = f"sqlite:///{folder / name}.db"
         yield create_engine(url, poolclass=NullPool)
+
+
+def plain_url(engine: Engine) -> str:
+    """Return the URL without a driver, as an operator gives it to a command."""
+    return str(engine.url.set(drivername=engine.name))
 
 
 def execute(engine: Engine, statements: list[str]) -> None:
@@ -74,9 +83,10 @@ def dump(engine: Engine) -> list[str]:
 
 
 def record(code: dict[str, str], scratch: Path, output: Path) -> None:
-    environment = code | archives.clock_at(archives.RECORDED_AT)
+    clock = archives.clock_at(archives.RECORDED_AT)
+    environment = code | clock
     with archives.cluster_to_record(scratch, environment, 1) as cluster, contextlib.ExitStack() as stack:
-        engines = {name: stack.enter_context(empty_database(name, scratch)) for name in DATABASES}
+        engines = {name: stack.enter_context(empty_database(name, scratch, clock)) for name in DATABASES}
 
         def run(step: str, name: str) -> None:
             run_python(environment, "-m", "tests.compatibility.application", step, name, cluster.url, engines[name].url)

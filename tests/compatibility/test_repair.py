@@ -1,12 +1,11 @@
-"""While versions are mixed, a repair works as it did, and `skip_held` is refused, since a node would ignore it."""
+"""Beside a node of 0.2.0, a repair works as it did, and `skip_held` is refused, since that node would ignore it."""
 
 import pytest
 
 from tallymq import Tally
 from tallymq.exceptions import UpgradeUnfinished
-from tests.compatibility.releases import export, soak_unless
+from tests.compatibility.releases import VERSION_0_2, export
 from tests.compatibility.test_rolling_upgrade import SETTINGS
-from tests.conftest import LATEST_RELEASE
 from tests.sdk.conftest import balance, bank, path  # noqa: F401 - fixtures
 from tests.sdk.inbox.test_held_repairs import paying, restore
 from tests.support.nodes import Cluster
@@ -15,12 +14,12 @@ from tests.support.waiting import wait_for
 pytestmark = pytest.mark.needs_release
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("size", [pytest.param(each, marks=soak_unless(each == 1)) for each in (1, 3)])
+@pytest.mark.soak
+@pytest.mark.parametrize("size", [1, 3])
 def test_a_repair_beside_a_released_node(tmp_path, path, size):  # noqa: F811 - a fixture
     url = f"sqlite:///{path}"
     with Cluster.create(tmp_path, size, SETTINGS) as cluster:
-        cluster.nodes[0].environment = export(LATEST_RELEASE, tmp_path / "release")
+        cluster.nodes[0].environment = export(VERSION_0_2, tmp_path / "release")
         cluster.start()
         for topic in ("orders", "payouts"):
             cluster.create_topic(topic, queue_count=6)

@@ -10,7 +10,7 @@ from tallymq import Tally
 from tallymq.databases.schema import statements
 from tests.compatibility import traffic
 from tests.compatibility.mixed_features import MixedFeatures
-from tests.compatibility.releases import export, python_environment, soak_unless
+from tests.compatibility.releases import VERSION_0_2, export, python_environment, soak_unless
 from tests.compatibility.wire import Wire
 from tests.conftest import LATEST_RELEASE, RELEASES
 from tests.support.nodes import Cluster
@@ -174,7 +174,7 @@ def test_messages_and_all_features_keep_working_during_an_upgrade(release, tmp_p
 
 @pytest.mark.soak
 def test_a_trace_claims_nothing_that_an_older_node_cannot_tell(tmp_path):
-    released = export("bcb76b45", tmp_path / "released")
+    released = export(VERSION_0_2, tmp_path / "released")
     with Cluster.create(tmp_path / "cluster") as cluster:
         for node in cluster.nodes:
             node.environment = released

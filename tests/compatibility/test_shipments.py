@@ -17,7 +17,7 @@ from tallymq.proto.messaging_pb2 import Record
 from tests.compatibility import tables
 from tests.compatibility.cli import Cli
 from tests.compatibility.internals import PRODUCER_ENGINE
-from tests.compatibility.releases import PROGRAM_S, export, python_environment, soak_unless
+from tests.compatibility.releases import PROGRAM_S, VERSION_0_2, export, python_environment, soak_unless
 from tests.compatibility.test_rolling_upgrade import CURRENT, POLL_S, SETTINGS, restart
 from tests.conftest import RELEASES, ROOT
 from tests.service.features.backups.runbook import restore
@@ -26,7 +26,6 @@ from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
-VERSION_0_2 = "bcb76b45"
 RELAYS = [(VERSION_0_2, "mode"), (VERSION_0_2, "command"), *((each, "fallback") for each in RELEASES[:2])]
 CASES = [
     pytest.param(name, *relay, marks=tables.NEEDS.get(name, []) + soak_unless((name, relay) == ("sqlite", RELAYS[0])))
@@ -73,7 +72,7 @@ class Outbox:
         url = self.engine.url
         words = ["tests.compatibility.outbox_program", kind, self.name, self.cluster.url, url, *more]
         if kind == "command":
-            plain = url.set(drivername=self.engine.name)
+            plain = tables.plain_url(self.engine)
             words = ["tallymq.cli", "--server", self.cli.server, "relay", plain, "--group", self.name]
         command, environment = [sys.executable, "-m", *map(str, words)], python_environment(code)
         with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stderr=log, text=True) as process:
