@@ -1,26 +1,26 @@
 """A node, a database and an application's processes, all on a clock that is set to the time of the recordings."""
 
 import contextlib
-import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from unittest import mock
 
 from sqlalchemy import Engine
 
 from tests.compatibility import archives, tables
 from tests.compatibility.cli import Cli
-from tests.compatibility.releases import PROGRAM_S, python_environment
+from tests.compatibility.releases import PROGRAM_S, python_environment, run_python
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
 # Whatever a recording leaves pending is due by then, and the node still remembers its decided transactions.
 CONTINUED_AFTER = timedelta(minutes=40)
+BACKUP = "backup"
 _TRACEBACK_FOLDERS = re.compile(r'(?<=File \\")/[^"]*/')
 
 
@@ -39,7 +39,7 @@ class Deployment:
 
     @property
     def database_url(self) -> str:
-        return str(self.engine.url.set(drivername=self.engine.name))
+        return tables.plain_url(self.engine)
 
     @contextlib.contextmanager
     def running(self, *module: str, code: Mapping[str, str] | None = None) -> Iterator[subprocess.Popen]:
@@ -100,10 +100,7 @@ class Deployment:
 
 @contextlib.contextmanager
 def _database(name: str, folder: Path, clock: Mapping[str, str]) -> Iterator[Engine]:
-    """Leases and horizons use the database's clock, so its server gets the same one."""
-    with contextlib.ExitStack() as stack:
-        with mock.patch.dict(os.environ, clock):
-            engine = stack.enter_context(tables.empty_database(name, folder))
+    with tables.empty_database(name, folder, clock) as engine:
         if engine.name == "sqlite":
             tables.execute(engine, ["PRAGMA journal_mode=WAL"])
         yield engine
@@ -111,20 +108,27 @@ def _database(name: str, folder: Path, clock: Mapping[str, str]) -> Iterator[Eng
 
 @contextlib.contextmanager
 def recorded(code: dict[str, str], database: str, folder: Path, archive: Path) -> Iterator[Deployment]:
-    """Set up an empty deployment. When the block ends, kill the node and pack it with a dump of the database."""
+    """Set up an empty deployment. When the block ends, kill the node and pack it with a dump of the database.
+
+    A backup in the subfolder BACKUP is packed too.
+    """
     clock = archives.clock_at(archives.RECORDED_AT)
     with archives.cluster_to_record(folder, code | clock, 1) as cluster, _database(database, folder, clock) as engine:
         tables.execute(engine, [tables.EVENTS_TABLE])
         yield Deployment(cluster, engine, code | clock | {"RECORDING": "1"}, archives.ANONYMOUS)
         dump = [_TRACEBACK_FOLDERS.sub("", each) for each in tables.dump(engine)]
-    archives.pack(cluster, {}, {"database": database, "dump": dump}, archive)
+    archives.pack(cluster, {}, {"database": database, "dump": dump}, archive, *folder.glob(BACKUP))
 
 
 @contextlib.contextmanager
-def restored(archive: Path, folder: Path) -> Iterator[Deployment]:
-    """Start a recorded deployment with the current code."""
+def restored(archive: Path, folder: Path, *, from_backup: bool = False) -> Iterator[Deployment]:
+    """Start a recorded deployment with the current code, from its data directory or from its backup."""
     cluster, notes = archives.unpack(archive, folder)
-    clock = cluster.nodes[0].environment = archives.clock_at(archives.RECORDED_AT + CONTINUED_AFTER)
+    (node,) = cluster.nodes
+    clock = node.environment = archives.clock_at(archives.RECORDED_AT + CONTINUED_AFTER)
+    if from_backup:
+        shutil.rmtree(node.data)
+        run_python(clock, "-m", "tallymq.service", "restore", folder / BACKUP, "--config", node.folder / "node.toml")
     with cluster, _database(notes["database"], folder, clock) as engine:
         tables.execute(engine, notes["dump"])
         archives.start(cluster)

@@ -4,7 +4,7 @@ import argparse
 import tempfile
 from pathlib import Path
 
-from tests.compatibility import directories, features, tables, tasks, workflows
+from tests.compatibility import directories, features, pipelines, tables, tasks, workflows
 from tests.compatibility.releases import RECORDINGS, export, run_python
 
 
@@ -19,6 +19,7 @@ PARTS = {
     "tables": tables.record,
     "features": features.record,
     "workflows": workflows.record,
+    "pipelines": pipelines.record,
     "tasks": tasks.record,
 }
 

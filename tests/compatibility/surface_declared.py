@@ -22,8 +22,10 @@ MODULES = {
     "tallymq.celery": "",
     "tallymq.celery.sqlalchemy": "Sessions",
     "tallymq.cli": "",
+    "tallymq.databases.alembic": "",
     "tallymq.databases.schema": "statements",
     "tallymq.django": "",
+    "tallymq.doctor": "",
     "tallymq.exceptions": "AlreadyCommitted AlreadyDecided AlreadyRolledBack ClosedError ConfigurationError "
     "DecodeError ForkedHandleError HandleExpired MemoryFull OutcomeUnknown Refused SimulatedCrash StaleAttempt "
     "FilterConflict IllegalFilter SagaExists TallyError Unavailable UnknownTopic",

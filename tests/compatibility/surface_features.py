@@ -94,6 +94,8 @@ def _dead_letters(cli: NotingCli) -> None:
             message.reject("unwanted")
     letters = cli.note("dead-letter list strict jobs", until=lambda code, letters: code == 0 and len(letters) == 2)
     first = letters[0]["message_id"]
+    cli.note("message trace k --topic jobs")
+    cli.note("message trace missing --topic jobs")
     cli.note("dead-letter show strict jobs", first)
     cli.note("dead-letter redrive strict jobs --dry-run")
     cli.note("dead-letter redrive strict jobs --yes --id", first)
@@ -152,6 +154,7 @@ def _status(cli: NotingCli, node: Node, gateway: Node) -> dict:
     found |= json_shape("gateway /health", json.loads(read(gateway.metrics_port, "/health").splitlines()[1]))
     cli.note("webhook update hook --concurrency 2 --pause")
     cli.note("webhook rotate-secret hook")
+    cli.note("webhook resume")
     cli.note("webhook delete hook --yes")
     cli.note("mirror delete copy --yes")
     return found

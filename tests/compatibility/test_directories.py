@@ -8,9 +8,10 @@ import pytest
 
 from tallymq import Decision, Tally
 from tests.compatibility import archives
+from tests.compatibility.cli import Cli
 from tests.compatibility.comparison import recorded_part
 from tests.compatibility.directories import PHASES, lasting_state, momentary_state
-from tests.compatibility.releases import cases, recording_id, recordings
+from tests.compatibility.releases import VERSION_0_3, cases, is_since, recording_id, recordings
 from tests.compatibility.wire import Wire, leased_range
 from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
@@ -32,6 +33,11 @@ def check_lasting_state(wire, recorded):
     found = lasting_state(wire)
     assert recorded_part(found, recorded) == recorded
     assert [name for name in found.keys() - recorded.keys() if not name.startswith("message ")] == []
+
+
+def retry_errors(cluster, phase):
+    trace = Cli(cluster.addresses).run(f"message trace k --topic {phase}-work --group {phase}")
+    return [group["error"] for each in trace["messages"] for group in each["groups"] if group["state"] == "retrying"]
 
 
 def decide(half):
@@ -98,6 +104,9 @@ def test_an_hour_later_leases_retries_and_delays_still_hold(archive, tmp_path):
             check_lasting_state(wire, notes["lasting"])
             assert recorded_part(momentary_state(wire), notes["momentary"]) == notes["momentary"]
             for phase in PHASES:
+                # Before 0.3.0, a retry's error was in the log but not in the state.
+                has_error = phase == "replayed" or is_since(archive, VERSION_0_3)
+                assert retry_errors(cluster, phase) == ["later" if has_error else None]
                 (delivery,) = wait_for("a delivery", lambda phase=phase: wire.fetch(phase, f"{phase}-work"))
                 assert [record.body for record in delivery.records.records] == [b"unread"]
                 assert wire.fetch(phase, f"{phase}-ordered") == []

@@ -52,7 +52,7 @@ def test_the_output_of_every_command_of_the_latest_release_is_recorded():
     commands = [path for path in paths if not any(other[:-1] == path for other in paths if other)]
     lines = [name.split("`")[1].split() for name in released if name.startswith("output `")]
     unused = [" ".join(path) for path in commands if not any(line[: len(path)] == path for line in lines)]
-    assert unused == ["completion", "relay run", "worker"], "only these print no JSON"
+    assert unused == ["completion", "relay run", "sink", "worker"], "only these print no JSON"
 
 
 @pytest.mark.parametrize("recording", cases("surface.json*", in_ci=LATEST_RELEASE))

@@ -4,6 +4,8 @@ import pytest
 
 from tallymq import Tally
 from tests.compatibility import application, archives, tables
+from tests.compatibility.adoption import adopt_if_moved
+from tests.compatibility.cli import Cli
 from tests.compatibility.releases import recordings, soak_unless
 from tests.compatibility.tables import NEEDS, column
 from tests.compatibility.wire import Wire
@@ -31,7 +33,7 @@ def recording(request, tmp_path_factory):
     cluster, dumps = archives.unpack(request.param, tmp_path_factory.mktemp("node"))
     with cluster:
         archives.start(cluster)
-        yield cluster, dumps
+        yield request.param, cluster, dumps
 
 
 def is_drained(wire, name):
@@ -43,7 +45,7 @@ def is_drained(wire, name):
 @pytest.mark.parametrize(("recording", "name"), CASES, indirect=["recording"])
 @pytest.mark.long
 def test_markers_inbox_outbox_and_key_locks_keep_their_meaning(recording, name, tmp_path):
-    cluster, dumps = recording
+    archive, cluster, dumps = recording
     handled = []
 
     def send_and_drain(engine, body):
@@ -56,6 +58,7 @@ def test_markers_inbox_outbox_and_key_locks_keep_their_meaning(recording, name, 
 
             tally.start()
             application.send(tally, engine, name, body)
+            adopt_if_moved(archive, Cli(cluster.addresses), engine, name)
             wait_for(body, lambda: body in handled)
             wait_for("an empty outbox", lambda: not column(engine, "SELECT row_id FROM tallymq_outbox"))
             with Wire(cluster) as wire:

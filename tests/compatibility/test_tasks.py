@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.compatibility.adoption import adopt_if_moved
 from tests.compatibility.deployment import restored
 from tests.compatibility.releases import cases, soak_unless
 from tests.compatibility.tasks import CELERY_WORKER, DJANGO_WORKER, QUEUES, SETTINGS, call
@@ -27,6 +28,7 @@ def test_every_committed_task_takes_effect_once(archive, state, tmp_path):
             # The inbox must recognize a task of the release by its id, also in a new message.
             call(shop, "celery_job.apply_async(['done'], task_id='done'); enqueue('new')")
             shop.wait_for_events(*EVENTS)
+            adopt_if_moved(archive, shop.cli, shop.engine)
             shop.cli.run("transaction list --in-doubt", until=lambda found: not found)
             for group, topic in QUEUES:
                 shop.wait_until_finished(group, topic)

@@ -3,8 +3,9 @@
 import pytest
 
 from tests.compatibility import tables
+from tests.compatibility.adoption import adopt_if_moved
 from tests.compatibility.deployment import restored
-from tests.compatibility.releases import export, recording_id, recordings, soak_unless
+from tests.compatibility.releases import VERSION_0_3, export, is_since, recording_id, recordings, soak_unless
 from tests.compatibility.workflows import PROGRAM, REPLIES, STAGES, insert_row
 from tests.conftest import LATEST_RELEASE
 from tests.support.waiting import wait_for
@@ -19,6 +20,8 @@ EVENTS = [
     *(f"{name}: {what}" for name in FAILED for what in ("reserve", "release", "failed")),
     *("done: exists", "paid pruned", "paid done"),
 ]
+# The relays of 0.2.0 shipped rows as half messages.
+HALF_MESSAGE_STAGES = ("prepared", "marked", "shipped", "waiting")
 
 
 def database_of(archive):
@@ -35,18 +38,24 @@ def case(archive, state):
     scope="module",
     params=[case(path, state) for path in recordings("*.workflows.tar.xz") for state in ("unmigrated", "migrated")],
 )
-def shop(request, tmp_path_factory):
-    archive, state = request.param
+def recording(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def shop(recording, tmp_path_factory):
+    archive, state = recording
     with restored(archive, tmp_path_factory.mktemp("shop")) as deployment:
         if state == "migrated":
             tables.migrate({}, database_of(archive), deployment.engine)
         yield deployment
 
 
-def finish_sagas(shop):
+def finish_sagas(shop, archive):
     shop.run(PROGRAM, "start", "done", "new")
     shop.cli.run("saga retry stuck", shop.database_url)
     shop.wait_for_events(*EVENTS)
+    adopt_if_moved(archive, shop.cli, shop.engine, "shop")
     shop.cli.run("transaction list --in-doubt --group shop", until=lambda found: not found)
     shop.wait_until_finished("store", "reserve")
     shop.wait_until_finished("shop", REPLIES)
@@ -61,9 +70,9 @@ def messages(shop, topic):
     return [each["body"] for each in found]
 
 
-def test_sagas_finish_and_a_replay_repeats_nothing_even_where_rows_were_pruned(shop):
+def test_sagas_finish_and_a_replay_repeats_nothing_even_where_rows_were_pruned(shop, recording):
     with shop.running(PROGRAM, "starter"), shop.running(PROGRAM, "participant"):
-        finish_sagas(shop)
+        finish_sagas(shop, recording[0])
         for topic, option, reason in (("payments", "", "inbox pruned"), ("reserve", "--reapply", "barrier pruned")):
             shop.cli.run(f"group reset store {topic} --to earliest --yes {option}")
             shop.wait_until_finished("store", topic)
@@ -75,19 +84,20 @@ def test_sagas_finish_and_a_replay_repeats_nothing_even_where_rows_were_pruned(s
     assert states == dict.fromkeys(DONE[1:], "done") | dict.fromkeys(FAILED, "failed")
 
 
-def test_outbox_and_relay_rows_enter_their_topics_once_and_in_order(shop):
+def test_outbox_and_relay_rows_enter_their_topics_once_and_in_order(shop, recording):
+    stages = STAGES if is_since(recording[0], VERSION_0_3) else HALF_MESSAGE_STAGES
     rejected = shop.cli.run("relay status", shop.database_url)["rejected_rows"]
     assert [each["refusal"] for each in rejected] == ["UNKNOWN_TOPIC"] * 2
     shop.cli.run("topic create missing --queues 1")
     for option in ("", "--group missing"):
         assert shop.cli.run(f"relay retry {option}", shop.database_url)["retried"] == 1
-    with shop.running(PROGRAM, "ship", *STAGES, "missing"), shop.running("tallymq.cli", "relay", shop.database_url):
+    with shop.running(PROGRAM, "ship", *stages, "missing"), shop.running("tallymq.cli", "relay", shop.database_url):
         insert_row(shop, "rows", "new")
-        for topic in (*STAGES, "rows", "missing"):
+        for topic in (*stages, "rows", "missing"):
             shop.cli.run(f"message tail {topic}", until=lambda found: "new" in [each["body"] for each in found])
         left = " UNION ALL ".join(f"SELECT 1 FROM tallymq_{name}" for name in ("messages", "rejected", "outbox"))
         wait_for("empty tables", lambda: not shop.column(left), pause_s=0.2)
-    assert {stage: messages(shop, stage) for stage in STAGES} == {stage: ["first", "second", "new"] for stage in STAGES}
+    assert {stage: messages(shop, stage) for stage in stages} == {stage: ["first", "second", "new"] for stage in stages}
     assert messages(shop, "rows") == ["sent", "moved", "waiting", "new"]
     assert sorted(messages(shop, "missing")) == ["new", "rejected by the relay", "rejected in the outbox"]
 
@@ -101,4 +111,4 @@ def test_sagas_finish_on_migrated_tables_while_one_side_still_runs_the_release(a
     with restored(archive, tmp_path) as shop:
         tables.migrate({}, "sqlite", shop.engine)
         with shop.running(PROGRAM, released, code=code), shop.running(PROGRAM, current):
-            finish_sagas(shop)
+            finish_sagas(shop, archive)

@@ -13,6 +13,8 @@ from tallymq.sagas import command_of
 from tests.compatibility.application import die_at_commit, note
 
 PENDING_S, DAY_S = 900, 86_400
+# The token of a lease whose relay may have published rows that are still in the outbox.
+LOCKED = 2**63 - 1
 STEP_TOPICS = ("reserve", "release", "confirm", "charge", "refund")
 DECLINED = {"failed", "to-decline", "compensating", "stuck"}
 # The topic on which the recording leaves each of these sagas waiting, and for how long.
@@ -101,17 +103,16 @@ def dying_engine(stage: str):
         def execute(self, *arguments):
             return self.cursor(SqliteCursor).execute(*arguments)
 
-    last_verb = {"prepared": "UPDATE", "shipped": "DELETE"}.get(stage, ())
-    marking = []
+    locking = []
 
     def execute_or_die(cursor, plain, query, *arguments, **options):
         statement = query.decode() if isinstance(query, bytes) else str(query)
-        if statement.startswith(last_verb) and "tallymq_outbox" in statement:
+        if stage == "shipped" and statement.startswith("DELETE") and "tallymq_outbox" in statement:
             os._exit(0)
         result = plain(cursor, query, *arguments, **options)
-        if stage == "marked" and statement.startswith("UPDATE tallymq_outbox"):
-            marking.append(cursor.connection)
-        if statement == "COMMIT" and cursor.connection in marking:
+        if stage == "locked" and statement.startswith(f"UPDATE tallymq_relay SET token = {LOCKED}"):
+            locking.append(cursor.connection)
+        if statement == "COMMIT" and cursor.connection in locking:
             os._exit(0)
         return result
 

@@ -5,14 +5,15 @@ from pathlib import Path
 
 from tests.compatibility import tables
 from tests.compatibility.deployment import Deployment, recorded
-from tests.compatibility.workflow_program import HELD, STEP_TOPICS
+from tests.compatibility.workflow_program import HELD, LOCKED, STEP_TOPICS
 from tests.support.waiting import wait_for
 
 PROGRAM = "tests.compatibility.workflow_program"
 DATABASES = ("sqlite", "postgresql", "mariadb")
 REPLIES = "shop.order.replies"
 # Producer groups and their topics, named after how far the relay got with their rows.
-STAGES = ("prepared", "marked", "shipped", "waiting")
+STAGES = ("locked", "shipped", "waiting")
+LOCKED_GROUPS = f"SELECT producer_group FROM tallymq_relay WHERE token >= {LOCKED}"
 
 
 def record(code: dict[str, str], scratch: Path, output: Path) -> None:
@@ -31,10 +32,13 @@ def record(code: dict[str, str], scratch: Path, output: Path) -> None:
             _outbox_and_relay(shop)
 
 
+def execute(shop: Deployment, statement: str) -> None:
+    shop.run(PROGRAM, "execute", statement)
+
+
 def insert_row(shop: Deployment, topic: str, body: str) -> None:
     values = f"""'{topic}', 'k', '{body}', 't', '{{"name": "value"}}'"""
-    statement = f"INSERT INTO tallymq_messages (topic, message_key, body, tag, headers) VALUES ({values})"
-    shop.run(PROGRAM, "execute", statement)
+    execute(shop, f"INSERT INTO tallymq_messages (topic, message_key, body, tag, headers) VALUES ({values})")
 
 
 def _complete(shop: Deployment, name: str) -> None:
@@ -79,9 +83,11 @@ def _outbox_and_relay(shop: Deployment) -> None:
         shop.run(PROGRAM, "send", "missing", "missing", "rejected in the outbox")
         for stage in STAGES[:-1]:
             shop.run(PROGRAM, "send", stage, stage, "first", "second")
+        assert [len(shop.cli.run(f"message tail {stage}")) for stage in STAGES] == [0, 2, 0]
         shop.cluster.nodes[0].kill()
         insert_row(shop, "rows", "moved")
         wait_for("the relay to move the row", lambda: not rows("messages"))
     insert_row(shop, "rows", "waiting")
     shop.run(PROGRAM, "send", "waiting", "waiting", "first", "second")
     assert rows("outbox") == 2 * len(STAGES) + 2
+    assert {"locked", "shipped"} <= set(shop.column(LOCKED_GROUPS))
