@@ -303,6 +303,7 @@ class Django(Application):
         self.cleanup.callback(connections["default"].close)
 
     def take(self):
+        connections["default"].ensure_connection()
         return django.db.connection if self.proxy else connections["default"]
 
     def behind(self, _db):
@@ -319,7 +320,7 @@ class Django(Application):
         # A handler's connection is that of another thread.
         if db is not django.db.connection:
             connections["default"] = db
-        return super().state(self.take())
+        return super().state(django.db.connection if self.proxy else db)
 
     def client_state(self, db):
         names = ("autocommit", "in_atomic_block", "needs_rollback", "savepoint_ids", "run_on_commit")

@@ -1,15 +1,10 @@
 """Programs for every DB-API driver."""
 
 import contextlib
-import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.sdk.catalogue.programs import BALANCES, CREDIT, DEBIT, DUPLICATE, FEE, ORPHAN, execute, program
-
-
-def integrity_error(db):
-    # aiosqlite's connections lack the attribute.
-    return getattr(db, "IntegrityError", sqlite3.IntegrityError)
+from tests.sdk.catalogue.programs.steps import integrity_error, publish_and_fail_to_count
 
 
 @program()
@@ -148,6 +143,26 @@ def publish_before_failed_step(db, publish):
         db.commit()
     except integrity_error(db):
         db.rollback()
+
+
+@program()
+def update_then_failed_statistics(db, publish):
+    execute(db, DEBIT)
+    publish_and_fail_to_count(db, publish)
+
+
+@program()
+def executemany_then_failed_statistics(db, publish):
+    mark = "?" if hasattr(db, "executescript") else "%s"
+    db.cursor().executemany(f"INSERT INTO entry (account, amount) VALUES (1, {mark})", [[5], [6]])
+    publish_and_fail_to_count(db, publish)
+
+
+@program(only="postgresql")
+@program(only="mysql")
+def function_then_failed_statistics(db, publish):
+    execute(db, "SELECT debit(10)")
+    publish_and_fail_to_count(db, publish)
 
 
 @program()

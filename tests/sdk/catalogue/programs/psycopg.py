@@ -10,6 +10,7 @@ from psycopg.rows import dict_row, namedtuple_row, scalar_row
 from psycopg.types.string import TextLoader
 
 from tests.sdk.catalogue.programs import BALANCES, CREDIT, DEBIT, DUPLICATE, FEE, program
+from tests.sdk.catalogue.programs.steps import publish_and_fail_to_count
 
 
 class DictConnection(psycopg.Connection):
@@ -94,6 +95,13 @@ def copy_in(db, publish):
         copy.write("2\t6\n")
     db.commit()
     publish("imported")
+
+
+@program()
+def copy_then_failed_statistics(db, publish):
+    with db.cursor().copy("COPY entry (account, amount) FROM STDIN") as copy:
+        copy.write_row((1, 5))
+    publish_and_fail_to_count(db, publish)
 
 
 @program(keeps_all=True)

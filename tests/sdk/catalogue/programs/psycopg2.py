@@ -9,6 +9,7 @@ import psycopg2
 from psycopg2 import extensions, extras, sql
 
 from tests.sdk.catalogue.programs import BALANCES, CREDIT, DEBIT, DUPLICATE, FEE, execute, program
+from tests.sdk.catalogue.programs.steps import publish_and_fail_to_count
 
 
 class DefaultFactoryConnection(extensions.connection):
@@ -22,6 +23,11 @@ class FixedFactoryConnection(extensions.connection):
         return super().cursor(name, cursor_factory=extras.NamedTupleCursor)
 
 
+class KeywordFactoryConnection(extensions.connection):
+    def cursor(self, *arguments, cursor_factory=extras.DictCursor, **options):
+        return super().cursor(*arguments, cursor_factory=cursor_factory, **options)
+
+
 class PlainConnection(extensions.connection):
     pass
 
@@ -31,6 +37,7 @@ class PlainConnection(extensions.connection):
 @program("real_dict_connection", connection_factory=extras.RealDictConnection)
 @program("named_tuple_connection", connection_factory=extras.NamedTupleConnection)
 @program("default_factory", connection_factory=DefaultFactoryConnection)
+@program("keyword_factory", connection_factory=KeywordFactoryConnection)
 @program("fixed_factory", connection_factory=FixedFactoryConnection)
 def rows(db, publish):
     with db.cursor() as cursor:
@@ -40,7 +47,8 @@ def rows(db, publish):
     return type(row).__name__, row
 
 
-@program()
+@program("plain")
+@program("default_factory", connection_factory=DefaultFactoryConnection)
 def cursor_factory_of_one_cursor(db, publish):
     with db.cursor(cursor_factory=extras.DictCursor) as cursor:
         cursor.execute(DEBIT + " RETURNING balance")
@@ -145,6 +153,12 @@ def copy(db, publish):
         publish("imported")
         cursor.copy_expert("COPY (SELECT account, amount FROM entry ORDER BY id) TO STDOUT WITH CSV", exported)
     return exported.getvalue()
+
+
+@program()
+def copy_then_failed_statistics(db, publish):
+    db.cursor().copy_from(io.StringIO("1\t5\n"), "entry", columns=("account", "amount"))
+    publish_and_fail_to_count(db, publish)
 
 
 @program()
