@@ -82,6 +82,7 @@ class AsyncTally(Registry):
         forwarding: Forwarding | None = None,
         credential: str | CredentialFunction | None = None,
         credential_file: str | os.PathLike[str] | None = None,
+        guard: bool = True,
     ) -> None:
         settings = settings_of(
             url,
@@ -103,6 +104,7 @@ class AsyncTally(Registry):
             credential=credential,
             credential_file=credential_file,
             inbox_keep=inbox_keep,
+            guard=guard,
         )
         super().__init__(settings, checker, inbox, check_by, database)
         self._pid = os.getpid()
@@ -180,16 +182,17 @@ class AsyncTally(Registry):
             receipt = await tally.publish("transfers", {"amount": 100}, key="account-1")
         """
         session, topic, body = published(arguments, options, immediate=immediate)
-        sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
-        if request_id is not None:
-            sent = with_request_id(sent, request_id, session)
-        if session is None:
-            if not immediate:
-                warn_in_transaction(topic)
-            return self._drive(flows.publish(sent, self._timeout(timeout_s)))
-        if (named := identified(session, sent)) is not None:
-            self._publish_with(session, named, timeout_s)
-        return Done()
+        with self._transactions.publishing(session):
+            sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
+            if request_id is not None:
+                sent = with_request_id(sent, request_id, session)
+            if session is not None:
+                if (named := identified(session, sent)) is not None:
+                    self._publish_with(session, named, timeout_s)
+                return Done()
+        if not immediate:
+            warn_in_transaction(topic)
+        return self._drive(flows.publish(sent, self._timeout(timeout_s)))
 
     async def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
         """Cancel a delayed message, so that it is never delivered.

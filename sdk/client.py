@@ -79,6 +79,8 @@ class Tally(Registry):
             the token expires. It needs `tls`, except on loopback. "" sends none.
         credential_file: A file that holds the key or JWT instead, and may be replaced while the client runs. Without
             either argument, TALLYMQ_CREDENTIAL or TALLYMQ_CREDENTIAL_FILE is used.
+        guard: Whether a commit inside a block or a handler waits for its end. With False such a commit is real, so a
+            failure after it can separate a change from its message or its inbox row: see docs/guides/README.md.
 
     Raises:
         ConfigurationError: An argument is invalid.
@@ -114,6 +116,7 @@ class Tally(Registry):
         forwarding: Forwarding | None = None,
         credential: str | CredentialFunction | None = None,
         credential_file: str | os.PathLike[str] | None = None,
+        guard: bool = True,
     ) -> None:
         settings = settings_of(
             url,
@@ -135,6 +138,7 @@ class Tally(Registry):
             credential=credential,
             credential_file=credential_file,
             inbox_keep=inbox_keep,
+            guard=guard,
         )
         super().__init__(settings, checker, inbox, check_by, database)
         self._host = Host(self)
@@ -211,16 +215,17 @@ class Tally(Registry):
             receipt = tally.publish("transfers", {"amount": 100}, key="account-1")
         """
         session, topic, body = published(arguments, options, immediate=immediate)
-        sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
-        if request_id is not None:
-            sent = with_request_id(sent, request_id, session)
-        if session is None:
-            if not immediate:
-                warn_in_transaction(topic)
-            return self._drive(flows.publish(sent, self._timeout(timeout_s)))
-        if (named := identified(session, sent)) is not None:
-            self._publish_with(session, named, timeout_s)
-        return None
+        with self._transactions.publishing(session):
+            sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
+            if request_id is not None:
+                sent = with_request_id(sent, request_id, session)
+            if session is not None:
+                if (named := identified(session, sent)) is not None:
+                    self._publish_with(session, named, timeout_s)
+                return None
+        if not immediate:
+            warn_in_transaction(topic)
+        return self._drive(flows.publish(sent, self._timeout(timeout_s)))
 
     def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
         """Cancel a delayed message, so that it is never delivered.

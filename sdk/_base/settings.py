@@ -63,6 +63,8 @@ class Settings:
     on_rejected: OnRejected = "wait"
     service: str = ""
     """The default of `group`, and of the groups of consumers."""
+    guard: bool = True
+    """Whether commits in blocks and handlers wait for their end."""
 
     @property
     def has_relay(self) -> bool:
@@ -102,6 +104,11 @@ def _check_encoder(encoder: object) -> None:
             f"encoder is a function of one value, not {encoder!r}.",
             hint="For a JSONEncoder class, pass encoder=MyEncoder().default.",
         )
+
+
+def _check_flag(name: str, value: object) -> None:
+    if not isinstance(value, bool):
+        raise ConfigurationError(f"{name} is True or False, not {value!r}.")
 
 
 def check_seconds(name: str, value: object) -> None:
@@ -189,6 +196,7 @@ def settings_of(
     inbox_keep: object = None,
     on_rejected: OnRejected = "wait",
     service: str = "",
+    guard: bool = True,
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     for name, value in (
@@ -215,6 +223,7 @@ def settings_of(
     check_compression(compression)
     check_cluster(cluster)
     _check_encoder(encoder)
+    _check_flag("guard", guard)
     url, forwarding = _trimmed(url), _forwarding_of(forwarding)
     transport = transport_of(url)
     return Settings(
@@ -237,4 +246,5 @@ def settings_of(
         0 if inbox_keep is None else keep_ms_of("inbox_keep", inbox_keep),
         on_rejected,
         service,
+        guard,
     )

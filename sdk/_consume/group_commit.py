@@ -30,7 +30,7 @@ class GroupCommit:
         self._turn = asyncio.Lock()
         self._serial_until = 0.0
         self.is_allowed = True
-        """False once the handler has shown that it may commit unseen."""
+        """False once the handler has shown that it needs a transaction for each message."""
 
     @asynccontextmanager
     async def run(self, worker: Worker, works: Sequence[Work]) -> AsyncIterator[Sequence[Work]]:
@@ -50,8 +50,8 @@ class GroupCommit:
         except EndedByHandler:
             self.is_allowed = False
             log.error(
-                "The handler of %s, group %s, calls a stored procedure or commits beneath its ORM, so "
-                "group_commit is off",
+                "The handler of %s, group %s, needs a transaction for each message, so group_commit is off: it calls a "
+                "stored procedure, uses a temporary table that a commit empties, or commits with guard=False",
                 self._spec.topic,
                 self._spec.group,
             )

@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast
 from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db import errors, undone
-from tallymq._db.guard import Guard, Hooks
+from tallymq._db.guard import Hooks
 from tallymq._db.steps import Rows, Statement
 from tallymq.exceptions import ConfigurationError
 
@@ -50,6 +50,10 @@ class Adapter(ABC):
     is_async: bool
     needs_mark = False
     """Whether a block sets a savepoint at its start, because the driver may not show that a transaction has ended."""
+
+    def mark(self) -> Statement | None:
+        """Return the statement with which a block begins, if it needs one."""
+        return undone.MARK if self.needs_mark else None
 
     @abstractmethod
     def own(self, connection: Any) -> Any:
@@ -88,8 +92,8 @@ class Adapter(ABC):
         return errors.is_ambiguous(self.dialect, error)
 
     @abstractmethod
-    def hook(self, connection: Any, guard: Guard) -> Hooks:
-        """Route the commits, rollbacks and statements in the transaction of `begin` through a guard. It does no I/O."""
+    def hook(self, connection: Any, guard: Any) -> Hooks:
+        """Route commits, rollbacks and statements through a `Guard`, or for a driver any `Observer`. It does no I/O."""
 
     def is_undone(self, connection: Any) -> Any:
         """Return whether the database has rolled back a transaction that an ORM still takes for open."""
@@ -107,9 +111,9 @@ class Adapter(ABC):
         """Return False if the library knows that no savepoint block is open."""
         return True
 
-    def flush(self, connection: Any, *, expire: bool = False) -> Any:
-        """Write an ORM's pending changes. With `expire`, it then reads its objects again, as a new session would."""
-        return None
+    def expire(self, connection: Any) -> None:
+        """Have an ORM read its objects again, as a new session would."""
+        return
 
     def is_joined(self, connection: Any) -> bool:
         """After `commit`, return whether that has left an outer transaction open."""
@@ -122,10 +126,6 @@ class Adapter(ABC):
     def was_lost(self, connection: Any) -> bool:
         """After a `rollback` that did not raise, return whether the connection broke. Most drivers raise instead."""
         return False
-
-    def explain(self, error: BaseException) -> BaseException:
-        """Return the error to raise for one that leaves a block."""
-        return error
 
 
 def packages_of(value: object) -> set[str]:
@@ -183,9 +183,9 @@ def begin_block(adapter: Adapter, connection: object) -> Flow[None]:
 
 def _begin(adapter: Adapter, connection: object) -> Flow[None]:
     yield adapter.begin(connection)
-    if adapter.needs_mark:
+    if (mark := adapter.mark()) is not None:
         try:
-            yield from execute(adapter, connection, undone.mark())
+            yield adapter.execute(connection, mark)
         except BaseException:
             with contextlib.suppress(Exception):
                 yield adapter.rollback(connection)

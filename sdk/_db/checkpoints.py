@@ -35,15 +35,27 @@ class Checkpoints:
         """Whether an ORM holds changes that it has not written."""
         return False
 
-    def next_statement(self) -> str:
-        """Return the statement that sets a new checkpoint. The caller runs it."""
-        self.name, self.is_innermost = f"{PREFIX}{next(_numbers)}", True
-        return f"SAVEPOINT {self.name}"
+    def next_name(self) -> str:
+        """Return a name for a new checkpoint."""
+        return f"{PREFIX}{next(_numbers)}"
+
+    def adopt(self, name: str) -> None:
+        """Make a savepoint that has just been set the checkpoint."""
+        self.name, self.is_innermost = name, True
+
+    def flush(self) -> Flow[None]:
+        """Do what an ORM does before it commits."""
+        yield None
+
+    def skip_next_flush(self) -> None:
+        """Keep the real commit from repeating what `flush` has done."""
 
     def set(self) -> Flow[None]:
         """Move the checkpoint here."""
         yield from self.release()
-        yield self._execute(Statement(self.next_statement()))
+        name = self.next_name()
+        yield self._execute(Statement(f"SAVEPOINT {name}"))
+        self.adopt(name)
 
     def release(self) -> Flow[None]:
         """Give the checkpoint up. PostgreSQL holds a lock for each savepoint that stays open."""

@@ -1,12 +1,14 @@
-"""Finds the statements that control a transaction in the application's SQL, before the driver sends it."""
+"""Splits the application's SQL into statements, and recognises those that control the transaction.
+
+Only what is recognised for certain is reported as a control or as a read. Any other statement counts as a write.
+"""
 
 from __future__ import annotations
 
 import enum
+import itertools
 import re
 from typing import NamedTuple
-
-from tallymq.exceptions import ConfigurationError
 
 
 class Kind(enum.Enum):
@@ -18,27 +20,31 @@ class Kind(enum.Enum):
     COMMIT = enum.auto()
     ROLLBACK = enum.auto()
     BEGIN = enum.auto()
-    """It commits on MySQL. PostgreSQL ignores it, so it is not reported there."""
+    """BEGIN commits on MySQL. PostgreSQL ignores it, so it counts as a read there."""
     IMPLICIT_COMMIT = enum.auto()
     PROCEDURE = enum.auto()
     """Code in a MySQL server, which may commit without the client's knowledge."""
+    READ = enum.auto()
+    WRITE = enum.auto()
 
 
-ENDINGS = frozenset({Kind.COMMIT, Kind.ROLLBACK, Kind.BEGIN, Kind.IMPLICIT_COMMIT})
+COMMITS = frozenset({Kind.COMMIT, Kind.BEGIN})
+ENDINGS = COMMITS | {Kind.ROLLBACK, Kind.IMPLICIT_COMMIT}
+UNKNOWN_WRITE = "write"
+"""Stands for the SQL of a call that writes without showing a statement, such as COPY."""
 
 
-class Control(NamedTuple):
-    """One such statement."""
+class Part(NamedTuple):
+    """One statement of a text."""
 
     kind: Kind
     name: str
-    """The name of its savepoint, or else its first words."""
-    is_alone: bool
-    """Whether the text has no other statement."""
+    """The name of its savepoint, or else its first words. Empty for a read or a write."""
+    text: str
+    """With its comments and its semicolon, so that the parts add up to the whole text."""
 
 
 _FLAGS = re.IGNORECASE | re.VERBOSE | re.DOTALL
-_DOLLAR_QUOTED = r"(?<![\w$])(\$(?:[^\W\d]\w*)?\$).*?\1"
 _MYSQL_KINDS = r"""
     (?P<PROCEDURE> CALL | EXECUTE | BEGIN~NOT~ATOMIC )
   | (?P<BEGIN> BEGIN | START~TRANSACTION )
@@ -46,8 +52,22 @@ _MYSQL_KINDS = r"""
         (?:CREATE(?:~OR~REPLACE)?+|DROP)(?!~(?:TEMPORARY|PREPARE)\b)
       | ALTER | RENAME | TRUNCATE | GRANT | REVOKE | LOCK | CHECK | OPTIMIZE | REPAIR | FLUSH | RESET | (?:UN)?INSTALL
       | ANALYZE(?:~(?:LOCAL|NO_WRITE_TO_BINLOG))?~TABLES? | (?:CACHE|LOAD)~INDEX | SET~PASSWORD
-      | SET(?=[^;'"]*?\bautocommit\s*:?=\s*+(?!'?(?:0|OFF|FALSE)\b))
+      | SET[^;'"]*?\bautocommit(?=\s*:?=\s*+(?!'?(?:0|OFF|FALSE)\b))
     )"""
+_READS = (
+    "SELECT | WITH | SHOW | SET | RESET | BEGIN | START | DECLARE | FETCH | MOVE | CLOSE | DEALLOCATE | PRAGMA | VALUES"
+)
+_MAY_WRITE = re.compile(
+    r"""\b(?: INSERT | (?<!FOR\s)(?<!KEY\s)UPDATE | DELETE | MERGE | INTO )\b
+      | \b(?!(?: SELECT | FROM | JOIN | ON | USING | WHERE | AND | OR | NOT | IN | EXISTS | ANY | ALL | AS | BY | VALUES
+               | WHEN | THEN | ELSE | OVER | FILTER | UNION | DISTINCT | CAST | count | sum | min | max | avg | coalesce
+               | nullif | lower | upper | now | current_setting | set_config | pg_\w*advisory\w+ | pg_backend_pid )\b)
+        \w++ ["`]? \s*+ \(""",
+    _FLAGS,
+)
+"""What keeps a query from being a certain read: a verb that writes, or a call of a function that is not built in."""
+_OPENS_BODY = re.compile(r"\bCREATE\b.*?\b(?:TRIGGER\b[^$']*?\bBEGIN|BEGIN\s+ATOMIC)\b", _FLAGS)
+"""The body of a trigger or a function has statements of its own, and then an END that commits nothing."""
 
 
 class _Syntax:
@@ -56,74 +76,104 @@ class _Syntax:
     def __init__(self, comment: str, quoted: str, commit: str, kinds: str) -> None:
         gap = rf"(?:\s|{comment})"
         blank = rf"(?:{gap}|;)*+"
-        control = rf"""{blank} (?:
+        first_words = rf"""{blank} (?:
             (?: (?P<SAVEPOINT> SAVEPOINT )
               | (?P<RELEASE> RELEASE(?:~SAVEPOINT\b)? )
               | (?P<ROLLBACK_TO> ROLLBACK(?:~(?:WORK|TRANSACTION))?~TO(?:~SAVEPOINT\b)? )
             )\b {gap}*+ (?: ["'`\[](?P<quoted>[^"'`\]]+). | (?P<name>[\w$]+) )
-          | (?: (?P<COMMIT> {commit} ) | (?P<ROLLBACK> ROLLBACK | ABORT ) | {kinds} )\b )"""
-        self.control = re.compile(control.replace("~", f"{gap}++"), _FLAGS)
-        self.statement = re.compile(rf"""{blank} (?: [^;'"`$/\#-]++ | {quoted} | {comment} | [$/\#-] )*+ ;""", _FLAGS)
+          | (?: (?P<COMMIT> {commit} ) | (?P<ROLLBACK> ROLLBACK | ABORT ) )\b (?!~PREPARED\b)
+          | (?: {kinds} | (?P<READ> {_READS} ) )\b )"""
+        self.first_words = re.compile(first_words.replace("~", f"{gap}++"), _FLAGS)
         self.blank = re.compile(blank, _FLAGS)
+        self.tokens = {
+            escapes: re.compile(rf"""{quoted} | {strings} | {comment} | [;'"]""", _FLAGS)
+            for escapes, strings in (
+                (False, r"""'[^']*+' | "[^"]*+" """),
+                (True, r"""'(?:[^'\\]++|\\.)*+' | "(?:[^"\\]++|\\.)*+" """),
+            )
+        }
+        """What may contain or be a semicolon, by whether a backslash escapes the next character of a string."""
 
 
 _COMMENT = r"/\*.*?\*/|--[^\n]*+"
-_QUOTED = r"""'[^']*+' | "[^"]*+" | `[^`]*+`"""
 _SYNTAX = {
     "postgresql": _Syntax(
         _COMMENT,
-        rf"(?<=\bE)'(?:[^'\\]|\\.|'')*+' | {_QUOTED} | {_DOLLAR_QUOTED}",
+        r"(?<=\bE)'(?:[^'\\]|\\.|'')*+' | (?<![\w$])(\$(?:[^\W\d]\w*)?\$).*?\1",
         "COMMIT | END",
         "(?P<IMPLICIT_COMMIT> PREPARE~TRANSACTION )",
     ),
-    "sqlite": _Syntax(_COMMENT, _QUOTED, "COMMIT | END", "(?P<BEGIN> BEGIN )"),
-    "mysql": _Syntax(
-        # The server runs what stands in /*! ... */.
-        r"/\*M?!\d*+|\*/|/\*.*?\*/|(?:--(?=\s)|\#)[^\n]*+",
-        r"""'(?:[^'\\]++|\\.)*+' | "(?:[^"\\]++|\\.)*+" | `[^`]*+`""",
-        "COMMIT",
-        _MYSQL_KINDS,
-    ),
+    "sqlite": _Syntax(_COMMENT, "`[^`]*+`", "COMMIT | END", "(?P<BEGIN> BEGIN )"),
+    # The server runs what stands in /*! ... */.
+    "mysql": _Syntax(r"/\*M?!\d*+|\*/|/\*.*?\*/|(?:--(?=\s)|\#)[^\n]*+", "`[^`]*+`", "COMMIT", _MYSQL_KINDS),
 }
-_OPENS_BODY = re.compile(r"\bCREATE\b.*?\b(?:TRIGGER\b[^$']*?\bBEGIN|BEGIN\s+ATOMIC)\b", _FLAGS)
-"""The body of a trigger or a function has statements of its own, and then an END that commits nothing."""
+BACKSLASH_ESCAPES = {
+    "postgresql": "SELECT CAST(current_setting('standard_conforming_strings') = 'off' AS integer)",
+    "mysql": "SELECT INSTR(@@sql_mode, 'NO_BACKSLASH_ESCAPES') = 0",
+}
+"""Queries for the session's setting that decides between two `readings`."""
 
 
-def controls_in(dialect: str, sql: object) -> list[Control]:
-    """Return those statements of a text that control the transaction. Usually there is none."""
-    text = sql.decode(errors="replace") if isinstance(sql, bytes | bytearray) else sql
+def parts_of(dialect: str, sql: object) -> list[Part]:
+    """Return the statements of a text. If it has two readings, return the one with fewer controls."""
+    return min(readings(dialect, sql).values(), key=lambda parts: len(_controls(parts)))
+
+
+def readings(dialect: str, sql: object) -> dict[bool, list[Part]]:
+    """Return the statements of a text, by whether the session lets a backslash escape a quote.
+
+    There are two readings only if the text is valid either way and they differ in their controls, which is rare.
+    """
+    text = sql.decode(errors="surrogateescape") if isinstance(sql, bytes | bytearray) else sql
     if not isinstance(text, str):
-        return []
-    syntax, found, at = _SYNTAX[dialect], [], 0
-    while True:
-        whole = syntax.statement.match(text, at) if text.find(";", at) >= 0 else None
-        if match := syntax.control.match(text, at):
-            is_alone = at == 0 and (whole is None or syntax.blank.fullmatch(text, whole.end()) is not None)
-            control = _control(dialect, match, is_alone=is_alone)
-            if (control.kind, control.name) != (Kind.COMMIT, "END") or not _OPENS_BODY.search(text, 0, at):
-                found.append(control)
-        if whole is None:
-            return found
-        at = whole.end()
+        text = UNKNOWN_WRITE
+    usual, found = dialect == "mysql", dict[bool, list[Part]]()
+    if ";" in text:
+        for escapes in (usual, not usual) if "\\" in text and dialect in BACKSLASH_ESCAPES else (usual,):
+            parts = _split(dialect, text, escapes)
+            if parts and all(_controls(parts) != _controls(other) for other in found.values()):
+                found[escapes] = parts
+    return found or {usual: [_part(dialect, text)]}
 
 
-def _control(dialect: str, match: re.Match[str], *, is_alone: bool) -> Control:
+def ending_in(parts: list[Part]) -> str:
+    """Return the first words of a statement that would end the transaction, or "" if there is none."""
+    return next((each.name for each in parts if each.kind in ENDINGS), "")
+
+
+def _controls(parts: list[Part]) -> list[Part]:
+    return [each for each in parts if each.name]
+
+
+def _split(dialect: str, text: str, escapes: bool) -> list[Part]:
+    """Return nothing if a string has no end."""
+    syntax, ends = _SYNTAX[dialect], [0]
+    for token in syntax.tokens[escapes].finditer(text):
+        if token[0] in {"'", '"'}:
+            return []
+        if token[0] == ";" and not syntax.blank.fullmatch(text, ends[-1], token.end()):
+            ends.append(token.end())
+    if len(ends) > 1 and syntax.blank.fullmatch(text, ends[-1]):
+        ends.pop()
+    parts: list[Part] = []
+    for start, end in itertools.pairwise([*ends, len(text)]):
+        part = _part(dialect, text[start:end])
+        if part.kind is Kind.PROCEDURE and part.name.startswith("BEGIN"):
+            return [*parts, part._replace(text=text[start:])]
+        if part.name == "END" and _OPENS_BODY.search(text, 0, start):
+            part = Part(Kind.WRITE, "", part.text)
+        parts.append(part)
+    return parts
+
+
+def _part(dialect: str, text: str) -> Part:
+    if (match := _SYNTAX[dialect].first_words.match(text)) is None:
+        return Part(Kind.WRITE, "", text)
+    if match["READ"]:
+        return Part(Kind.WRITE if _MAY_WRITE.search(text, match.end()) else Kind.READ, "", text)
     groups = match.groupdict()
     kind = next(each for each in Kind if groups.get(each.name))
     if match["quoted"] and dialect == "postgresql":
-        return Control(kind, match["quoted"], is_alone)
+        return Part(kind, match["quoted"], text)
     name = match["quoted"] or match["name"]
-    return Control(kind, name.lower() if name else match[kind.name].upper(), is_alone)
-
-
-def ending_in(controls: list[Control]) -> str:
-    """Return the first words of a statement that would end the transaction, or "" if there is none."""
-    return next((each.name for each in controls if each.kind in ENDINGS), "")
-
-
-def early_end(what: str) -> ConfigurationError:
-    """Return the error for a statement or a call that is refused because it would end the transaction."""
-    return ConfigurationError(
-        f"{what} would end the database transaction early, so it was not run, and nothing commits.",
-        hint="Remove it, or move it out of the transaction.",
-    )
+    return Part(kind, name.lower() if name else match[kind.name].upper(), text)

@@ -11,6 +11,9 @@ _SQLITE_NOT_COMMITTED = {SQLITE_BUSY, 6, 13, 19}
 """Also a locked table, a full disk and a violated constraint."""
 _TIMEOUTS = {"55P03", "57014", 1205, 1969, 3024}
 """Lock and statement timeouts."""
+_DUPLICATE_KEYS = {"23505", 1062, 1586}
+_SQLITE_DUPLICATE_KEYS = {1555, 2067}
+IN_FAILED_TRANSACTION = "25P02"
 _CAUSES_MAX = 8
 
 
@@ -51,6 +54,12 @@ def is_violation(error: BaseException) -> bool:
     """Tell whether a statement violated a constraint."""
     is_named = any(each.__name__ == "IntegrityError" for each in type(error).__mro__)
     return is_named or str(sqlstate(error)).startswith("23")
+
+
+def is_duplicate(error: BaseException) -> bool:
+    """Tell whether a statement violated a primary key or a unique constraint."""
+    is_of_sqlite = getattr(original(error), "sqlite_errorcode", None) in _SQLITE_DUPLICATE_KEYS
+    return is_of_sqlite or not codes(error).isdisjoint(_DUPLICATE_KEYS)
 
 
 def is_conflict(error: BaseException) -> bool:

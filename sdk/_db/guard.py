@@ -1,4 +1,4 @@
-"""Keeps the application from ending a transaction that the client has begun: a block's, a handler's or a task's.
+"""Moves the application's commits to the end of the transaction of a block, a handler or a task.
 
 A commit only sets a checkpoint, and a rollback goes back to the last one. That holds for the connection's methods, for
 `with connection:` and for the statements. Any other statement that would commit is refused before it is sent. Once the
@@ -6,6 +6,8 @@ database reports that the transaction is over, every statement is refused, becau
 
 A rollback before the first checkpoint is real, and the owner of the transaction learns of it. So code that never rolls
 back pays for no savepoint.
+
+The guard runs statements of its own only where the application runs one, commits or rolls back, or has returned.
 """
 
 from __future__ import annotations
@@ -13,53 +15,59 @@ from __future__ import annotations
 import functools
 import logging
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from tallymq._base import flows
 from tallymq._base.flows import Flow
+from tallymq._db import control, errors
 from tallymq._db.checkpoints import PREFIX, Checkpoints
-from tallymq._db.control import ENDINGS, Control, Kind, controls_in, early_end
+from tallymq._db.commit_effects import CHECK_CONSTRAINTS, CommitEffects
+from tallymq._db.control import COMMITS, ENDINGS, Kind, Part
 from tallymq._db.history import History
 from tallymq._db.intercept import Overrides, unwrapped
 from tallymq._db.savepoints import Savepoints, Stop
-from tallymq._db.steps import Statement
-from tallymq._db.undone import ended_unseen, undone
+from tallymq._db.steps import Statement, number
+from tallymq._db.swallowed import drop_failures
+from tallymq._db.undone import cannot_imitate, early_end, ended_unseen, separated, undone
 
 log = logging.getLogger("tallymq")
 
 Run = Callable[[Flow[Any]], Any]
+
+_CLEANUPS = {Kind.ROLLBACK, Kind.ROLLBACK_TO, Kind.RELEASE}
 
 _guards: dict[int, Guard] = {}
 """By the id() of the connection, because not every connection can be hashed."""
 _current: ContextVar[tuple[weakref.ref[Guard], ...]] = ContextVar("tallymq guards", default=())
 
 
-class Counter(Protocol):
-    """Counts the messages in the database, where savepoints apply to the count, for a driver that hides statements."""
-
-    def add(self) -> int | None:
-        """Count a message. Return how many earlier ones are left, or None if this one can never commit."""
-
-    def finish(self) -> int:
-        """Return how many are left, and remove the count."""
-
-
 @dataclass(slots=True)
 class Hooks:
     """What an adapter has installed on a connection for a guard."""
 
-    db: Any
-    """The connection, or a proxy with the overridden methods."""
     stop: Stop
     is_open: Callable[[], bool]
     """False if the database has said that the transaction is over. It does no I/O."""
     checkpoints: Checkpoints | None = None
-    counter: Counter | None = None
-    sees_commits: bool = True
-    """If not, a transaction that is over may have committed."""
+
+
+class Observer(Protocol):
+    """What a driver's hooks report to: a `Guard`, or the `Beneath` of an ORM's guard."""
+
+    run: Run
+
+    def overrides(self) -> Overrides:
+        """Return the replacements of the methods that end a transaction."""
+
+    def statement(self, sql: Any, send: Callable[[Any], object]) -> Flow[Any]:
+        """Check a text, and `send` it or its replacement."""
+
+    def note(self, sql: object) -> Callable[[], None]:
+        """Check a text that cannot be replaced, without I/O. Return a function to call once it has succeeded."""
 
 
 class Guardable(Protocol):
@@ -70,7 +78,19 @@ class Guardable(Protocol):
 
     def execute(self, connection: Any, statement: Statement) -> Any: ...
 
-    def hook(self, connection: Any, guard: Guard) -> Hooks: ...
+    def mark(self) -> Statement | None: ...
+
+    def hook(self, connection: Any, guard: Any) -> Hooks: ...
+
+
+class Checked(NamedTuple):
+    """A text that the guard has let pass."""
+
+    sql: Any
+    parts: list[Part]
+    """The statements of `sql`."""
+    from_commit: tuple[Part, ...] = ()
+    """If a savepoint replaces a COMMIT: that savepoint and the later statements, which count once the text succeeds."""
 
 
 def guard_of(connection: object) -> Guard | None:
@@ -89,8 +109,34 @@ def call_for_effect(db: object, call: Callable[[], object]) -> Flow[Any]:
     return (yield call()) if guard is None else (yield from guard.call(call, needs_effect=True))
 
 
+def checking(guard: Observer) -> Callable[..., Any]:
+    """Return an override for a method whose first argument is a text of SQL."""
+
+    def override(plain: Callable[..., object], query: object, *others: object, **named: object) -> Any:
+        return guard.run(guard.statement(query, lambda sql: plain(sql, *others, **named)))
+
+    return override
+
+
+def noting(guard: Observer) -> Callable[..., Any]:
+    """Return an override for a method that may write, but shows no statement."""
+
+    def override(plain: Callable[..., object], /, *arguments: object, **named: object) -> Any:
+        return guard.run(guard.statement(control.UNKNOWN_WRITE, lambda _sql: plain(*arguments, **named)))
+
+    return override
+
+
 class Guard:
-    """Guards an open transaction until `stop`, and withdraws from `messages` what a savepoint takes back."""
+    """Guards an open transaction until `stop`, and withdraws from `messages` what a savepoint takes back.
+
+    Args:
+        intercepts: False for the client's `guard=False`. Commits are then real, and the guard only watches.
+        expects_rollbacks: Whether each call begins with a checkpoint.
+        is_shared: Whether the transaction holds the inbox rows of several messages. A real commit would mark them all
+            as done, so whatever may cause one is refused.
+        has_queried: Whether the owner has run a query in the transaction.
+    """
 
     def __init__(
         self,
@@ -98,32 +144,47 @@ class Guard:
         connection: object,
         messages: list[Any],
         *,
+        intercepts: bool = True,
         expects_rollbacks: bool = False,
-        allows_procedures: bool = True,
+        is_shared: bool = False,
+        has_queried: bool = True,
     ) -> None:
         self.dialect = adapter.dialect
         self.execute = functools.partial(adapter.execute, connection)
         self.run: Run = flows.run_async if adapter.is_async else flows.run
+        self.messages = messages
         self.savepoints = Savepoints.over(messages)
+        self.only_watches = not intercepts and not is_shared
         self.is_rolled_back = False
         """Whether all of the transaction was rolled back, with what the client wrote at its start."""
         self.is_broken = False
         """Whether work is lost that the application counts on. The transaction must not commit."""
         self.has_given_up = False
         """Whether a call has returned although it needs another attempt."""
-        self.has_refused_procedure = self.is_in_call = self.is_restarting = False
-        self._lacked_checkpoint = self._has_messages_elsewhere = self._may_have_committed = False
-        self._refused = ""
+        self.duplicates: set[str] = set()
+        """The duplicate-key errors for which calls have rolled back all their work, and returned."""
+        self.cannot_share = False
+        """Whether the calls need a transaction for each message."""
+        self.may_have_committed = self.only_watches
+        """Whether the application may have committed out of the guard's reach."""
+        self.is_in_call = self.is_running_own = self._lacked_checkpoint = self._has_messages_elsewhere = False
+        self.is_idle = False
+        """Whether no statement has followed the application's last commit, so that it expects no open transaction."""
+        self.has_ended = False
+        """Whether the transaction was seen to be over."""
+        self._refusal: Callable[[], Exception] | None = None
         self._warnings: list[tuple[int, object, str]] = []
-        self.messages = messages
-        self._expects_rollbacks = expects_rollbacks
-        self._allows_procedures = allows_procedures
+        self._connection = connection
+        self._mark = adapter.mark()
+        self._intercepts = intercepts
+        self._expects_rollbacks = expects_rollbacks and intercepts
+        self._is_shared = is_shared
+        is_imitated = self.dialect == "postgresql" and not self.only_watches
+        self._effects = CommitEffects(self.execute, has_queried=has_queried) if is_imitated else None
         self._key = id(unwrapped(connection))
         self._hooks = adapter.hook(connection, self)
         self._checkpoints = self._hooks.checkpoints or Checkpoints(self.dialect, self.execute)
-        self._counter = self._hooks.counter
         self.history = History(self._checkpoints)
-        self.db = self._hooks.db
         _guards[self._key] = self
         # Never reset: a framework may leave the block in another context.
         _current.set(tuple(map(weakref.ref, (*current_guards(), self))))
@@ -133,10 +194,6 @@ class Guard:
     def add(self, message: object) -> None:
         """Queue a message."""
         self.history.published()
-        if self._counter is not None:
-            if (kept := self._counter.add()) is None:
-                return
-            del self.messages[kept:]
         self.messages.append(message)
 
     def note_message(self) -> None:
@@ -151,40 +208,66 @@ class Guard:
 
     def call(self, function: Callable[[], object], *, needs_effect: bool = False) -> Flow[Any]:
         """Call a handler or a task, whose rollbacks go back no further than this."""
-        if self._expects_rollbacks:
-            yield from self._checkpoints.set()
-        elif self._checkpoints.is_set:
-            yield from self._checkpoints.release()
-        self.history, self.is_in_call = History(self._checkpoints), True
+        with self._own_statements():
+            if self._effects is not None:
+                # In a group, the previous call would have had a commit of its own.
+                yield from self._effects.end_settings()
+            if self._expects_rollbacks:
+                yield from self._checkpoints.set()
+            elif self._checkpoints.is_set:
+                yield from self._checkpoints.release()
+        self.history, self.is_in_call, self.is_idle = History(self._checkpoints), True, False
         result = yield function()
-        self.has_given_up |= self.history.has_given_up(needs_effect=needs_effect)
+        if self.history.has_no_effect:
+            cause = self.history.cause
+            if cause is not None and errors.is_duplicate(cause) and not needs_effect:
+                self.duplicates.add(str(errors.original(cause)))
+            else:
+                self.has_given_up = True
         return result
 
-    @property
-    def needs_repeat(self) -> bool:
-        """Whether a call has rolled all back, and would have succeeded with `expects_rollbacks`."""
-        return self._lacked_checkpoint and not self._expects_rollbacks and not self.has_given_up
+    def needs_repeat(self, earlier_duplicates: set[str]) -> bool:
+        """Return whether to run the calls again at once, with `expects_rollbacks`.
+
+        That is so if a call lacked its checkpoint. It is also so for a duplicate key that the previous run did not
+        meet: only a key that is taken each time shows that the work is done, and not that a race for it was lost.
+        """
+        lacked_checkpoint = self._lacked_checkpoint and not self._expects_rollbacks and self._intercepts
+        return not self.has_given_up and (lacked_checkpoint or not self.duplicates <= earlier_duplicates)
+
+    def flush(self, *, is_last: bool) -> Flow[None]:
+        """Have an ORM prepare for a commit, between the calls of a group or after `stop`."""
+        if not self.history.is_committed:
+            yield from self._checkpoints.flush()
+        if is_last:
+            self._checkpoints.skip_next_flush()
 
     def stop(self) -> None:
         """Remove the hooks: the application's part of the transaction is over."""
         del _guards[self._key]
         try:
-            if not self._is_open():
+            if not self._is_open() and not self.only_watches:
                 self.note_rollback()
         finally:
             self._hooks.stop()
             # They refer to the guard, and such a cycle would keep a dropped connection open.
             del self._hooks
 
+    def uses_temporary_tables(self) -> Flow[bool]:
+        """After `stop`: return whether a commit between the calls would have emptied or dropped a table."""
+        return self._effects is not None and bool((yield from self._effects.cleanups()) or self._effects.unknown)
+
     def settle(self) -> Flow[None]:
         """After `stop`, make the list of messages final. Raise if the transaction must not commit."""
+        warnings = [text for at, each, text in self._warnings if at < len(self.messages) and self.messages[at] is each]
+        report_failure = drop_failures(self.messages)
         if self.is_broken or (self.is_rolled_back and self.messages):
             raise self._ended()
-        if self._counter is not None:
-            del self.messages[self._counter.finish() :]
-        for position, message, text in self._warnings:
-            if position < len(self.messages) and self.messages[position] is message:
-                log.warning("%s", text)
+        if self.has_ended and self.only_watches and not self.is_in_call and self.messages:
+            raise ended_unseen()
+        for text in warnings:
+            log.warning("%s", text)
+        report_failure()
         yield from self._checkpoints.release()
         if self.history.has_committed and self.dialect == "postgresql":
             # After an error that the application caught, COMMIT would roll back silently.
@@ -192,61 +275,114 @@ class Guard:
 
     def _is_open(self) -> bool:
         is_open = self._hooks.is_open()
-        self._may_have_committed |= not (is_open or self._hooks.sees_commits)
+        self.has_ended |= not is_open
         return is_open
 
     def _ended(self) -> Exception:
-        if self._refused:
-            return early_end(self._refused)
-        return ended_unseen() if self._may_have_committed else undone()
+        if self._refusal is not None:
+            return self._refusal()
+        # No error ends a transaction of PostgreSQL, and the guard sees the rollbacks.
+        return ended_unseen() if self.has_ended and self.dialect == "postgresql" else undone()
+
+    @contextmanager
+    def _own_statements(self) -> Iterator[None]:
+        """Let the guard's statements pass its own checks."""
+        before, self.is_running_own = self.is_running_own, True
+        try:
+            yield
+        finally:
+            self.is_running_own = before
 
     # For the connection's methods
 
     def overrides(self, run: Run | None = None) -> Overrides:
-        """Return the replacements of the methods that end a transaction."""
+        """See `Observer`."""
+        if self.only_watches:
+            return {}
         run = run or self.run
 
-        def leave(_plain: object, kind: object, *_error: object) -> object:
-            return run(self.commit() if kind is None else self.rollback())
+        def leave(plain: Any, kind: object, *_error: object) -> object:
+            return plain.__self__.commit() if kind is None else plain.__self__.rollback()
 
         async def enter_async(_plain: object) -> object:
-            return self.db
+            return self._connection
 
         return {
             "commit": lambda _plain: run(self.commit()),
             "rollback": lambda _plain: run(self.rollback()),
             "close": lambda plain, **named: run(self._close()) if self.history.has_committed else plain(**named),
-            "__enter__": lambda _plain: self.db,
+            "__enter__": lambda _plain: self._connection,
             "__exit__": leave,
             "__aenter__": enter_async,
             "__aexit__": leave,
         }
 
     def commit(self) -> Flow[None]:
-        """Set a checkpoint."""
-        yield from self._checkpoints.set()
+        """Do all that a commit does, except to end the transaction."""
+        self._require_usable()
+        yield from self._checkpoints.flush()
+        yield from self._imitate_commit()
+        yield from self.set_checkpoint()
+
+    def set_checkpoint(self) -> Flow[None]:
+        """Keep the work so far from later rollbacks."""
+        self._require_usable()
+        with self._own_statements():
+            yield from self._checkpoints.set()
+        self._committed()
+
+    def _committed(self) -> None:
+        if not self._intercepts:
+            raise self._refuse_sharing("A commit")
         self.history.committed()
+        self.is_idle = True
+
+    def _imitate_commit(self) -> Flow[bool]:
+        """Return whether that has changed anything, or should have."""
+        if self._effects is None:
+            return False
+        with self._own_statements():
+            try:
+                yield self.execute(CHECK_CONSTRAINTS)
+            except Exception as error:
+                # A COMMIT that fails rolls back. After an earlier error that the application has caught, the
+                # transaction stays aborted instead, so that the application cannot go on as if it had committed.
+                if errors.IN_FAILED_TRANSACTION not in errors.codes(error):
+                    self.history.failed(error)
+                    yield from self.rollback()
+                raise
+            had_settings = yield from self._effects.end_settings()
+            cleanups = yield from self._effects.cleanups()
+            for sql in cleanups:
+                yield self.execute(Statement(sql))
+        return had_settings or bool(cleanups or self._effects.unknown)
 
     def rollback(self) -> Flow[None]:
         """Go back to the last checkpoint. A failure is raised later, so that it hides no error of the application."""
+        # A handler's transaction begins with its inbox rows. A block's may have only read so far.
+        loses_work = self.is_in_call or self.history.has_uncommitted_work or self.history.has_committed
         self._note_own_rollback()
         try:
-            if self._checkpoints.is_set:
-                yield from self._checkpoints.restore()
-            else:
-                self.note_rollback()
-                self._lacked_checkpoint = self.is_restarting = True
-                yield from self._checkpoints.restart()
+            with self._own_statements():
+                if self._checkpoints.is_set:
+                    yield from self._checkpoints.restore()
+                else:
+                    if loses_work:
+                        self.note_rollback()
+                    self._lacked_checkpoint = True
+                    yield from self._checkpoints.restart()
+                    if not loses_work and self._mark is not None:
+                        yield self.execute(self._mark)
         except BaseException as error:
             self.is_broken = True
             if not isinstance(error, Exception):
                 raise
-        finally:
-            self.is_restarting = False
 
     def _note_own_rollback(self) -> None:
-        self.is_broken |= self.history.reports_earlier_work
-        self.history.rolls_back()
+        if self.history.rolls_back():
+            self._break(separated)
+        if self._effects is not None:
+            self._effects.forget_settings()
 
     def _close(self) -> Flow[None]:
         """Drop what followed the last commit, as closing would, but no change or message in silence."""
@@ -256,13 +392,23 @@ class Guard:
 
     def refuse(self, what: str) -> Exception:
         """Return the error for an early end. A program that catches it may repeat its work, so nothing may commit."""
-        self.is_broken = True
-        self._refused = self._refused or what
-        return early_end(what)
+        return self._break(functools.partial(early_end, what))
+
+    def refuse_imitation(self, what: str) -> Exception:
+        """Return the error for a commit that a checkpoint cannot stand in for. Nothing may commit."""
+        return self._break(functools.partial(cannot_imitate, what))
+
+    def _refuse_sharing(self, what: str) -> Exception:
+        self.cannot_share = True
+        return self.refuse(what)
+
+    def _break(self, refusal: Callable[[], Exception]) -> Exception:
+        self.is_broken, self._refusal = True, self._refusal or refusal
+        return refusal()
 
     def note_ignored_commit(self) -> None:
         """Record a commit that could set no checkpoint. A rollback would now undo more than the application means."""
-        self.history.committed()
+        self._committed()
         self._checkpoints.forget()
 
     def note_rollback(self) -> None:
@@ -278,59 +424,132 @@ class Guard:
     # For the application's statements
 
     def statement(self, sql: Any, send: Callable[[Any], object]) -> Flow[Any]:
-        """Check a statement, and `send` it or its replacement."""
-        sql, controls = self.check(sql)
+        """See `Observer`."""
+        checked = yield from self.check(sql)
         try:
-            result = yield send(sql)
+            result = yield send(checked.sql)
         except Exception as error:
-            self.savepoints.failed(controls)
-            self.history.failed(error)
+            self.savepoints.failed(checked.parts)
+            self.failed(checked, error)
             raise
-        if controls and self._counter is None:
-            self.savepoints.executed(controls)
+        self.savepoints.executed(checked.parts)
+        yield from self.succeeded(checked)
         return result
 
-    def checked(self, plain: Callable[..., object], sql: object, /, *arguments: object, **named: object) -> Any:
-        """Override a method whose first argument is a statement."""
-        return self.run(self.statement(sql, lambda text: plain(text, *arguments, **named)))
+    def note(self, sql: object) -> Callable[[], None]:
+        """See `Observer`."""
+        parts = control.parts_of(self.dialect, sql)
+        if not self.is_running_own:
+            self._admit(parts)
+            self.record(parts)
+        return functools.partial(self.savepoints.executed, parts)
 
-    def check(self, sql: Any) -> tuple[Any, list[Control]]:
-        """Return the text to send for a statement, and its controls. Raises ConfigurationError."""
-        if self.is_restarting:
-            return sql, []
-        controls = controls_in(self.dialect, sql)
-        is_cleanup = bool(controls) and controls[0].kind in {Kind.ROLLBACK, Kind.ROLLBACK_TO, Kind.RELEASE}
-        if not is_cleanup and (self.is_broken or not self._is_open()):
+    def check(self, sql: Any) -> Flow[Checked]:
+        """Return what to send for a text. Raises ConfigurationError."""
+        found = control.readings(self.dialect, sql)
+        parts = next(iter(found.values()))
+        if self.is_running_own:
+            return Checked(sql, parts)
+        if len(found) > 1:
+            with self._own_statements():
+                answer = yield self.execute(Statement(control.BACKSLASH_ESCAPES[self.dialect]))
+            parts = found[bool(number(answer.rows[0][0]))]
+        self._admit(parts)
+        if self._effects is not None:
+            yield from self._note_effects(self._effects, parts)
+        if self.only_watches or not control.ending_in(parts):
+            self.record(parts)
+            return Checked(sql, parts)
+        is_rollback = [each.kind for each in parts] == [Kind.ROLLBACK]
+        checked = self._instead_of_rollback() if is_rollback else self._instead_of_commits(parts)
+        return checked if isinstance(sql, str) else checked._replace(sql=checked.sql.encode(errors="surrogateescape"))
+
+    def failed(self, checked: Checked, error: BaseException) -> None:
+        """Record the driver's error for a text."""
+        self.history.failed(error)
+        if len(checked.from_commit) > 1:
+            self.refuse_imitation("A script has failed, and it is unknown whether before or after its COMMIT")
+
+    def succeeded(self, checked: Checked) -> Flow[None]:
+        """Complete the commits of a text."""
+        if not checked.from_commit:
+            return
+        if (yield from self._imitate_commit()):
+            if len(checked.from_commit) > 1:
+                raise self.refuse_imitation("A script goes on after a COMMIT that ends SET LOCAL or empties a table")
+            with self._own_statements():
+                yield self.execute(Statement(checked.from_commit[0].text))
+        for part in checked.from_commit:
+            if part.name.startswith(PREFIX):
+                self._checkpoints.adopt(part.name)
+                self._committed()
+            else:
+                self.record([part])
+
+    def record(self, parts: list[Part]) -> None:
+        """Record statements that go to the database as they are. Raises ConfigurationError."""
+        for part in parts:
+            self.history.ran(part)
+            if part.kind is Kind.PROCEDURE:
+                if self._is_shared:
+                    raise self._refuse_sharing("A stored procedure that commits")
+                self.may_have_committed = True
+            elif part.kind in ENDINGS:
+                if not self.only_watches:
+                    raise self.refuse(part.name)
+                self.has_ended = True
+            elif part.name:
+                self.note_savepoint(part.name)
+
+    def _admit(self, parts: list[Part]) -> None:
+        self.is_idle = False
+        if self.only_watches:
+            self._is_open()
+        elif parts[0].kind not in _CLEANUPS:
+            self._require_usable()
+
+    def _require_usable(self) -> None:
+        if self.is_broken or not self._is_open():
             self.is_broken = True
             raise self._ended()
-        if not controls or not controls[0].is_alone or controls[0].kind is Kind.PROCEDURE:
-            self.history.ran(sql)
-        if not controls:
-            return sql, controls
-        if controls[0].is_alone and controls[0].kind in ENDINGS - {Kind.IMPLICIT_COMMIT}:
-            replacement = self._replacement(controls[0].kind)
-            return replacement, controls_in(self.dialect, replacement)
-        for control in controls:
-            if control.kind in ENDINGS:
-                raise self.refuse(control.name)
-            if control.kind is not Kind.PROCEDURE:
-                self.note_savepoint(control.name)
-            elif not self._allows_procedures:
-                self.has_refused_procedure = True
-                raise self.refuse("A stored procedure that commits")
-        return sql, controls
 
-    def _replacement(self, kind: Kind) -> str:
-        if kind is not Kind.ROLLBACK:
-            self.history.committed()
-            return self._checkpoints.next_statement()
+    def _note_effects(self, effects: CommitEffects, parts: list[Part]) -> Flow[None]:
+        with self._own_statements():
+            for part in parts:
+                # Setting it again makes the leftover of a local setting harmless.
+                is_setting = yield from effects.note(part)
+                if effects.unknown and not is_setting and not part.name:
+                    raise self.refuse_imitation(next(iter(effects.unknown.values())))
+
+    def _instead_of_commits(self, parts: list[Part]) -> Checked:
+        """Put a savepoint in the place of each COMMIT, and of each BEGIN that commits."""
+        if refused := control.ending_in([each for each in parts if each.kind not in COMMITS]):
+            raise self.refuse(refused)
+        sent: list[Part] = []
+        from_commit: list[Part] = []
+        for part in parts:
+            if part.kind in COMMITS:
+                name = self._checkpoints.next_name()
+                sent.append(Part(Kind.SAVEPOINT, name, f" SAVEPOINT {name}{';' * (len(parts) > 1)}"))
+            else:
+                sent.append(part)
+            if part.kind is Kind.BEGIN and len(sent) == 1:
+                # Nothing before it can fail, so a rollback after a failure goes back to here.
+                self._checkpoints.adopt(sent[0].name)
+                self._committed()
+            elif from_commit or part.kind in COMMITS:
+                from_commit.append(sent[-1])
+            if part.kind not in COMMITS and (not from_commit or part.kind is Kind.PROCEDURE):
+                self.record([part])
+        return Checked("".join(each.text for each in sent), sent, tuple(from_commit))
+
+    def _instead_of_rollback(self) -> Checked:
         self._note_own_rollback()
         if self._checkpoints.name:
-            return f"ROLLBACK TO SAVEPOINT {self._checkpoints.name}"
-        self.note_rollback()
-        self._lacked_checkpoint = True
-        self.is_broken |= self._has_messages_elsewhere
-        if self.dialect != "sqlite":
-            return "ROLLBACK AND CHAIN"
-        self.is_broken = True
-        return "ROLLBACK"
+            sql = f"ROLLBACK TO SAVEPOINT {self._checkpoints.name}"
+        else:
+            self.note_rollback()
+            self._lacked_checkpoint = True
+            self.is_broken |= self._has_messages_elsewhere or self.dialect == "sqlite"
+            sql = "ROLLBACK" if self.dialect == "sqlite" else "ROLLBACK AND CHAIN"
+        return Checked(sql, control.parts_of(self.dialect, sql))

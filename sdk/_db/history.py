@@ -1,28 +1,28 @@
 """Judges whether the application's own rollbacks have undone more than it can have meant.
 
-These judgements only ever make a transaction fail or warn. They never decide which messages are sent.
+The application's commits and rollbacks divide its work into units. The judgements about them only ever make a
+transaction fail or run again. They never decide which messages are sent.
 """
 
 from __future__ import annotations
 
-import re
+import logging
 import sys
 from dataclasses import dataclass
 
+from tallymq._base.call_sites import call_site
 from tallymq._db import errors
 from tallymq._db.checkpoints import Checkpoints
-
-_QUERY = re.compile(r"\s*(?:SELECT|SHOW)\b", re.IGNORECASE)
+from tallymq._db.control import Kind, Part
 
 
 @dataclass(slots=True)
-class _Uncommitted:
+class _Unit:
     """What the application has done since its last commit or rollback."""
 
-    has_changes: bool = False
+    has_writes: bool = False
     has_messages: bool = False
-    reports_earlier_work: bool = False
-    """Whether a message is about the changes before the commit, as in "write, commit, publish"."""
+    begins_with_message: bool = False
     error: BaseException | None = None
 
 
@@ -31,37 +31,36 @@ class History:
 
     def __init__(self, checkpoints: Checkpoints) -> None:
         self._checkpoints = checkpoints
-        self._uncommitted = _Uncommitted()
+        self._unit = _Unit()
         self._writes_first: bool | None = None
         """Whether a change came before the first message. None until there is either."""
-        self._has_kept_work = self._has_lost_work = self._has_met_conflict = False
-        self._has_recent_changes = False
+        self._has_announcement = False
+        """Whether a committed message came before any change that it could report, so that its change may follow."""
+        self._has_kept_work = self._has_kept_messages = self._has_unreported_work = False
+        self.has_lost_work = self._has_met_conflict = self._has_recent_changes = False
         self.has_committed = self.has_rolled_back = False
         self.cause: BaseException | None = None
         """The error that the last rollback answered."""
 
     @property
     def _has_changes(self) -> bool:
-        return self._uncommitted.has_changes or self._checkpoints.has_unflushed
+        return self._unit.has_writes or self._checkpoints.has_unflushed
 
     @property
     def has_uncommitted_work(self) -> bool:
         """Whether changes or messages have followed the last commit or rollback."""
-        return self._has_changes or self._uncommitted.has_messages
+        return self._has_changes or self._unit.has_messages
 
     @property
-    def reports_earlier_work(self) -> bool:
-        """Whether a rollback now would withdraw the message of a change that stays."""
-        return self._uncommitted.reports_earlier_work
+    def is_committed(self) -> bool:
+        """Whether the application has committed all that it has done."""
+        return self.has_committed and not self.has_uncommitted_work
 
-    def ran(self, sql: object) -> None:
-        """Record a statement."""
-        if not _QUERY.match(sql[:64].decode(errors="replace") if isinstance(sql, bytes) else str(sql)):
-            self.changed()
-
-    def changed(self) -> None:
-        """Record a change."""
-        self._uncommitted.has_changes = self._has_recent_changes = True
+    def ran(self, part: Part) -> None:
+        """Record a statement, before its outcome is known."""
+        if part.kind not in {Kind.WRITE, Kind.PROCEDURE}:
+            return
+        self._unit.has_writes = self._has_recent_changes = True
         if self._writes_first is None:
             self._writes_first = True
 
@@ -72,33 +71,54 @@ class History:
 
     def failed(self, error: BaseException) -> None:
         """Record the driver's error for a statement."""
-        self._uncommitted.error = error
+        self._unit.error = error
 
     def published(self) -> None:
         """Record a message."""
         if not self.has_uncommitted_work:
             self._writes_first = bool(self._writes_first)
-            self._uncommitted.reports_earlier_work = self._has_kept_work and self._writes_first
-        self._uncommitted.has_messages = True
+            self._unit.begins_with_message = True
+        self._unit.has_messages = True
 
     def committed(self) -> None:
         """Record a commit."""
-        self._has_kept_work |= self.has_uncommitted_work
-        self.has_committed, self._uncommitted = True, _Uncommitted()
+        unit = self._unit
+        self._has_announcement |= unit.begins_with_message and not self._has_unreported_work
+        if self.has_uncommitted_work:
+            self._has_kept_work, self._has_unreported_work = True, not unit.has_messages
+            self._has_kept_messages |= unit.has_messages
+        self.has_committed, self._unit = True, _Unit()
 
-    def rolls_back(self) -> None:
-        """Record a rollback, before it runs."""
-        causes = [each for each in (sys.exception(), self._uncommitted.error) if each is not None]
+    def rolls_back(self) -> bool:
+        """Record a rollback, before it runs. Return whether it may separate a message from its change."""
+        causes = [each for each in (sys.exception(), self._unit.error) if each is not None]
         if not self._has_met_conflict and (causes or self._has_changes):
             transient = [each for each in causes if errors.is_transient(each)]
             self.cause = next(iter(transient + causes), None)
-            self._has_lost_work, self._has_met_conflict = True, bool(transient)
-        self.has_rolled_back, self._uncommitted = True, _Uncommitted()
+            self.has_lost_work, self._has_met_conflict = True, bool(transient)
+        separates = self._withdraws_report(is_forced=bool(causes)) if self._unit.has_messages else self._undoes_report()
+        self.has_rolled_back, self._unit = True, _Unit()
+        return separates
 
-    def has_given_up(self, *, needs_effect: bool) -> bool:
-        """After a call has returned: whether it had rolled back for a reason that calls for another attempt."""
-        if not self._has_lost_work or self._has_met_conflict:
-            return self._has_met_conflict
-        # A constraint violation is the usual way to find that there is nothing to do.
-        is_duplicate = not needs_effect and self.cause is not None and errors.is_violation(self.cause)
-        return not (is_duplicate or self._has_kept_work or self.has_uncommitted_work)
+    def _withdraws_report(self, *, is_forced: bool) -> bool:
+        """Whether the unit's messages may be about a change that stays, as in "debit, commit, publish, roll back"."""
+        follows_change = self._unit.begins_with_message and self._has_kept_work and bool(self._writes_first)
+        return follows_change or (is_forced and self._has_unreported_work)
+
+    def _undoes_report(self) -> bool:
+        """Whether a message that stays may be about the unit's changes, as in "publish, commit, debit, roll back".
+
+        A message that followed a change is taken to report that change, which is likely but not certain.
+        """
+        if self._has_changes and self._has_kept_messages and not self._has_announcement:
+            call_site().log_once(
+                logging.WARNING,
+                "%s:%d rolls back changes, but the messages from before the last commit are sent. If one of them "
+                "reports those changes, publish it after them",
+            )
+        return self._has_changes and self._has_announcement
+
+    @property
+    def has_no_effect(self) -> bool:
+        """After a call has returned: whether it had rolled back work, and kept none. A conflict always counts."""
+        return self._has_met_conflict or (self.has_lost_work and not (self._has_kept_work or self.has_uncommitted_work))

@@ -1,13 +1,17 @@
-"""Overrides methods of one connection for the length of a transaction. Other connections are not affected.
+"""Overrides methods of one connection for the length of a transaction. The program keeps its own connection object.
 
-The connection's class is swapped for a subclass, so it stays the same object, and `with` is covered too. Python does
-not allow that for a class that is written in C; such a connection gets a proxy.
+A connection of a Python class gets a subclass for that time. Python allows no such change to the connections of sqlite3
+and psycopg2, which are written in C, and nothing lists the cursors that a connection already has. So `route` changes
+those classes once, for the whole process: their methods look for an override, and otherwise run as before.
 """
 
 from __future__ import annotations
 
+import ctypes
 import functools
-import re
+import gc
+import inspect
+import threading
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -16,49 +20,95 @@ from tallymq._db.savepoints import Stop
 Overrides = Mapping[str, Callable[..., Any]]
 """By method name. Each is called with the original, bound method, and then the caller's arguments."""
 
+_IMMUTABLE_TYPE = 1 << 8
+"""CPython's flag of a class whose attributes cannot be assigned."""
+
 _overrides: dict[int, Overrides] = {}
-_NEEDS_REAL_CONNECTION = re.compile(r"must be .*connection", re.IGNORECASE)
+"""By the id() of the connection, because not every connection can be hashed."""
+_routed: set[type] = set()
+_routing = threading.Lock()
 
 
-def intercept(connection: Any, overrides: Overrides) -> tuple[Any, Stop]:
-    """Override methods, and those of `with` that the class has. Return the object to use, and how to undo it."""
-    target = unwrapped(connection)
+def intercept(connection: object, overrides: Overrides, base: type | None = None) -> Stop:
+    """Override methods, and those of `with` that the class has. Return how to undo that.
+
+    `base` is the driver's class. The methods of an application's subclass still run, and reach the overrides with
+    their calls of super().
+    """
+    target: Any = unwrapped(connection)
     original: Any = type(target)
     if id(target) in _overrides:
         # A block on a session that has joined a guarded connection. The outer overrides stay.
-        return connection, lambda: None
-    try:
-        target.__class__ = _subclass(original, original, tuple(overrides))
-    except TypeError:
-        proxy = _subclass(_Proxy, original, tuple(overrides))(connection)
-        _overrides[id(proxy)] = overrides
-        return proxy, lambda: _overrides.pop(id(proxy))
+        return lambda: None
+    if base not in _routed:
+        target.__class__ = _subclass(original, base or original, tuple(overrides))
     _overrides[id(target)] = overrides
 
     def stop() -> None:
-        target.__class__ = original
+        if base not in _routed:
+            target.__class__ = original
         del _overrides[id(target)]
 
-    return connection, stop
+    return stop
 
 
 def unwrapped(connection: Any) -> Any:
-    """Return the driver's connection behind any proxies, such as those of OpenTelemetry's instrumentation."""
+    """Return the connection behind any proxies, such as `django.db.connection` or those of OpenTelemetry."""
     while connection.__class__ is not type(connection) and hasattr(connection, "__wrapped__"):
         connection = connection.__wrapped__
+    if type(connection).__module__ == "django.utils.connection":
+        return connection._connections[connection._alias]
     return connection
 
 
-def rejects_proxy(db: object, error: BaseException) -> bool:
-    """Return whether a driver's C function raised this error because `db` is a proxy."""
-    return isinstance(db, _Proxy) and isinstance(error, TypeError) and bool(_NEEDS_REAL_CONNECTION.search(str(error)))
+def route(kind: type, *names: str, connection_of: Callable[[Any], object] | None = None) -> None:
+    """Make methods and properties of a class look for overrides from now on. Further calls change nothing.
+
+    `connection_of` is for a class of cursors. Their overrides are those of their connection, named "cursor.NAME".
+    The override of a property gets a function that reads or assigns it.
+    """
+    with _routing:
+        if kind not in _routed:
+            for name in filter(vars(kind).__contains__, names):
+                key = name if connection_of is None else f"cursor.{name}"
+                _assign(kind, name, _routing_to(key, vars(kind)[name], connection_of))
+            _routed.add(kind)
+
+
+def _routing_to(key: str, plain: Any, connection_of: Callable[[Any], object] | None) -> object:
+    if hasattr(plain, "__set__"):
+        access: Any = _routing_to(
+            key, lambda self, *value: plain.__set__(self, *value) if value else plain.__get__(self), connection_of
+        )
+        return property(access, access, plain.__delete__, plain.__doc__)
+
+    def call(self: object, /, *arguments: object, **named: object) -> Any:
+        overrides = _overrides.get(id(self if connection_of is None else connection_of(self)))
+        if overrides is None or key not in overrides:
+            return plain(self, *arguments, **named)
+        return overrides[key](plain.__get__(self, type(self)), *arguments, **named)
+
+    async def call_async(self: object, /, *arguments: object, **named: object) -> object:
+        return await call(self, *arguments, **named)
+
+    return functools.wraps(plain)(call_async if inspect.iscoroutinefunction(plain) else call)
+
+
+def _assign(kind: type, name: str, value: object) -> None:
+    if not kind.__flags__ & _IMMUTABLE_TYPE:
+        setattr(kind, name, value)
+        return
+    # The dictionary behind the read-only view. The C API requires PyType_Modified after a change to it.
+    (attributes,) = gc.get_referents(vars(kind))
+    attributes[name] = value
+    ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyType_Modified", ctypes.pythonapi))(kind)
 
 
 @functools.lru_cache(maxsize=256)
-def _subclass(base: Any, original: Any, names: tuple[str, ...]) -> Any:
-    def method(name: str) -> Callable[..., Any]:
+def _subclass(original: Any, base: Any, names: tuple[str, ...]) -> Any:
+    def method(owner: Any, name: str) -> Callable[..., Any]:
         def call(self: Any, /, *arguments: object, **named: object) -> Any:
-            plain = getattr(super(subclass, self), name, None) or self.__getattr__(name)
+            plain = getattr(owner, name).__get__(self) if hasattr(owner, name) else self.__getattr__(name)
             # The program may have kept the bound method beyond the transaction.
             if (override := _overrides.get(id(self), {}).get(name)) is None:
                 return plain(*arguments, **named)
@@ -66,31 +116,21 @@ def _subclass(base: Any, original: Any, names: tuple[str, ...]) -> Any:
 
         return call
 
-    methods = {name: method(name) for name in names if not name.startswith("__") or hasattr(original, name)}
-    subclass = type(base)(base.__name__, (base,), {"__slots__": (), "__module__": base.__module__, **methods})
-    return subclass
+    def derive(bases: tuple[Any, ...], overridden: list[str]) -> type:
+        attributes = {"__slots__": (), "__module__": original.__module__, "__qualname__": original.__qualname__}
+        methods = {name: method(bases[0], name) for name in overridden}
+        made: type = type(bases[0])(original.__name__, bases, attributes | methods)
+        return made
+
+    own = [name for name in names if "." not in name and (hasattr(base, name) or not name.startswith("__"))]
+    # A method that calls the driver's class by name would pass a layer beneath it, so it is overridden itself.
+    on_top = [name for name in own if not _reaches(original, base, name)]
+    layer = derive((base,), [name for name in own if name not in on_top])
+    return layer if original is base else derive((original, layer), on_top)
 
 
-class _Proxy:
-    """Stands for a connection, also in `isinstance()` and as a key."""
-
-    __slots__ = ("__weakref__", "__wrapped__")
-
-    def __init__(self, connection: object) -> None:
-        object.__setattr__(self, "__wrapped__", connection)
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> Any:
-        return self.__wrapped__.__class__
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.__wrapped__, name)
-
-    def __setattr__(self, name: str, value: object) -> None:
-        setattr(self.__wrapped__, name, value)
-
-    def __eq__(self, other: object) -> bool:
-        return unwrapped(self) is unwrapped(other)
-
-    def __hash__(self) -> int:
-        return hash(self.__wrapped__)
+def _reaches(subclass: type, base: type, name: str) -> bool:
+    """Return whether a call of the subclass's method gets to `base` by inheritance and super()."""
+    methods = [vars(each)[name] for each in subclass.__mro__[: subclass.__mro__.index(base)] if name in vars(each)]
+    codes = [getattr(inspect.unwrap(each), "__code__", None) for each in methods]
+    return all(code is not None and "super" in code.co_names for code in codes)

@@ -1,4 +1,4 @@
-"""Every use of a driver's private API in transactions, and the patches that apply to the whole process.
+"""Every use of a driver's private API in transactions.
 
 An adapter calls `require` when it is imported, so a version that these do not fit is refused before any transaction.
 """
@@ -6,28 +6,37 @@ An adapter calls `require` when it is imported, so a version that these do not f
 from __future__ import annotations
 
 import contextlib
-import functools
 import pkgutil
 import re
 import sys
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
-from tallymq._db.guard import Guard, current_guards, guard_of
-from tallymq._db.intercept import Overrides, unwrapped
+from tallymq._db.intercept import Overrides, route
 from tallymq.exceptions import ConfigurationError
 
 _NEEDS = {
     "aiomysql": ((0, 1), (1, 0), ["aiomysql:Cursor._show_warnings", "aiomysql:Cursor._escape_args"]),
     "aiosqlite": ((0, 17), (1, 0), ["aiosqlite:Connection._execute", "aiosqlite:Connection._conn"]),
-    "asyncpg": ((0, 27), (1, 0), ["asyncpg.pool:PoolConnectionProxy._con"]),
-    "psycopg": ((3, 1), (4, 0), ["psycopg:Connection._exec_command", "psycopg:Connection.wait"]),
-    "psycopg2": ((2, 9), (3, 0), ["psycopg2.sql:ext.quote_ident"]),
+    "asyncpg": (
+        (0, 27),
+        (1, 0),
+        [
+            "asyncpg.pool:PoolConnectionProxy._con",
+            "asyncpg.prepared_stmt:PreparedStatement._PreparedStatement__do_execute",
+        ],
+    ),
+    "psycopg": (
+        (3, 1),
+        (4, 0),
+        ["psycopg:Connection._exec_command", "psycopg:Connection._start_query", "psycopg:Connection.wait"],
+    ),
+    "psycopg2": ((2, 9), (3, 0), []),
     "sqlalchemy": (
         (2, 0),
         (3, 0),
         [
-            "sqlalchemy.engine.default:DefaultExecutionContext.handle_dbapi_exception",
+            "sqlalchemy.engine:Connection._handle_dbapi_exception",
             "sqlalchemy.orm:SessionTransaction._current_fn",
         ],
     ),
@@ -81,6 +90,12 @@ def asyncpg_disable_cache(connection: Any) -> None:
         connection._stmt_cache_enabled = False
 
 
+def asyncpg_prepared_calls(statement_class: type, override: Callable[..., object]) -> Overrides:
+    """Return an override of the method through which all of a connection's prepared statements run."""
+    route(statement_class, "_PreparedStatement__do_execute", connection_of=lambda statement: statement._connection)
+    return {"cursor._PreparedStatement__do_execute": override}
+
+
 # psycopg
 
 
@@ -89,94 +104,36 @@ def psycopg_command(connection: Any, sql: str) -> Any:
     return connection.wait(connection._exec_command(sql))
 
 
-def psycopg_commands(connection: Any, guard: Guard) -> Overrides:
-    """Return an override that shows a guard the commands of psycopg's own `transaction()` blocks."""
-
-    def command(plain: Callable[..., Any], sql: object, *others: object, **named: object) -> Generator[Any, Any, Any]:
-        sql, controls = guard.check(_psycopg_text(connection, sql))
-        result = yield from plain(sql, *others, **named)
-        guard.savepoints.executed(controls)
-        return result
-
-    return {"_exec_command": command}
-
-
-def patch_psycopg_cursors(blocking: Any, asynchronous: Any) -> None:
-    """Pass the statements of guarded connections to their guards. `cursor_factory` would miss earlier cursors."""
-    plain, plain_async = blocking.execute, asynchronous.execute
-
-    def send(method: Any, cursor: Any, query: object, *others: object, **named: object) -> Any:
-        if (guard := guard_of(cursor.connection)) is None:
-            return method(cursor, query, *others, **named)
-        text = _psycopg_text(cursor, query)
-        return guard.checked(lambda sql: method(cursor, query if sql is text else sql, *others, **named), text)
-
-    @functools.wraps(plain)
-    def execute(cursor: object, query: object, *others: object, **named: object) -> object:
-        return send(plain, cursor, query, *others, **named)
-
-    @functools.wraps(plain_async)
-    async def execute_async(cursor: object, query: object, *others: object, **named: object) -> object:
-        return await send(plain_async, cursor, query, *others, **named)
-
-    blocking.execute, asynchronous.execute = execute, execute_async
-
-
-def _psycopg_text(context: object, query: Any) -> object:
-    if isinstance(query, str | bytes):
-        return query
-    if hasattr(query, "as_string"):
-        return query.as_string(context)
-    # A template string, which needs psycopg 3.3. Anything else is left for psycopg to reject.
-    return sys.modules["psycopg.sql"].as_string(query, context) if hasattr(query, "interpolations") else query
-
-
-# psycopg2
-
-PSYCOPG2_REFUSAL = " cannot be used during a two-phase transaction"
-
-
-def patch_psycopg2(package: Any) -> None:
-    """Tell the guard of a refused commit() or rollback(), which leaves no other trace. Let quoting take a proxy."""
-    plain_init = package.ProgrammingError.__init__
-
-    def init(error: Exception, *arguments: object, **named: object) -> None:
-        plain_init(error, *arguments, **named)
-        method, is_refusal, _rest = str(error).partition(PSYCOPG2_REFUSAL)
-        for guard in current_guards() if is_refusal else ():
-            if isinstance(guard.db, package.extensions.connection):
-                guard.refuse(f"{method}() or the end of `with connection:`")
-
-    def unwrapping(plain: Callable[..., object]) -> Callable[..., object]:
-        return functools.wraps(plain)(lambda *arguments, **named: plain(*map(unwrapped, arguments), **named))
-
-    package.ProgrammingError.__init__ = init
-    package.extensions.quote_ident = unwrapping(package.extensions.quote_ident)
-    package.sql.Literal.as_string = unwrapping(package.sql.Literal.as_string)
+def psycopg_calls(command: Callable[..., object], query: Callable[..., object]) -> Overrides:
+    """Return overrides of the generators that send psycopg's own commands, and that precede each query of a cursor."""
+    return {"_exec_command": command, "_start_query": query}
 
 
 # SQLAlchemy
 
 
 @contextlib.contextmanager
-def sqlalchemy_after_commit(session: Any, listener: Callable[[Any], None]) -> Iterator[None]:
-    """Make this a session's only `after_commit` listener during the block."""
-    others, session.dispatch.after_commit = session.dispatch.after_commit, listener
+def sqlalchemy_listeners(session: Any, **listeners: Callable[[Any], None]) -> Iterator[None]:
+    """Make each of these the session's only listener of its event during the block."""
+    others = {name: getattr(session.dispatch, name) for name in listeners}
+    for name, listener in listeners.items():
+        setattr(session.dispatch, name, listener)
     try:
         yield
     finally:
-        session.dispatch.after_commit = others
+        for name, listener in others.items():
+            setattr(session.dispatch, name, listener)
 
 
-def patch_sqlalchemy_errors(context_class: Any, note: Callable[[Any, BaseException], None]) -> None:
+def patch_sqlalchemy_errors(connection_class: Any, note: Callable[[Any, BaseException, Any], None]) -> None:
     """Report each driver error. A `handle_error` listener would miss it after an application's listener that raises."""
-    plain = context_class.handle_dbapi_exception
+    plain = connection_class._handle_dbapi_exception
 
-    def handle(context: object, error: BaseException) -> None:
-        plain(context, error)
-        note(context, error)
+    def handle(connection: object, error: BaseException, statement: object, *others: object, **named: object) -> None:
+        note(connection, error, statement)
+        plain(connection, error, statement, *others, **named)
 
-    context_class.handle_dbapi_exception = handle
+    connection_class._handle_dbapi_exception = handle
 
 
 def sqlalchemy_is_busy(transaction: Any) -> bool:

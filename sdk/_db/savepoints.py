@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Self
 
-from tallymq._db.control import Control, Kind
+from tallymq._db.control import Kind, Part
 
 Stop = Callable[[], object]
 """Removes a hook."""
@@ -44,9 +44,9 @@ class Savepoints:
         if is_rolled_back:
             self._withdraw(position)
 
-    def executed(self, controls: list[Control]) -> None:
+    def executed(self, parts: list[Part]) -> None:
         """Record statements that the database has run."""
-        for kind, name, _is_alone in controls:
+        for kind, name, _text in parts:
             if kind is Kind.SAVEPOINT:
                 self._named.append((name, self.count()))
             elif kind in {Kind.RELEASE, Kind.ROLLBACK_TO}:
@@ -57,9 +57,9 @@ class Savepoints:
                 else:
                     self._withdraw(self._named[-1][1] if self._named else 0)
 
-    def failed(self, controls: list[Control]) -> None:
+    def failed(self, parts: list[Part]) -> None:
         """Record a text that failed. In `SAVEPOINT a; INSERT ...`, the savepoint is set all the same."""
-        self.executed([each for each in controls if each.kind is Kind.SAVEPOINT and not each.is_alone])
+        self.executed([each for each in parts[:-1] if each.kind is Kind.SAVEPOINT])
 
     def reset(self) -> None:
         """Forget the positions, because the list of messages has been emptied."""

@@ -19,20 +19,17 @@ from tallymq._db.steps import Plain, Statement
 from tallymq.exceptions import ConfigurationError
 
 _SAVEPOINT = "tallymq_whole"
+MARK = Statement(f"SAVEPOINT {_SAVEPOINT}")
 MYSQL_GIVES_UP = {1020, 1206, 1213}
 """The errors that roll back a transaction: row changed since the snapshot (MariaDB), lock table full, deadlock."""
+_WITHOUT_GUARD = "With the client's guard=False, commits are real."
 _MYSQL_LOCK_TIMEOUT = 1205
 _SQLITE_MAY_GIVE_UP = {7, 9, 10, 13, 19}
 """NOMEM, INTERRUPT, IOERR, FULL and CONSTRAINT, by number: Python may be built without sqlite3."""
 
 
-def mark() -> Plain:
-    """Set the savepoint, as the first statement of the application's transaction."""
-    yield Statement(f"SAVEPOINT {_SAVEPOINT}")
-
-
 def need_mark() -> Plain:
-    """After the application's last statement, raise ConfigurationError if the savepoint of `mark` is gone."""
+    """After the application's last statement, raise ConfigurationError if the savepoint of `MARK` is gone."""
     try:
         yield Statement(f"RELEASE SAVEPOINT {_SAVEPOINT}")
     except Exception as error:
@@ -65,11 +62,38 @@ def undone() -> Undone:
     )
 
 
+def early_end(what: str) -> ConfigurationError:
+    """Return the error for a statement or a call that is refused because it would end the transaction."""
+    return ConfigurationError(
+        f"{what} would end the database transaction early, so it was not run, and nothing commits.",
+        hint=f"Remove it, or move it out of the transaction. {_WITHOUT_GUARD}",
+    )
+
+
+def cannot_imitate(what: str) -> ConfigurationError:
+    """Return the error for a commit that a savepoint cannot stand in for."""
+    return ConfigurationError(
+        f"{what}. Inside this transaction a commit is only a savepoint, which cannot stand in for it here, so nothing "
+        "commits.",
+        hint=f"Commit only at the end. {_WITHOUT_GUARD}",
+    )
+
+
+def separated() -> ConfigurationError:
+    """Return the error for a rollback that may have kept a message without its change, or the reverse."""
+    return ConfigurationError(
+        "The program committed, and then rolled back. That may separate a message from the change that it reports, so "
+        "nothing commits, and no message was sent.",
+        hint="Publish between a change and its commit, and put what may fail by itself into a savepoint. "
+        + _WITHOUT_GUARD,
+    )
+
+
 def ended_unseen() -> ConfigurationError:
     """Return the error for a transaction that has ended in a way that the client could not see."""
     error = ConfigurationError(
-        "The database transaction ended before its block, by a stored procedure or a statement. No message was sent, "
-        "but your changes may have committed.",
+        "The database transaction ended before its block, by a commit, a rollback or a stored procedure. No message "
+        "was sent, but your changes may have committed.",
         hint="Check before you retry, and remove that COMMIT or ROLLBACK.",
     )
     error.definite = False

@@ -17,7 +17,6 @@ from tallymq.databases import schema
 
 log = logging.getLogger("tallymq")
 
-_IN_FAILED_TRANSACTION = "25P02"
 _NOTE_CLAIM = " RETURNING set_config('tallymq.claim', CAST(created_ms AS text), true)"
 _OF_CLAIM = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
 
@@ -91,12 +90,12 @@ class InboxClaim:
             is_lost = guard is not None and guard.is_rolled_back
             if guard is not None and not is_lost:
                 yield from guard.settle()
-                if adapter.is_intact(connection):
+                if not guard.only_watches and adapter.is_intact(connection):
                     return
             if is_lost or not (yield from execute(adapter, connection, self._is_held(adapter.dialect, name))):
                 raise RolledBack("its transaction was rolled back, by a statement or with an error that it caught")
         except Exception as error:
-            if _IN_FAILED_TRANSACTION in errors.codes(error):
+            if errors.IN_FAILED_TRANSACTION in errors.codes(error):
                 raise RolledBack(
                     "its transaction can only roll back, after an error that the handler caught"
                 ) from error

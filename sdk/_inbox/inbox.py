@@ -20,7 +20,6 @@ from tallymq._base.flows import Flow
 from tallymq._db import errors, steps
 from tallymq._db.adapter import Adapter, execute
 from tallymq._db.guard import Guard
-from tallymq._db.intercept import rejects_proxy
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
@@ -41,6 +40,10 @@ CONFLICT_RETRIES_MAX = 10
 CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX = 0.005, 0.25
 
 _GROUP_CURSOR = "tallymq_group"
+_FAILED_AFTER_COMMIT = (
+    "A handler of group %s has committed message %s by itself, and then failed with %s. The message counts as done, "
+    "and what followed that commit is lost"
+)
 
 
 class HandlerTimeout(Exception):
@@ -48,11 +51,13 @@ class HandlerTimeout(Exception):
 
 
 class EndedByHandler(SplitBatch):
-    """The handler may commit where the guard cannot prevent it. That would mark the rest of its group as done."""
+    """The handler needs a transaction for each message. It may commit, which would mark the others as done, or it
+    relies on the commit to empty a temporary table.
+    """
 
 
 class _Repeat(Exception):
-    """The handler needs a guard of another kind, which it gets from now on. Its transaction runs again."""
+    """The handler's transaction runs again at once: see `Guard.needs_repeat`."""
 
 
 class ConnectionLost(Exception):
@@ -69,6 +74,9 @@ _VERDICTS = (Reject, RetryLater, HandlerTimeout)
 
 class Sender(Protocol):
     """The client's side of a handler's transaction."""
+
+    intercepts: bool
+    """The client's `guard=`."""
 
     def collect(self, adapter: Adapter, connection: object, guard: Guard) -> AbstractContextManager[object]:
         """Take the messages that are published on this connection during the block."""
@@ -113,8 +121,10 @@ class Inbox:
         """The last successful claim, and how many calls have begun under it."""
         self._expects_rollbacks = False
         """Whether the handler has rolled back before, and so gets a savepoint for each call."""
-        self._needs_real_connection = False
-        """Whether the handler passes `db` to a driver's C function, which takes no proxy."""
+        self._duplicates: set[str] = set()
+        """The `Guard.duplicates` of the current messages' previous run."""
+        self._may_have_committed = False
+        """The `Guard.may_have_committed` of their last run."""
         self._published: object = None
         """Set once the handler of the current transaction has returned."""
         self._horizon = Horizon(group, topic)
@@ -165,51 +175,63 @@ class Inbox:
                 raise SplitBatch
             # The rows were inserted together, so one stands for all.
             yield from self._claim.confirm(adapter, connection, messages[0].inbox_id, guard)
+            if len(calls) > 1 and (yield from guard.uses_temporary_tables()):
+                raise EndedByHandler
             if has_cursor:
                 yield adapter.execute(connection, steps.Statement(f"CLOSE {_GROUP_CURSOR}"))
             return True
 
-        self._progress = None
+        self._progress, self._duplicates, self._may_have_committed = None, set(), False
         try:
             yield from self._in_transaction(body)
         except Exception as error:
-            if len(calls) > 1 and (yield from self._take_back_committed_claims(messages)):
-                raise EndedByHandler from error
-            if isinstance(error, Held) and len(messages) > 1:
-                raise SplitBatch from error
+            yield from self._explain_failure(error, messages, is_group=len(calls) > 1)
             raise
         if not is_new and self._older_rows:
             yield from self._renew_rows(time_of(messages[0]))
         return is_new
 
+    def _explain_failure(self, error: Exception, messages: Sequence[Message], *, is_group: bool) -> Flow[None]:
+        """Raise SplitBatch if the messages must run singly, and report a commit that has preceded the failure."""
+        if (is_group or self._may_have_committed) and (yield from self._take_back_committed_claims(messages)):
+            if is_group:
+                raise EndedByHandler from error
+            log.error(_FAILED_AFTER_COMMIT, self._group, messages[0].id, type(error).__name__)
+        if isinstance(error, Held) and len(messages) > 1:
+            raise SplitBatch from error
+
     def _call(
         self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]
     ) -> Flow[Guard]:
         """Make the calls under a guard. Return the guard, which has stopped."""
-        is_single = len(calls) == 1
-        guard = Guard(adapter, connection, [], expects_rollbacks=self._expects_rollbacks, allows_procedures=is_single)
-        db = connection if self._needs_real_connection else guard.db
+        guard = Guard(
+            adapter,
+            connection,
+            [],
+            intercepts=self._sender is None or self._sender.intercepts,
+            expects_rollbacks=self._expects_rollbacks,
+            is_shared=len(messages) > 1,
+        )
         try:
             with (
                 nullcontext() if self._sender is None else self._sender.collect(adapter, connection, guard) as published
             ):
                 for number, call in enumerate(calls):
                     if number:
-                        yield adapter.flush(connection, expire=True)
+                        yield from guard.flush(is_last=False)
+                        adapter.expire(connection)
                     self._progress = (self._claim, number + 1)
                     self._set_cause(messages, number)
-                    yield from guard.call(partial(call, db))
+                    yield from guard.call(partial(call, connection))
                     self._cause.end_call()
                     if guard.is_rolled_back or guard.is_broken or guard.has_given_up:
                         break
         except Exception as error:
-            if rejects_proxy(db, error):
-                self._needs_real_connection = True
-                raise _Repeat from error
-            if isinstance(error, Undone) or guard.has_refused_procedure:
+            if isinstance(error, Undone) or guard.cannot_share:
                 self._adapt_to(guard)
             raise
         finally:
+            self._may_have_committed = guard.may_have_committed
             guard.stop()
         self._adapt_to(guard)
         self._published = published
@@ -227,10 +249,10 @@ class Inbox:
             self._cause.set(repeat=Repeat(repair_ms=max(each.repeat.repair_ms for each in messages)))
 
     def _adapt_to(self, guard: Guard) -> None:
-        if guard.has_refused_procedure:
+        if guard.cannot_share:
             raise EndedByHandler
-        if guard.needs_repeat:
-            self._expects_rollbacks = True
+        if guard.needs_repeat(self._duplicates):
+            self._expects_rollbacks, self._duplicates = True, guard.duplicates
             raise _Repeat
 
     def _renew_rows(self, time_ms: int) -> Flow[None]:
@@ -245,10 +267,7 @@ class Inbox:
             )
 
     def _take_back_committed_claims(self, messages: Sequence[Message]) -> Flow[bool]:
-        """After a failed group: return whether the handler has committed it, and unclaim what has not run.
-
-        That takes a commit on the driver's connection beneath an ORM, on MySQL or SQLite.
-        """
+        """After a failure: return whether the handler has committed unseen, and unclaim what has not run."""
         if self._progress is None:
             return False
         claim, begun = self._progress

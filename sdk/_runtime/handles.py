@@ -8,6 +8,7 @@ from typing import Unpack
 from tallymq._base.flows import Flow
 from tallymq._base.records import outgoing
 from tallymq._base.settings import Settings
+from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime.flows import decide
@@ -57,8 +58,10 @@ class BaseTransaction(Forkable):
             TypeError: An argument has the wrong type.
         """
         self._require_open()
-        sent = outgoing(topic, body, self._settings.compression, self._settings.encoder, **options)
-        self._work.add(sent)
+        with self._transactions.publishing(self._work.connection):
+            sent = outgoing(topic, body, self._settings.compression, self._settings.encoder, **options)
+            if (named := identified(self._work.connection, sent)) is not None:
+                self._work.add(named)
 
     @property
     def message_ids(self) -> list[str]:
@@ -81,7 +84,7 @@ class BaseTransaction(Forkable):
             raise ConfigurationError("The transaction is not open.", hint="Use it inside the with block.")
 
     def _begin(self) -> Flow[None]:
-        yield from begin(self._work)
+        yield from begin(self._work, intercepts=self._settings.guard)
         self._transactions.add(self._work)
 
     def _end(self, error: BaseException | None) -> Flow[None]:

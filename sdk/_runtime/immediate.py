@@ -6,15 +6,11 @@ import logging
 import sys
 from collections.abc import Callable
 
+from tallymq._base.call_sites import CallSite
 from tallymq._db.guard import current_guards
-
-log = logging.getLogger("tallymq")
-
-CALL_SITES_MAX = 1_000
 
 in_transaction: list[Callable[[], object]] = [current_guards]
 """The tests for whether the caller is in a block. The Django app adds its own."""
-_warned: set[tuple[str, int]] = set()
 
 
 def warn_in_transaction(topic: str) -> None:
@@ -22,13 +18,10 @@ def warn_in_transaction(topic: str) -> None:
     if not any(test() for test in in_transaction):
         return
     caller = sys._getframe(2)
-    site = (caller.f_code.co_filename, caller.f_lineno)
-    is_own = str(caller.f_globals.get("__name__")).startswith("tallymq.")
-    if not is_own and site not in _warned and len(_warned) < CALL_SITES_MAX:
-        _warned.add(site)
-        log.warning(
+    if not str(caller.f_globals.get("__name__")).startswith("tallymq."):
+        CallSite(caller.f_code.co_filename, caller.f_lineno).log_once(
+            logging.WARNING,
             "%s:%d publishes to %s at once, inside a database transaction: the message stays if that rolls back, and "
             "is repeated with it. Write publish(db, topic, body), or add immediate=True if this is meant",
-            *site,
             topic,
         )

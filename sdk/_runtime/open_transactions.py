@@ -13,6 +13,7 @@ from tallymq._base.settings import Settings
 from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Guard
 from tallymq._db.intercept import unwrapped
+from tallymq._db.swallowed import FailedPublish
 from tallymq._runtime import sending
 from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.runtime import Runtime
@@ -36,6 +37,9 @@ class BoundSessions(Protocol):
     def add(self, session: object, outgoing: Outgoing, timeout_s: float, /) -> None:
         """Queue a message for its commit."""
 
+    def add_failure(self, session: object, failure: FailedPublish, /) -> None:
+        """Have its commit report a failed publish."""
+
     def delivery_path_of(self, session: object, /) -> DeliveryPath | None:
         """Return the delivery path of its last transaction."""
 
@@ -53,6 +57,7 @@ class OpenTransactions:
     ) -> None:
         self._expected = expected if settings.transport.identifies_database and not by_status else None
         self._checked_topics = () if settings.has_relay else checked_topics
+        self.intercepts = settings.guard
         self._drive = drive
         self._timeout_s = settings.timeout_s
         self._outbox_group = settings.group if settings.mode == "outbox" else ""
@@ -83,6 +88,18 @@ class OpenTransactions:
         """Return the transaction that takes messages on this connection."""
         return self._by_connection.get(id(unwrapped(connection)))
 
+    @contextmanager
+    def publishing(self, connection: object) -> Iterator[None]:
+        """Have a connection's transaction report an error of the block if it commits all the same."""
+        try:
+            yield
+        except Exception as error:
+            if binding := self.binding_of(connection):
+                binding.add_failure(connection, FailedPublish(error))
+            elif (work := self.of(connection)) and work.guard is not None:
+                work.guard.messages.append(FailedPublish(error))
+            raise
+
     def add(self, work: UnitOfWork) -> None:
         """Let a transaction that has begun take messages."""
         self._by_connection[id(unwrapped(work.connection))] = work
@@ -98,6 +115,7 @@ class HandlerSender:
     def __init__(self, transactions: OpenTransactions, runtime: Runtime, *, inbox_is_checker: bool) -> None:
         self._transactions = transactions
         self._runtime = runtime
+        self.intercepts = transactions.intercepts
         self._is_verified = inbox_is_checker
         """Whether checks are known to look at the inbox's database."""
 

@@ -95,7 +95,7 @@ class UnitOfWork:
         return execute(self.adapter, self.connection, statements)
 
 
-def begin(work: UnitOfWork) -> Flow[None]:
+def begin(work: UnitOfWork, *, intercepts: bool) -> Flow[None]:
     """Begin the transaction of a block, and guard it."""
     if guard_of(work.connection) or (yield work.adapter.in_transaction(work.connection)):
         raise ConfigurationError(
@@ -106,7 +106,7 @@ def begin(work: UnitOfWork) -> Flow[None]:
     yield OPEN
     yield from begin_block(work.adapter, work.connection)
     try:
-        work.guard = Guard(work.adapter, work.connection, work.outgoing)
+        work.guard = Guard(work.adapter, work.connection, work.outgoing, intercepts=intercepts, has_queried=False)
     except BaseException:
         yield from _roll_back(work)
         raise
@@ -117,8 +117,6 @@ def end(work: UnitOfWork, error: BaseException | None) -> Flow[None]:
     assert work.guard is not None
     if error is not None:
         yield from _roll_back(work)
-        if (explained := work.adapter.explain(error)) is not error:
-            raise explained
         return
     try:
         yield from work.guard.settle()
@@ -187,7 +185,9 @@ def store(work: UnitOfWork) -> Flow[None]:
     On an error the half messages are rolled back. Rolling back the database is left to the caller.
     """
     try:
-        if (yield work.adapter.is_undone(work.connection)):
+        # With guard=False a handler may have committed, and the inbox has confirmed its row.
+        is_confirmed = work.is_of_handler and work.guard is not None and work.guard.only_watches
+        if not is_confirmed and (yield work.adapter.is_undone(work.connection)):
             raise undone.undone()
         database = yield from _presumed_database(work)
         claim = work.claim
@@ -281,7 +281,8 @@ def finish(work: UnitOfWork) -> Flow[None]:
         require_awaited(work.unawaited_starts)
         if work.outgoing:
             # Flush now, so that its errors occur while certainly nothing has committed.
-            yield work.adapter.flush(work.connection)
+            assert work.guard is not None
+            yield from work.guard.flush(is_last=True)
             yield from store(work)
     except BaseException:
         yield from _roll_back(work)

@@ -12,7 +12,7 @@ from sqlalchemy.util import await_only
 
 from tallymq._db import errors, patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.drivers.sqlite_guard import autocommit_of
+from tallymq._db.drivers.sqlite import autocommit_of
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
@@ -144,14 +144,13 @@ class SqlAlchemyAdapter(Adapter):
 
     def hook(self, connection: Any, guard: Guard) -> Hooks:
         """Guard a connection or a session, blocking or async."""
-        return Guarded(connection, _blocking(connection), self._opened or connection.connection(), guard).hooks()
+        opened = self._opened or connection.connection()
+        return Guarded(connection, _blocking(connection), opened, guard, self.begin).hooks()
 
-    def flush(self, connection: Connection | Session, *, expire: bool = False) -> None:
+    def expire(self, connection: Any) -> None:
         """See `Adapter`."""
-        if isinstance(connection, Session):
-            connection.flush()
-            if expire:
-                connection.expire_all()
+        if isinstance(connection, Session | AsyncSession):
+            connection.expire_all()
 
     def is_joined(self, connection: Any) -> bool:
         """A session that is bound to a connection, not an engine, joins its transaction and does not end it."""
@@ -195,6 +194,7 @@ class AsyncSqlAlchemyAdapter(Adapter):
     """An AsyncConnection or AsyncSession. It runs the blocking adapter in SQLAlchemy's greenlet."""
 
     is_async = True
+    expire = SqlAlchemyAdapter.expire
     is_joined = SqlAlchemyAdapter.is_joined
     on_outer_rollback = SqlAlchemyAdapter.on_outer_rollback
     in_transaction = SqlAlchemyAdapter.in_transaction
@@ -229,10 +229,6 @@ class AsyncSqlAlchemyAdapter(Adapter):
     def hook(self, connection: AsyncConnection | AsyncSession, guard: Guard) -> Hooks:
         """See `Adapter`."""
         return self._blocking.hook(connection, guard)
-
-    async def flush(self, connection: AsyncConnection | AsyncSession, *, expire: bool = False) -> None:
-        """See `Adapter`."""
-        await connection.run_sync(self._blocking.flush, expire=expire)
 
     def was_lost(self, connection: object) -> bool:
         """See `Adapter`."""

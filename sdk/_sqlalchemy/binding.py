@@ -20,6 +20,7 @@ from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
 from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db.swallowed import FailedPublish, drop_failures
 from tallymq._runtime import sending
 from tallymq._runtime.open_transactions import OpenTransactions
 from tallymq._runtime.sending import UnitOfWork
@@ -29,7 +30,7 @@ from tallymq._sqlalchemy.events import (
     follow,
     has_changes,
     note_changes,
-    note_markers,
+    note_last_check,
     note_message,
     too_late,
 )
@@ -61,7 +62,8 @@ class _Pending:
     """The messages of one outermost transaction."""
 
     root: SessionTransaction
-    messages: list[_Published] = field(default_factory=list)
+    messages: list[Any] = field(default_factory=list)
+    """Each is a `_Published` or a `FailedPublish`."""
     is_collected: bool = False
     """True once the commit has collected the messages. Later ones need another store."""
     stored: list[UnitOfWork] = field(default_factory=list)
@@ -71,6 +73,8 @@ class _Pending:
     delivery_path: DeliveryPath | None = None
     """The delivery path, reported once the transaction has committed."""
     has_committed: bool = False
+    has_own_listener: bool = False
+    """Whether the commit is left to a listener on the session itself, which runs after those of its class."""
     crash: SimulatedCrash | None = None
     savepoints: Savepoints = field(init=False)
     stops: list[Stop] = field(default_factory=list)
@@ -125,12 +129,29 @@ class Binding:
         pending = self.pending_of(session)
         if pending.is_collected and _is_ending(pending.root) and not sqlalchemy_is_flushing(session):
             raise ConfigurationError("The session is committing already; publish before commit().")
-        begun = [root.connection for root in session.info.get(_ENGINES, {}).values() if root is not None]
-        note_message([*begun, session.bind])
+        note_message([*_begun(session), session.bind])
+        self._queue(session, pending, _Published(tracing.created(outgoing), timeout_s))
+
+    def add_failure(self, given: object, failure: FailedPublish) -> None:
+        """Have the session's commit report a failed publish."""
+        session = _plain(given)
+        if session.in_transaction() and _AUTOCOMMIT not in session.info:
+            pending = self.pending_of(session)
+            if pending.is_collected and _is_ending(pending.root):
+                failure.report()
+            else:
+                self._queue(session, pending, failure)
+
+    def _queue(self, session: Session, pending: _Pending, message: _Published | FailedPublish) -> None:
         if not pending.stops:
-            own = [connection for connection in begun if _is_for_markers(session, connection)]
-            pending.stops.append(follow(pending.savepoints, session, *own))
-        pending.messages.append(_Published(tracing.created(outgoing), timeout_s))
+            own = [connection for connection in _begun(session) if _is_for_markers(session, connection)]
+            pending.stops.append(follow(pending.savepoints, session, *own, may_end=not self._transactions.intercepts))
+            if len(session.dispatch.before_commit) > 1 and not _is_ending(pending.root):
+                # Storing flushes, and the application's listeners must see the unflushed objects first.
+                pending.has_own_listener = True
+                event.listen(session, "before_commit", self._collect)
+                pending.stops.append(lambda: event.remove(session, "before_commit", self._collect))
+        pending.messages.append(message)
 
     def delivery_path_of(self, session: object) -> DeliveryPath | None:
         """Return the delivery path of a session's last transaction."""
@@ -173,11 +194,16 @@ class Binding:
             note_changes(connection)
 
     def _before_commit(self, session: Session) -> None:
+        if (pending := self._pending(session)) is None or not pending.has_own_listener:
+            self._collect(session)
+
+    def _collect(self, session: Session) -> None:
         if not _is_outermost_commit(session):
             return
         pending = self._pending(session) or self._new_pending(session)
         sending.require_awaited(pending.unawaited_starts)
         pending.is_collected = False
+        drop_failures(pending.messages)()
         if pending.messages:
             # SQLAlchemy would release these savepoints now anyway. Iterate a snapshot: a listener may open a new one
             # for each that ends.
@@ -197,6 +223,7 @@ class Binding:
 
     def _store(self, session: Session, pending: _Pending) -> None:
         """Store the messages published since the last call. A retried commit does not store the earlier ones again."""
+        drop_failures(pending.messages)()
         if not pending.messages:
             return
         self._require_one_database(session)
@@ -207,7 +234,7 @@ class Binding:
             # Earlier messages are in the outbox, uncommitted, so the per-key order check cannot see them. Follow them.
             work.outbox_group = self._group
         self._drive(sending.store(work))
-        note_markers(session.connection())
+        note_last_check(session.connection())
         pending.messages.clear()
         pending.savepoints.reset()
         pending.delivery_path = work.delivery_path
@@ -270,6 +297,10 @@ class Binding:
         for work in pending.stored + pending.within_savepoints:
             # The messages were stored, but no commit was confirmed. It may have failed, or only its reply was lost.
             self._drive(sending.leave_to_check(work))
+
+
+def _begun(session: Session) -> list[Connection]:
+    return [root.connection for root in session.info.get(_ENGINES, {}).values() if root is not None]
 
 
 def _is_for_markers(session: Session, connection: Connection) -> bool:

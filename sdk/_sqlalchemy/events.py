@@ -10,42 +10,60 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, RootTransaction
-from sqlalchemy.engine.default import DefaultExecutionContext
 from sqlalchemy.orm import Session, SessionTransaction
 
 from tallymq._db import patches
-from tallymq._db.control import Control, Kind, controls_in, early_end, ending_in
-from tallymq._db.guard import Guard
+from tallymq._db.control import Kind, Part, ending_in, parts_of
+from tallymq._db.guard import Checked, Guard, Run
 from tallymq._db.savepoints import Savepoints, Stop
-from tallymq._db.undone import has_undone
+from tallymq._db.undone import early_end, has_undone
 from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
 
 patches.require("sqlalchemy")
 
+_ON_END = "tallymq on end"
+"""Begins a key of session.info."""
 _UNDOING = {"sqlite", "mysql", "mariadb"}
 """The supported dialects in which an error can roll back the whole transaction."""
 _undone: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
 """Transactions that the database rolled back with an error, but that SQLAlchemy still considers open."""
 _marked: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Transactions whose markers are written. The client does not inspect them again before COMMIT."""
+"""Transactions that the client may not inspect again before COMMIT."""
 _changing: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
 """Transactions that have changed data, on the connections passed to `note_changes`."""
-_guards: dict[Connection, Guard] = {}
-_of_stored: weakref.WeakSet[Savepoints] = weakref.WeakSet()
-"""Those whose messages are stored already, so that the transaction may end in any way."""
+_guards: dict[Connection, _Reporting] = {}
+_may_end: weakref.WeakSet[Savepoints] = weakref.WeakSet()
+"""Those whose transaction may end in any way: their messages are stored already, or the client has `guard=False`."""
 _followed: weakref.WeakKeyDictionary[Connection | Session, list[Savepoints]] = weakref.WeakKeyDictionary()
 _released: weakref.WeakSet[SessionTransaction] = weakref.WeakSet()
 _failed_to_end: weakref.WeakKeyDictionary[Savepoints, weakref.ref[Connection]] = weakref.WeakKeyDictionary()
 """Those whose last statement, on this connection, failed to end a savepoint."""
 
 
-def follow(savepoints: Savepoints, *targets: Connection | Session) -> Stop:
-    """Report the savepoints of a connection, and of the session that uses it. Refuse to commit ahead of messages."""
+@dataclass(slots=True)
+class _Reporting:
+    """The guard of a connection."""
+
+    guard: Guard
+    run: Run
+    """Runs the guard's flows from a listener."""
+    running: Checked | None = None
+    """The statement between its two events."""
+
+
+def follow(savepoints: Savepoints, *targets: Connection | Session, may_end: bool = False) -> Stop:
+    """Report the savepoints of a connection, and of the session that uses it.
+
+    Unless `may_end`, a commit ahead of their messages is refused.
+    """
+    if may_end:
+        _may_end.add(savepoints)
     unique = set(targets)
     for target in unique:
         if isinstance(target, Connection):
@@ -72,24 +90,23 @@ def on_rollback_of_open_savepoint(connection: Connection, action: Callable[[], N
                 connection.invalidate()
                 raise
 
-    _of_stored.add(savepoints := Savepoints(waiting.__len__, withdraw))
-    stop = follow(savepoints, connection)
+    stop = follow(Savepoints(waiting.__len__, withdraw), connection, may_end=True)
     for end in ("commit", "rollback"):
         event.listen(connection, end, lambda _connection: stop(), once=True)
 
 
-def report_to(guard: Guard, connection: Connection) -> Stop:
+def report_to(guard: Guard, connection: Connection, run: Run) -> Stop:
     """Have a guard check the statements of a followed connection. An outer guard keeps that job."""
     if connection in _guards:
         return lambda: None
-    _guards[connection] = guard
+    _guards[connection] = _Reporting(guard, run)
     return lambda: _guards.pop(connection)
 
 
 def note_message(connections: list[Any]) -> None:
     """Tell the guards of these connections that a bound session keeps a message."""
-    for guard in filter(None, map(_guards.get, connections)):
-        guard.note_message()
+    for reporting in filter(None, map(_guards.get, connections)):
+        reporting.guard.note_message()
 
 
 def listen(connection: Connection) -> None:
@@ -101,26 +118,27 @@ def listen(connection: Connection) -> None:
         event.listen(connection, "commit", _before_commit)
 
 
-def _controls(connection: Connection, statement: object) -> list[Control]:
-    return controls_in(known_dialect(connection.dialect.name), statement)
+def _parts(connection: Connection, statement: object) -> list[Part]:
+    return parts_of(known_dialect(connection.dialect.name), statement)
 
 
 def _has_waiting(connection: Connection) -> bool:
-    return any(each.count() and each not in _of_stored for each in _followed[connection])
+    return any(each.count() and each not in _may_end for each in _followed[connection])
 
 
 def _check(connection: Connection, cursor: Any, statement: str, parameters: object, *_: object) -> tuple[str, object]:
     driver: Any = connection.connection.driver_connection
     # SQLite's driver sends BEGIN only before the first change.
     is_unbegun = connection.dialect.name == "sqlite" and not driver.in_transaction
-    if is_unbegun and [each.kind for each in _controls(connection, statement)] == [Kind.BEGIN]:
+    if is_unbegun and [each.kind for each in _parts(connection, statement)] == [Kind.BEGIN]:
         return statement, parameters
-    if guard := _guards.get(connection):
-        statement, controls = guard.check(statement)
-    elif (ending := ending_in(controls := _controls(connection, statement))) and _has_waiting(connection):
+    if reporting := _guards.get(connection):
+        reporting.running = checked = reporting.run(reporting.guard.check(statement))
+        statement, parts = checked.sql, checked.parts
+    elif (ending := ending_in(parts := _parts(connection, statement))) and _has_waiting(connection):
         _undone.update(filter(None, [connection.get_transaction()]))
         raise early_end(ending)
-    if is_unbegun and controls and controls[0].kind in {Kind.SAVEPOINT, Kind.ROLLBACK}:
+    if is_unbegun and parts[0].kind in {Kind.SAVEPOINT, Kind.ROLLBACK}:
         # Outside of a transaction, releasing the savepoint would commit.
         cursor.execute("BEGIN")
     return statement, parameters
@@ -129,13 +147,19 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
 def _executed(connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
     for savepoints in _followed[connection]:
         _failed_to_end.pop(savepoints, None)
-        savepoints.executed(_controls(connection, statement))
+        savepoints.executed(_parts(connection, statement))
+    if (reporting := _guards.get(connection)) and (checked := reporting.running):
+        reporting.running = None
+        if checked.from_commit:
+            reporting.run(reporting.guard.succeeded(checked))
 
 
 def _before_commit(connection: Connection) -> None:
     with rolled_back(connection):
-        if guard := _guards.get(connection):
-            raise guard.refuse("commit() of SQLAlchemy's transaction object")
+        if reporting := _guards.get(connection):
+            if not reporting.guard.only_watches:
+                raise reporting.guard.refuse("commit() of SQLAlchemy's transaction object")
+            reporting.guard.has_ended = True
         if _has_waiting(connection):
             raise too_late()
 
@@ -148,17 +172,17 @@ def too_late() -> ConfigurationError:
     )
 
 
-def _note_undone(context: DefaultExecutionContext, error: BaseException) -> None:
+def _note_undone(connection: Connection, error: BaseException, statement: object) -> None:
     """Record an implicit rollback on any connection, since a session may join it after the error."""
-    connection = context.root_connection
-    if connection.invalidated:
+    if connection.closed or connection.invalidated:
         return
     for savepoints in _followed.get(connection, ()):
-        savepoints.failed(controls := _controls(connection, getattr(context, "statement", None)))
-        if any(each.kind in {Kind.RELEASE, Kind.ROLLBACK_TO} for each in controls):
+        savepoints.failed(parts := _parts(connection, statement))
+        if any(each.kind in {Kind.RELEASE, Kind.ROLLBACK_TO} for each in parts):
             _failed_to_end[savepoints] = weakref.ref(connection)
-    if guard := _guards.get(connection):
-        guard.history.failed(error)
+    if reporting := _guards.get(connection):
+        reporting.guard.failed(reporting.running or Checked(statement, []), error)
+        reporting.running = None
     transaction = connection.get_transaction()
     if connection.dialect.name == "postgresql" and transaction in _marked:
         event.listen(connection, "commit", _require_alive)
@@ -170,7 +194,7 @@ def _note_undone(context: DefaultExecutionContext, error: BaseException) -> None
         _undone.add(transaction)
 
 
-patches.patch_sqlalchemy_errors(DefaultExecutionContext, _note_undone)
+patches.patch_sqlalchemy_errors(Connection, _note_undone)
 
 
 def _require_alive(connection: Connection) -> None:
@@ -190,8 +214,8 @@ def rolled_back(connection: Connection) -> Iterator[None]:
         raise
 
 
-def note_markers(connection: Connection) -> None:
-    """Record that the open transaction's markers are written."""
+def note_last_check(connection: Connection) -> None:
+    """Record that the client may not inspect the open transaction again, while listeners can still run statements."""
     transaction = connection.get_transaction()
     if transaction is not None:
         _marked.add(transaction)
@@ -221,9 +245,17 @@ def is_undone(connection: Connection) -> bool:
 
 
 def release_quietly(nested: SessionTransaction) -> None:
-    """Release a savepoint, unknown to the application's `after_commit` listeners: nothing has committed yet."""
-    with patches.sqlalchemy_after_commit(nested.session, _committed):
+    """Release a savepoint, unknown to the application's listeners of commits: nothing has committed yet."""
+    with patches.sqlalchemy_listeners(nested.session, before_commit=lambda _session: None, after_commit=_committed):
         nested.commit()
+
+
+def on_end(transaction: SessionTransaction | None, action: Callable[[], object]) -> None:
+    """Call `action` once a session's transaction has ended, or now if there is none."""
+    if transaction is None:
+        action()
+    else:
+        transaction.session.info[_ON_END, transaction] = action
 
 
 def _followers(session: Session, transaction: SessionTransaction) -> set[Savepoints]:
@@ -253,6 +285,8 @@ def _committed(session: Session) -> None:
 @event.listens_for(Session, "after_transaction_end", insert=True)
 def _ended(session: Session, transaction: SessionTransaction) -> None:
     """Whatever was not released is rolled back: close() does that without any rollback event."""
+    if action := session.info.pop((_ON_END, transaction), None):
+        action()
     for savepoints in _followers(session, transaction):
         failed_on = _failed_to_end[savepoints]() if savepoints in _failed_to_end else None
         # The session drops such a savepoint, with only a part of its work undone. Its messages stay, so that the commit

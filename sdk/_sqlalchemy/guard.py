@@ -5,6 +5,7 @@ The async classes pass their calls on to the blocking ones, in a greenlet, so it
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from typing import Any, Self
 
@@ -15,27 +16,38 @@ from sqlalchemy.util import await_only, greenlet_spawn
 
 from tallymq._base import flows
 from tallymq._base.flows import Flow
+from tallymq._db import patches
+from tallymq._db.beneath import watch_beneath
 from tallymq._db.checkpoints import Checkpoints
-from tallymq._db.guard import Guard, Hooks
+from tallymq._db.guard import Guard, Hooks, Run
 from tallymq._db.intercept import intercept
 from tallymq._db.savepoints import Stop
-from tallymq._sqlalchemy.events import follow, is_undone, release_quietly, report_to
+from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
+from tallymq._sqlalchemy.events import follow, is_undone, note_last_check, on_end, release_quietly, report_to
 
 
 class Guarded:
     """The hooks of one transaction. `db` is the application's object, and `target` the blocking one behind it."""
 
-    def __init__(self, db: object, target: Connection | Session, connection: Connection, guard: Guard) -> None:
-        self._db = db
+    def __init__(
+        self,
+        db: object,
+        target: Connection | Session,
+        connection: Connection,
+        guard: Guard,
+        begin: Callable[[Any], None],
+    ) -> None:
+        self._begin_again = begin
         self._target = target
         self._guard = guard
         self._is_async = db is not target
-        self._overrides = dict(guard.overrides(_run_in_greenlet if self._is_async else None))
-        self._stops = [intercept(target, {**self._overrides, "begin": self._begin, "close": self._close})[1]]
-        if self._is_async:
-            of_async = {name: each for name, each in guard.overrides().items() if name.startswith("__a")}
-            self._stops.append(intercept(db, of_async)[1])
+        self._run: Run = _run_in_greenlet if self._is_async else flows.run
+        self._overrides = dict(guard.overrides(self._run))
+        self._checkpoints = _SessionCheckpoints(target, guard, self) if isinstance(target, Session) else None
+        self._stops: list[Stop] = []
         self._connection_stops: list[Stop] = []
+        if not guard.only_watches:
+            self._override(db, target)
         self._watch(connection)
         if isinstance(target, Session):
             event.listen(target, "after_begin", self._after_begin)
@@ -43,27 +55,40 @@ class Guarded:
 
     def hooks(self) -> Hooks:
         """Return what the guard needs."""
-        target = self._target
-        checkpoints = _SessionCheckpoints(target, self._guard, self) if isinstance(target, Session) else None
-        return Hooks(self._db, self._stop, lambda: not is_undone(self._connection), checkpoints)
+        return Hooks(self._stop, lambda: not is_undone(self._connection), self._checkpoints)
+
+    def _override(self, db: object, target: Connection | Session) -> None:
+        overrides = {**self._overrides, "begin": self._begin, "close": self._close}
+        if (checkpoints := self._checkpoints) is not None:
+            overrides["in_nested_transaction"] = lambda plain: plain() and not checkpoints.is_only_savepoint
+        self._stops.append(intercept(target, overrides, Connection if checkpoints is None else Session))
+        if self._is_async:
+            of_async = {name: each for name, each in self._guard.overrides().items() if name.startswith("__a")}
+            self._stops.append(intercept(db, of_async, AsyncConnection if checkpoints is None else AsyncSession))
 
     def _watch(self, connection: Connection) -> None:
         guard, self._connection = self._guard, connection
+        self._connection_stops = [
+            follow(guard.savepoints, self._target, connection, may_end=guard.only_watches),
+            report_to(guard, connection, self._run),
+        ]
+        if guard.only_watches:
+            return
+        beneath = [watch_beneath(guard, connection.connection.driver_connection)]
 
         def roll_back(plain: Callable[[], object]) -> None:
-            # Such as the rollback after a failed flush. The session's later statements use another connection.
+            # Such as the rollback after a failed flush. The connection then returns to its pool, and the session's
+            # later statements use another.
             guard.note_rollback()
+            if connection is not self._target:
+                _stop_all(beneath)
             plain()
 
         of_pool = {"commit": lambda _plain: guard.note_ignored_commit(), "rollback": roll_back}
-        self._connection_stops = [
-            follow(guard.savepoints, self._target, connection),
-            report_to(guard, connection),
-            intercept(connection.connection, of_pool)[1],
-        ]
+        self._connection_stops += [lambda: _stop_all(beneath), intercept(connection.connection, of_pool)]
         if connection is not self._target:
             ends = {name: self._overrides[name] for name in ("commit", "rollback")}
-            self._connection_stops.append(intercept(connection, ends)[1])
+            self._connection_stops.append(intercept(connection, ends, Connection))
 
     def _after_begin(self, _session: Session, transaction: SessionTransaction, connection: Connection) -> None:
         """Follow a session to its next connection, however its last transaction ended."""
@@ -79,7 +104,7 @@ class Guarded:
         """Roll a session back, and guard its next transaction."""
         _stop_all(self._connection_stops)
         Session.rollback(session)
-        Session.begin(session)
+        self._begin_again(session)
         connection = session.connection()
         if not self._connection_stops:
             # get_bind() has chosen another engine.
@@ -92,7 +117,10 @@ class Guarded:
     def _begin(self, plain: Callable[..., object], nested: bool = False) -> object:
         if nested:
             return plain(nested=True)
-        return _Begun(self._target) if self._target.in_transaction() else plain()
+        if not self._target.in_transaction():
+            return plain()
+        self._run(self._guard.set_checkpoint())
+        return _Begun(self._target)
 
     def _close(self, plain: Callable[[], object]) -> object:
         if self._guard.is_in_call and not self._guard.history.has_committed:
@@ -101,6 +129,9 @@ class Guarded:
         return self._overrides["close"](plain)
 
     def _stop(self) -> None:
+        note_last_check(self._connection)
+        if self._checkpoints is not None and self._guard.history.is_committed:
+            self._checkpoints.skip_next_flush()
         _stop_all(self._connection_stops)
         _stop_all(self._stops)
 
@@ -108,6 +139,14 @@ class Guarded:
 def _stop_all(stops: list[Stop]) -> None:
     while stops:
         stops.pop()()
+
+
+def _of_application(listeners: Any) -> list[Any]:
+    return [each for each in listeners if not str(getattr(each, "__module__", "")).startswith("tallymq.")]
+
+
+def _ignore(*_arguments: object) -> None:
+    pass
 
 
 def _run_in_greenlet(flow: Flow[Any]) -> Any:
@@ -120,7 +159,6 @@ class _Begun:
     def __init__(self, target: Connection | Session) -> None:
         self._target = target
         self.is_active = True
-        target.commit()
 
     def commit(self) -> None:
         self._target.commit()
@@ -153,8 +191,19 @@ class _SessionCheckpoints(Checkpoints):
     def __init__(self, session: Session, guard: Guard, guarded: Guarded) -> None:
         super().__init__(guard.dialect, guard.execute)
         self._session = session
+        self._guard = guard
         self._guarded = guarded
         self._nested: SessionTransaction | None = None
+        self._has_flushed = False
+        self._is_outermost = not session.in_nested_transaction()
+
+    @property
+    def is_only_savepoint(self) -> bool:
+        """Whether the application has no savepoint of its own. Listeners ask, in order to skip savepoints."""
+        nested = self._nested
+        return nested is self._session.get_nested_transaction() and not (
+            nested and nested.parent and nested.parent.nested
+        )
 
     @property
     def is_set(self) -> bool:
@@ -164,9 +213,34 @@ class _SessionCheckpoints(Checkpoints):
     def has_unflushed(self) -> bool:
         return bool(self._session.new or self._session.dirty or self._session.deleted)
 
-    def next_statement(self) -> str:
+    def adopt(self, name: str) -> None:
         self._nested = None
-        return super().next_statement()
+        super().adopt(name)
+
+    def flush(self) -> Flow[None]:
+        yield self._guarded.call(self._flush)
+
+    def _flush(self) -> None:
+        """Call the application's `before_commit` listeners while the objects are unflushed, as a commit does."""
+        for listener in _of_application(self._session.dispatch.before_commit):
+            listener(self._session)
+        self._has_flushed = True
+        self._session.flush()
+
+    def skip_next_flush(self) -> None:
+        """A listener that ran again might overwrite what it has collected for `after_commit`."""
+        session = self._session
+        # The end of a task's savepoint in its caller's transaction is not the real commit.
+        if self._has_flushed and self._is_outermost and (skipped := _of_application(session.dispatch.before_commit)):
+            self._has_flushed, undo = False, contextlib.ExitStack()
+            others = [each for each in session.dispatch.before_commit if each not in skipped]
+
+            def before_commit(_session: Session) -> None:
+                for listener in others:
+                    listener(session)
+
+            undo.enter_context(patches.sqlalchemy_listeners(session, before_commit=before_commit))
+            on_end(session.get_transaction(), undo.close)
 
     def set(self) -> Flow[None]:
         yield from self.release()
@@ -194,9 +268,25 @@ class _SessionCheckpoints(Checkpoints):
             self._session.expunge_all()
             yield from super().restore()
             return
-        yield self._guarded.call(self._nested.rollback)
+        yield self._guarded.call(self._roll_back, self._nested)
         self._session.expire_all()
         yield self._guarded.call(self._begin_nested)
+
+    def _roll_back(self, nested: SessionTransaction) -> None:
+        """Listeners of rollbacks usually discard what was collected for `after_commit`, which has not run yet."""
+        dispatch = self._session.dispatch
+        has_listeners = _of_application(dispatch.after_commit) and _of_application(
+            [*dispatch.after_rollback, *dispatch.after_soft_rollback]
+        )
+        if not (self._has_flushed and has_listeners):
+            nested.rollback()
+        elif self._guard.history.has_lost_work:
+            raise self._guard.refuse_imitation(
+                "A session with after_commit and rollback listeners commits and rolls back"
+            )
+        else:
+            with patches.sqlalchemy_listeners(self._session, after_rollback=_ignore, after_soft_rollback=_ignore):
+                nested.rollback()
 
     def restart(self) -> Flow[None]:
         yield self._guarded.call(self._guarded.restart, self._session)

@@ -19,7 +19,7 @@ from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import Guard, guard_of
 from tallymq._db.visibility import Unreadable
 from tallymq._inbox.causes import Cause, Held
-from tallymq._inbox.claim import InboxClaim
+from tallymq._inbox.claim import InboxClaim, RolledBack
 from tallymq._inbox.horizon import Horizon, Pruned, time_of
 from tallymq._inbox.sql import pruning
 from tallymq.celery.options import Start, Transactional, options_of
@@ -30,6 +30,8 @@ from tallymq.types import Repeat
 
 log = logging.getLogger("tallymq")
 
+REPEATS_MAX = 10
+"""How often a task that has rolled back and returned runs in a row."""
 SAVED = "SAVED"
 """The state of a saved result. Backends never overwrite SUCCESS, but the attempt that commits must replace it."""
 _ORIGIN = "tallymq_origin"
@@ -82,11 +84,7 @@ class InboxTask(Task):  # type: ignore[misc]
         place = (self.request.properties or {}).get(PLACE)
         claim = None if place is None else _Claim(self, options.namespace, Place(*place))
         try:
-            try:
-                result = self._in_transaction(database, claim, call)
-            except _NeedsSavepoint:
-                self._rolls_back = True
-                result = self._in_transaction(database, claim, call)
+            result = self._until_settled(database, claim, call)
         except Held as error:
             raise Reject(str(error), requeue=False) from None
         except Retry:
@@ -103,13 +101,24 @@ class InboxTask(Task):  # type: ignore[misc]
             raise result
         return result
 
-    def _in_transaction(self, database: Transactional, claim: _Claim | None, call: Callable[[], object]) -> object:
+    def _until_settled(self, database: Transactional, claim: _Claim | None, call: Callable[[], object]) -> object:
+        duplicates: set[str] = set()
+        for _repeat in range(REPEATS_MAX):
+            try:
+                return self._in_transaction(database, claim, partial(self._guarded, database, call, duplicates))
+            except _Repeat as repeat:
+                self._rolls_back, duplicates = True, repeat.duplicates
+        raise RolledBack("it has rolled back for another duplicate key each time")
+
+    def _in_transaction(
+        self, database: Transactional, claim: _Claim | None, call: Callable[[object], tuple[object, Guard | None]]
+    ) -> object:
         request = self.request
         start: Start = "eager" if request.is_eager else "call" if request.called_directly else "delivery"
         with ExitStack() as until_committed, database.transaction(start) as db:
             token = _db.set(db)
             try:
-                guarded = partial(self._guarded, db, call)
+                guarded = partial(call, db)
                 if claim is not None:
                     until_committed.enter_context(claim.cause.on(db))
                     return claim.run_once(db, guarded)
@@ -120,25 +129,31 @@ class InboxTask(Task):  # type: ignore[misc]
             finally:
                 _db.reset(token)
 
-    def _guarded(self, db: object, call: Callable[[], object]) -> tuple[object, Guard | None]:
+    def _guarded(
+        self, database: Transactional, call: Callable[[], object], duplicates: set[str], db: object
+    ) -> tuple[object, Guard | None]:
         """Return the call's outcome, and its guard unless it runs inside a handler's transaction."""
         if guard_of(db) is not None:
             return _outcome_of(call), None
         # A session's savepoints fire the application's after_commit listeners, so only a task that needs one gets it.
         # Inside the caller's transaction, a real rollback would take the caller's work too.
         adapter = adapter_of(db)
-        guard = Guard(adapter, db, [], expects_rollbacks=self._rolls_back or adapter.may_be_nested(db))
+        expects_rollbacks = self._rolls_back or adapter.may_be_nested(db)
+        guard = Guard(adapter, db, [], intercepts=database.client().settings.guard, expects_rollbacks=expects_rollbacks)
         try:
             outcome = flows.run(guard.call(partial(_outcome_of, call)))
         finally:
             guard.stop()
-        if guard.needs_repeat:
-            raise _NeedsSavepoint
+        if guard.needs_repeat(duplicates):
+            raise _Repeat(guard.duplicates)
         return outcome, guard
 
 
-class _NeedsSavepoint(Exception):
-    """The task has rolled back its inbox rows along with its own work, and must run again."""
+class _Repeat(Exception):
+    """The task must run again at once: see `Guard.needs_repeat`."""
+
+    def __init__(self, duplicates: set[str]) -> None:
+        self.duplicates = duplicates
 
 
 def _outcome_of(call: Callable[[], object]) -> object:

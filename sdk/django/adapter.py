@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import ExitStack
 from typing import Any
 
 from django.db import transaction
@@ -12,9 +14,10 @@ from django.db.utils import IntegrityError
 from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.adapter import Adapter
+from tallymq._db.beneath import watch_beneath
 from tallymq._db.checkpoints import Checkpoints
 from tallymq._db.guard import Guard, Hooks
-from tallymq._db.intercept import intercept
+from tallymq._db.intercept import intercept, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq.databases.schema import known_dialect
 from tallymq.django.savepoints import Watcher
@@ -65,11 +68,24 @@ class DjangoAdapter(Adapter):
 
     def hook(self, connection: BaseDatabaseWrapper, guard: Guard) -> Hooks:
         """Override commit() and rollback(), which Django would refuse inside a block."""
+        connection = unwrapped(connection)
         Watcher.of(connection)
-        overrides = guard.overrides()
-        db, stop = intercept(connection, {name: overrides[name] for name in ("commit", "rollback")})
+        stops = ExitStack()
+        overrides = {name: each for name, each in guard.overrides().items() if name in {"commit", "rollback"}}
+        if overrides:
+            beneath = stops.enter_context(ExitStack())
+            beneath.callback(watch_beneath(guard, connection.connection))
+
+            def close(plain: Callable[[], None]) -> None:
+                # The driver's connection may return to a pool.
+                beneath.close()
+                plain()
+
+            stops.callback(intercept(connection, {**overrides, "close": close}))
         return Hooks(
-            db, stop, lambda: self.dialect == "postgresql" or not is_undone(connection), _Checkpoints(connection, guard)
+            stops.close,
+            lambda: self.dialect == "postgresql" or not is_undone(connection),
+            _Checkpoints(connection, guard),
         )
 
     def was_lost(self, connection: BaseDatabaseWrapper) -> bool:
@@ -118,9 +134,9 @@ class _Checkpoints(Checkpoints):
         self._connection = connection
         self._callbacks = 0
 
-    def next_statement(self) -> str:
+    def adopt(self, name: str) -> None:
         self._callbacks = len(self._connection.run_on_commit)
-        return super().next_statement()
+        super().adopt(name)
 
     def restore(self) -> Flow[None]:
         self._connection.needs_rollback = False

@@ -37,6 +37,7 @@ OPTIONS = (
     "FORWARDING",
     "CREDENTIAL_FILE",
     "INBOX_KEEP",
+    "GUARD",
 )
 KNOWN = {"URL", "SERVICE", "GROUP", "TOPICS", "DATABASE", "TLS", "SECRET", *OPTIONS}
 _lock = threading.Lock()
@@ -74,6 +75,11 @@ def tally() -> Tally:
 def alias() -> str:
     """Return the alias of the database that holds the tables."""
     return str(_configuration().get("DATABASE", "default"))
+
+
+def is_guarded() -> bool:
+    """Return the setting GUARD, without creating the client."""
+    return bool(_configuration().get("GUARD", True))
 
 
 def _configuration() -> Mapping[str, Any]:

@@ -7,10 +7,12 @@ from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from tallymq._db.control import controls_in, early_end, ending_in
-from tallymq._db.guard import guard_of
+from tallymq._db.control import Kind, ending_in, parts_of
+from tallymq._db.guard import checking, guard_of
 from tallymq._db.savepoints import Savepoints
+from tallymq._db.undone import early_end
 from tallymq.databases.schema import DIALECTS
+from tallymq.django.client import is_guarded
 
 
 class Withdrawable:
@@ -29,10 +31,10 @@ class Watcher:
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
         self._connection = connection
         self._savepoints = Savepoints(lambda: len(connection.run_on_commit), self._withdraw)
-        self.refuses_endings = False
+        self.is_in_block = False
         """True inside our outermost `atomic()`, whose messages are stored only at its end."""
-        self.refused = ""
-        """A statement that was refused in that block, which must then not commit."""
+        self.ending = ""
+        """A statement that was refused in that block. If the setting GUARD is False, a ROLLBACK that has run."""
 
     @classmethod
     def of(cls, connection: BaseDatabaseWrapper) -> Watcher:
@@ -49,23 +51,26 @@ class Watcher:
     def __call__(self, execute: Callable[..., object], sql: str, *others: object) -> object:
         """Run a statement."""
         if (guard := guard_of(self._connection)) is not None:
-            return guard.checked(self._follow, sql, execute, *others)
-        if self.refuses_endings and (ending := ending_in(controls_in(self._connection.vendor, sql))):
-            self.refused = ending
-            raise early_end(ending)
+            return checking(guard)(self._follow, sql, execute, *others)
+        if self.is_in_block and (ending := ending_in(parts_of(self._connection.vendor, sql))):
+            if is_guarded():
+                self.ending = ending
+                raise early_end(ending)
+            if any(each.kind is Kind.ROLLBACK for each in parts_of(self._connection.vendor, sql)):
+                self.ending = ending
         return self._follow(sql, execute, *others)
 
     def _follow(self, sql: str, execute: Callable[..., object], *others: object) -> object:
         if not self._connection.run_on_commit:
             self._savepoints.reset()
             return execute(sql, *others)
-        controls = controls_in(self._connection.vendor, sql)
+        parts = parts_of(self._connection.vendor, sql)
         try:
             result = execute(sql, *others)
         except Exception:
-            self._savepoints.failed(controls)
+            self._savepoints.failed(parts)
             raise
-        self._savepoints.executed(controls)
+        self._savepoints.executed(parts)
         return result
 
     def _withdraw(self, kept: int) -> None:

@@ -26,14 +26,14 @@ from tallymq._base import tracing
 from tallymq._base.records import Outgoing, outgoing
 from tallymq._db import status, steps
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._db.control import early_end
 from tallymq._db.guard import guard_of
-from tallymq._db.undone import undone
+from tallymq._db.swallowed import FailedPublish
+from tallymq._db.undone import early_end, ended_unseen, undone
 from tallymq._inbox.causes import identified
 from tallymq._produce.claims import Claim
 from tallymq._runtime import immediate, sending
 from tallymq._runtime.sending import UnitOfWork
-from tallymq.django.client import alias, tally
+from tallymq.django.client import alias, is_guarded, tally
 from tallymq.django.savepoints import Watcher, Withdrawable
 from tallymq.django.undone import Stored, is_undone
 from tallymq.exceptions import ConfigurationError
@@ -82,6 +82,18 @@ class _Queued(Withdrawable):
 
     def __call__(self) -> None:
         """Do nothing: this object only holds the message."""
+
+
+class _Failed(Withdrawable):
+    """The on_commit callback that reports a failed publish, unless a later one has succeeded."""
+
+    def __init__(self, failure: FailedPublish) -> None:
+        self._failure = failure
+        self.is_excused = False
+
+    def __call__(self) -> None:
+        if not self.is_excused:
+            self._failure.report()
 
 
 class _Committed:
@@ -185,7 +197,7 @@ class Atomic(ContextDecorator):
         sent = Sent() if outermost or not blocks else blocks[-1].sent
         blocks.append(_Block(inner, outermost, sent))
         if outermost:
-            Watcher.of(connection).refuses_endings = True
+            Watcher.of(connection).is_in_block = True
         return sent
 
     def __exit__(
@@ -195,14 +207,12 @@ class Atomic(ContextDecorator):
         block = _blocks(connection).pop()
         if block.outermost:
             watcher = Watcher.of(connection)
-            refused, watcher.refused, watcher.refuses_endings = watcher.refused, "", False
-            if refused and kind is None:
-                block.inner.__exit__(ConfigurationError, None, None)
-                raise early_end(refused)
-        commits = block.outermost and kind is None
-        if commits and not connection.needs_rollback and not connection.closed_in_transaction:
+            ending, watcher.ending, watcher.is_in_block = watcher.ending, "", False
             queued = [each for _savepoints, each, *_ in connection.run_on_commit if isinstance(each, _Queued)]
-            if queued:
+            if kind is None and ending and (queued or is_guarded()):
+                block.inner.__exit__(ConfigurationError, None, None)
+                raise early_end(ending) if is_guarded() else ended_unseen()
+            if kind is None and queued and not connection.needs_rollback and not connection.closed_in_transaction:
                 _commit(connection, block, queued)
                 return
         block.inner.__exit__(kind, error, trace)
@@ -300,9 +310,21 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         require_no_other_block(connection)
         client.publish(topic, body, timeout_s=timeout_s, **options)
         return
-    sent = outgoing(topic, body, client.settings.compression, client.settings.encoder, **options)
-    if (named := identified(connection, sent)) is not None:
-        send_with(connection, named, timeout_s)
+    try:
+        sent = outgoing(topic, body, client.settings.compression, client.settings.encoder, **options)
+        if (named := identified(connection, sent)) is not None:
+            send_with(connection, named, timeout_s)
+    except Exception as error:
+        _excuse_failures(connection)
+        Watcher.of(connection)
+        transaction.on_commit(_Failed(FailedPublish(error)), using=connection.alias, robust=True)
+        raise
+
+
+def _excuse_failures(connection: BaseDatabaseWrapper) -> None:
+    for _savepoints, each, *_ in connection.run_on_commit:
+        if isinstance(each, _Failed):
+            each.is_excused = True
 
 
 def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float | None = None) -> None:
@@ -320,6 +342,7 @@ def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float 
         transaction.on_commit(_Queued(sent, client._timeout(timeout_s)), using=connection.alias, robust=True)
     else:
         _store_now(client, connection, sent, client._timeout(timeout_s))
+    _excuse_failures(connection)
 
 
 def require_no_other_block(connection: BaseDatabaseWrapper) -> None:

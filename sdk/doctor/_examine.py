@@ -9,7 +9,7 @@ from tallymq._base.settings import check_seconds
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.access import explained, own_source
 from tallymq._db.checker import Checker, Make
-from tallymq.doctor import _backlog, _server, _tables
+from tallymq.doctor import _backlog, _guard, _server, _tables
 from tallymq.doctor._finding import Finding
 from tallymq.exceptions import TallyError
 from tallymq.relay.database import Database
@@ -66,18 +66,18 @@ async def examine_async(database: object, *, group: str = "", timeout_s: float =
         database = Database(database, problem="That is not a database URL.").source
     source = own_source(database)
 
-    async def run(check: Make[list[Finding]]) -> list[Finding]:
+    async def run(check: Make[list[Finding]] | None) -> list[Finding]:
         """Each check has its own thread and connection, since the one before it may hang."""
         thread = DaemonThreads(1, "tallymq-doctor")
         try:
             with explained("The database"):
                 async with asyncio.timeout(timeout_s):
-                    return await Checker(source, thread).run(check)
+                    return await (Checker(source, thread).run(check) if check else _guard.try_commits(source, thread))
         finally:
             thread.shutdown(wait=False)
 
     findings = await run(_server.primary)
-    checks: dict[str, Make[list[Finding]]] = {
+    checks: dict[str, Make[list[Finding]] | None] = {
         "tables": _tables.tables,
         "grants": _tables.grants,
         "policies": _tables.policies,
@@ -85,6 +85,8 @@ async def examine_async(database: object, *, group: str = "", timeout_s: float =
         "group": partial(_backlog.other_databases, group=group),
         "stranded": partial(_backlog.stranded, group=group),
         "sagas": partial(_backlog.stuck_sagas, group=group),
+        # It needs a connection as the application has it, not one for steps.
+        "guard": None,
     }
     for name, check in checks.items():
         try:

@@ -16,7 +16,7 @@ class Finding:
     """One problem of a database."""
 
     check: str
-    """One of tables, grants, policies, primary, durability, group, stranded and sagas."""
+    """One of tables, grants, policies, primary, durability, group, stranded, sagas and guard."""
     level: Level
     """An error stops clients or holds up messages now. A warning is a risk, or concerns an optional feature."""
     problem: str

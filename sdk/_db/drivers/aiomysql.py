@@ -11,7 +11,7 @@ from pymysql.converters import escape_item
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers import mysql
-from tallymq._db.guard import Guard, Hooks
+from tallymq._db.guard import Hooks, Observer
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("aiomysql")
@@ -60,9 +60,9 @@ class AiomysqlAdapter(Adapter):
         """Begin a transaction, regardless of autocommit."""
         await connection.begin()
 
-    def hook(self, connection: Any, guard: Guard) -> Hooks:
+    def hook(self, connection: Any, guard: Observer) -> Hooks:
         """Leave close() alone: aiomysql calls it when a statement is cancelled."""
-        return mysql.hook(connection, guard, close="ensure_closed")
+        return mysql.hook(connection, guard, aiomysql.Connection, close="ensure_closed")
 
     async def close(self, connection: Any) -> None:
         """Close."""

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import functools
-import sqlite3
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import aiosqlite
 
+from tallymq._base.flows import Flow
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.drivers.sqlite import SqliteAdapter
-from tallymq._db.drivers.sqlite_guard import clear_authorizer, is_open
-from tallymq._db.guard import Guard, Hooks
+from tallymq._db.drivers.sqlite import SqliteAdapter, is_open, run_script
+from tallymq._db.guard import Hooks, Observer, checking
 from tallymq._db.intercept import intercept
 from tallymq._db.patches import aiosqlite_call as on_thread
 from tallymq._db.steps import Rows, Statement
@@ -47,24 +46,32 @@ class AiosqliteAdapter(Adapter):
         """Open a transaction."""
         await on_thread(connection, _SQLITE.begin)
 
-    def hook(self, connection: aiosqlite.Connection, guard: Guard) -> Hooks:
+    def hook(self, connection: aiosqlite.Connection, guard: Observer) -> Hooks:
         """Check the statements on their way to the connection's thread."""
-        inner = patches.aiosqlite_connection(connection)
+        inner, endings = patches.aiosqlite_connection(connection), guard.overrides()
 
-        def call(
-            plain: Callable[..., object], function: Callable[..., object], *arguments: Any, **named: Any
-        ) -> object:
+        def execute_script(plain: Callable[..., object], owner: Any, script: str) -> Flow[object]:
+            cursor = (yield plain(inner.cursor)) if owner is inner else owner
+            execute = aiosqlite.Cursor(connection, cursor).execute
+            yield from run_script(script, execute, lambda: endings["commit"](None))
+            return cursor
+
+        def call(plain: Callable[..., object], function: Any, *arguments: Any, **named: Any) -> object:
             name = getattr(function, "__name__", "")
             if function == _SQLITE.execute:
-                return guard.checked(lambda _sql: plain(function, *arguments), arguments[1].sql)
-            if "execute" not in name:
-                return plain(function, *arguments, **named)
-            if name == "executescript":
-                function = functools.partial(_without_commit, inner, function)
-            return guard.checked(functools.partial(plain, function), *arguments, **named)
+                return guard.run(
+                    guard.statement(
+                        arguments[1].sql, lambda sql: plain(function, inner, Statement(sql, arguments[1].parameters))
+                    )
+                )
+            if name == "executescript" and "commit" in endings:
+                return guard.run(execute_script(plain, function.__self__, *arguments))
+            if "execute" in name:
+                return checking(guard)(functools.partial(plain, function), *arguments, **named)
+            return plain(function, *arguments, **named)
 
-        overrides = {**guard.overrides(), **patches.aiosqlite_calls(call)}
-        return Hooks(*intercept(connection, overrides), lambda: is_open(inner))
+        stop = intercept(connection, {**endings, **patches.aiosqlite_calls(call)}, aiosqlite.Connection)
+        return Hooks(stop, lambda: is_open(inner))
 
     async def commit(self, connection: aiosqlite.Connection) -> None:
         """Commit."""
@@ -73,17 +80,6 @@ class AiosqliteAdapter(Adapter):
     async def rollback(self, connection: aiosqlite.Connection) -> None:
         """Roll back, including what a cancelled statement that is still queued for the thread begins."""
         await on_thread(connection, _SQLITE.rollback)
-
-
-def _without_commit(connection: sqlite3.Connection, run_script: Callable[[str], object], script: str) -> object:
-    """Run a script, and skip the COMMIT that sqlite3 sends before it."""
-    connection.set_authorizer(
-        lambda action, *_names: sqlite3.SQLITE_IGNORE if action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
-    )
-    try:
-        return run_script(script)
-    finally:
-        clear_authorizer(connection)
 
 
 _ADAPTER = AiosqliteAdapter()

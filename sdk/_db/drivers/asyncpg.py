@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import functools
 from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.guard import Guard, Hooks
+from tallymq._db.control import Kind, parts_of
+from tallymq._db.guard import Hooks, Observer, checking, noting
 from tallymq._db.intercept import intercept
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("asyncpg")
 
-_QUERIES = ("execute", "fetch", "fetchrow", "fetchval")
+_QUERIES = ("fetch", "fetchmany", "fetchrow", "fetchval")
+_WRITES = ("copy_to_table", "copy_records_to_table", "copy_from_query")
 
 
 class AsyncpgAdapter(Adapter):
@@ -42,8 +44,11 @@ class AsyncpgAdapter(Adapter):
         """Run one statement. The row count comes from the status tag, such as "INSERT 0 1"."""
         sql = with_style(statement.sql, "numeric_dollar")
         # Not prepare(), which bypasses asyncpg's statement cache.
-        if sql.startswith("SELECT") or " RETURNING " in sql:
-            rows = await connection.fetch(sql, *statement.parameters)
+        if sql.startswith(("SELECT", "SHOW")) or " RETURNING " in sql:
+            # A subclass may turn the rows into something else. A pool's released proxy raises its own error.
+            inner = patches.asyncpg_connection(connection)
+            fetch = connection.fetch if inner is None else functools.partial(asyncpg.Connection.fetch, inner)
+            rows = await fetch(sql, *statement.parameters)
             return Rows(len(rows), [tuple(row) for row in rows])
         last = (await connection.execute(sql, *statement.parameters)).rpartition(" ")[2]
         return Rows(int(last) if last.isdecimal() else 0)
@@ -58,15 +63,39 @@ class AsyncpgAdapter(Adapter):
         await transaction.start()
         self._transactions[id(connection)] = transaction
 
-    def hook(self, connection: Any, guard: Guard) -> Hooks:
+    def hook(self, connection: Any, guard: Observer) -> Hooks:
         """asyncpg has no commit() or rollback(), and its blocks send their statements through execute()."""
-        plain = patches.asyncpg_connection(connection)
+        inner = patches.asyncpg_connection(connection)
 
-        def send(method: Callable[..., object], query: str, *arguments: object, **named: object) -> object:
-            return guard.checked(method, query, *arguments, **named)
+        async def run_prepared(plain: Any, *arguments: object) -> object:
+            succeeded = guard.note(plain.__self__.get_query())
+            result = await plain(*arguments)
+            succeeded()
+            return result
 
-        _plain, stop = intercept(plain, dict.fromkeys(_QUERIES, send) | {"close": guard.overrides()["close"]})
-        return Hooks(connection, stop, lambda: plain.is_closed() or plain.is_in_transaction())
+        def cursor(plain: Any, query: str, *arguments: object, **named: object) -> object:
+            guard.note(query)
+            return plain(query, *arguments, **named)
+
+        async def execute(plain: Any, query: str, *arguments: object, **named: object) -> object:
+            status = await checking(guard)(plain, query, *arguments, **named)
+            is_replaced = status == "SAVEPOINT" and parts_of(self.dialect, query)[-1].kind is Kind.COMMIT
+            return "COMMIT" if is_replaced else status
+
+        def execute_many(plain: Any, command: str, *arguments: object, **named: object) -> object:
+            return checking(guard)(plain, command, *arguments, **named)
+
+        overrides = {
+            **{name: each for name, each in guard.overrides().items() if name == "close"},
+            **dict.fromkeys(_QUERIES, checking(guard)),
+            **dict.fromkeys(_WRITES, noting(guard)),
+            **patches.asyncpg_prepared_calls(asyncpg.prepared_stmt.PreparedStatement, run_prepared),
+            "execute": execute,
+            "executemany": execute_many,
+            "cursor": cursor,
+        }
+        stop = intercept(inner, overrides, asyncpg.Connection)
+        return Hooks(stop, lambda: inner.is_closed() or inner.is_in_transaction())
 
     def savepoint(self, connection: Any) -> object:
         """Return a nested transaction block."""

@@ -8,14 +8,14 @@ from typing import Any
 from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import Kind, controls_in
-from tallymq._db.guard import Guard, Hooks
+from tallymq._db.control import Kind, parts_of
+from tallymq._db.guard import Hooks, Observer
 from tallymq._db.intercept import intercept
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq._db.undone import MYSQL_GIVES_UP
 
 
-def hook(connection: Any, guard: Guard, close: str = "close") -> Hooks:
+def hook(connection: Any, guard: Observer, base: type, close: str = "close") -> Hooks:
     """Guard a connection of any of the three drivers. Their cursors send everything through query()."""
     is_open = True
 
@@ -27,27 +27,28 @@ def hook(connection: Any, guard: Guard, close: str = "close") -> Hooks:
             # An error packet has no status flags.
             is_open = is_open and errors.codes(error).isdisjoint(MYSQL_GIVES_UP)
             raise
-        is_open = is_open or any(each.kind is Kind.ROLLBACK for each in controls_in("mysql", sql))
+        is_open = is_open or any(each.kind is Kind.ROLLBACK for each in parts_of("mysql", sql))
         return result
 
     def autocommit(plain: Callable[[object], object], value: object) -> object:
         if value and not connection.get_autocommit():
-            raise guard.refuse("autocommit(True)")
+            guard.note("SET autocommit = 1")
         return plain(value)
 
-    overrides = dict(guard.overrides())
-    overrides[close] = overrides.pop("close")
-    overrides |= {"begin": overrides["commit"], "autocommit": autocommit}
-    overrides["query"] = lambda *arguments, **named: guard.run(send(*arguments, **named))
-    return Hooks(*intercept(connection, overrides), lambda: is_open)
+    overrides = {close if name == "close" else name: each for name, each in guard.overrides().items()}
+    if "commit" in overrides:
+        overrides["begin"] = overrides["commit"]
+    overrides |= {"autocommit": autocommit, "query": lambda *arguments, **named: guard.run(send(*arguments, **named))}
+    return Hooks(intercept(connection, overrides, base), lambda: is_open)
 
 
 class BlockingMySqlAdapter(Adapter):
-    """A blocking connection. A driver's subclass adds `cursor_class`, `in_transaction` and `begin`."""
+    """A blocking connection. A driver's subclass adds its two classes, `in_transaction` and `begin`."""
 
     dialect = "mysql"
     is_async = False
     needs_mark = True
+    connection_class: type
     cursor_class: type
 
     def own(self, connection: Any) -> None:
@@ -60,6 +61,6 @@ class BlockingMySqlAdapter(Adapter):
             count = cursor.execute(with_style(statement.sql, "format"), tuple(statement.parameters) or None)
             return Rows(count, cursor.fetchall() if cursor.description else ())
 
-    def hook(self, connection: Any, guard: Guard) -> Hooks:
+    def hook(self, connection: Any, guard: Observer) -> Hooks:
         """Guard the connection."""
-        return hook(connection, guard)
+        return hook(connection, guard, self.connection_class)

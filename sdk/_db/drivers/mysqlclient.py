@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import MySQLdb
+from MySQLdb.connections import Connection
 from MySQLdb.cursors import Cursor
 
 from tallymq._db import errors
@@ -18,6 +19,7 @@ _TRANSACTION_IN_PROGRESS = 1568
 class MysqlclientAdapter(BlockingMySqlAdapter):
     """A blocking connection. Its type is Any because the driver's stubs leave its methods untyped."""
 
+    connection_class = Connection
     cursor_class = Cursor
 
     def in_transaction(self, connection: Any) -> bool:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import functools
+import sys
 import weakref
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from typing import Any
 
 import psycopg
@@ -11,12 +14,12 @@ from psycopg.pq import TransactionStatus
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.guard import Guard, Hooks
-from tallymq._db.intercept import intercept, unwrapped
+from tallymq._db.control import UNKNOWN_WRITE
+from tallymq._db.guard import Guard, Hooks, Observer
+from tallymq._db.intercept import intercept, route, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("psycopg")
-patches.patch_psycopg_cursors(psycopg.Cursor, psycopg.AsyncCursor)
 
 Blocking = psycopg.Connection[Any]
 Async = psycopg.AsyncConnection[Any]
@@ -65,10 +68,45 @@ class PsycopgAdapter(Adapter):
         with connection.pipeline() if connection.pgconn.pipeline_status else contextlib.nullcontext(), connection.lock:
             patches.psycopg_command(connection, _begin_statement(connection))
 
-    def hook(self, connection: Blocking | Async, guard: Guard) -> Hooks:
-        """The cursors find the guard by themselves."""
-        db, stop = intercept(connection, {**guard.overrides(), **patches.psycopg_commands(connection, guard)})
-        return Hooks(db, stop, lambda: connection.pgconn.transaction_status != TransactionStatus.IDLE)
+    def hook(self, connection: Blocking | Async, guard: Observer) -> Hooks:
+        """Route execute() of all cursors: `cursor_factory` would miss those that exist already."""
+        checked_calls = 0
+
+        def send(plain: Any, query: object, *others: object, **named: object) -> Generator[object, Any, object]:
+            nonlocal checked_calls
+            text = _text(plain.__self__, query)
+            checked_calls += 1
+            try:
+                return (
+                    yield from guard.statement(text, lambda sql: plain(query if sql is text else sql, *others, **named))
+                )
+            finally:
+                checked_calls -= 1
+
+        def command(
+            plain: Callable[..., Any], sql: object, *others: object, **named: object
+        ) -> Generator[Any, Any, Any]:
+            succeeded = guard.note(_text(connection, sql))
+            result = yield from plain(sql, *others, **named)
+            succeeded()
+            return result
+
+        def query(plain: Callable[[], object]) -> object:
+            if not checked_calls:
+                # executemany(), copy(), stream() or a server's cursor.
+                guard.note(UNKNOWN_WRITE)
+            return plain()
+
+        base, cursor = (
+            (psycopg.AsyncConnection, psycopg.AsyncCursor) if self.is_async else (psycopg.Connection, psycopg.Cursor)
+        )
+        route(cursor, "execute", connection_of=lambda each: each.connection)
+        overrides = {**guard.overrides(), **patches.psycopg_calls(command, query)}
+        overrides["cursor.execute"] = lambda *arguments, **named: guard.run(send(*arguments, **named))
+        if isinstance(guard, Guard) and not guard.only_watches:
+            overrides["transaction"] = functools.partial(_transaction_async if self.is_async else _transaction, guard)
+        stop = intercept(connection, overrides, base)
+        return Hooks(stop, lambda: connection.pgconn.transaction_status != TransactionStatus.IDLE)
 
     def is_intact(self, connection: Blocking | Async) -> bool:
         """The guard has read PostgreSQL's status before each statement. In pipeline mode that lags."""
@@ -76,8 +114,9 @@ class PsycopgAdapter(Adapter):
         return pgconn.transaction_status == TransactionStatus.INTRANS and not pgconn.pipeline_status
 
     def savepoint(self, connection: Blocking | Async) -> object:
-        """Return a nested transaction block."""
-        return connection.transaction()
+        """Return a nested transaction block, which never counts as a commit."""
+        base: Any = psycopg.AsyncConnection if self.is_async else psycopg.Connection
+        return base.transaction(unwrapped(connection))
 
     def close(self, connection: Blocking) -> None:
         """Close. A pool with `close_returns=True` takes the connection back instead, so restore it first."""
@@ -132,6 +171,31 @@ class AsyncPsycopgAdapter(Adapter):
             await connection.close()
 
 
+@contextlib.contextmanager
+def _transaction(guard: Guard, plain: Any, *arguments: object, **named: object) -> Iterator[object]:
+    """Right after a commit, psycopg's block would be a transaction of its own. So its end is a commit too."""
+    was_idle = guard.is_idle
+    try:
+        with plain(*arguments, **named) as block:
+            yield block
+    finally:
+        guard.is_idle = was_idle
+    if was_idle:
+        guard.run(guard.commit())
+
+
+@contextlib.asynccontextmanager
+async def _transaction_async(guard: Guard, plain: Any, *arguments: object, **named: object) -> AsyncIterator[object]:
+    was_idle = guard.is_idle
+    try:
+        async with plain(*arguments, **named) as block:
+            yield block
+    finally:
+        guard.is_idle = was_idle
+    if was_idle:
+        await guard.run(guard.commit())
+
+
 def _begin_statement(connection: Blocking | Async) -> str:
     """Return a BEGIN with the transaction characteristics that are set on the connection."""
     words = ["BEGIN"]
@@ -144,9 +208,18 @@ def _begin_statement(connection: Blocking | Async) -> str:
     return " ".join(words)
 
 
+def _text(context: Any, query: Any) -> object:
+    if isinstance(query, str | bytes):
+        return query
+    if hasattr(query, "as_string"):
+        return query.as_string(context)
+    # A template string, which needs psycopg 3.3. Anything else is left for psycopg to reject.
+    return sys.modules["psycopg.sql"].as_string(query, context) if hasattr(query, "interpolations") else query
+
+
 def _has_rows(cursor: psycopg.Cursor[Any] | psycopg.AsyncCursor[Any], statement: Statement) -> bool:
     """In pipeline mode a cursor has no description until its rows are fetched."""
-    return bool(cursor.pgresult and cursor.pgresult.nfields) or statement.sql.startswith("SELECT")
+    return bool(cursor.pgresult and cursor.pgresult.nfields) or statement.sql.startswith(("SELECT", "SHOW"))
 
 
 def _query(statement: Statement) -> bytes:

@@ -1,12 +1,8 @@
-"""The adapter for psycopg2.
-
-Its connections and cursors are written in C, so the guard does not see all that happens on them. Therefore psycopg2
-itself is made to refuse commit() and rollback(), and PostgreSQL counts the messages and refuses a COMMIT after one.
-"""
+"""The adapter for psycopg2."""
 
 from __future__ import annotations
 
-import functools
+import contextlib
 import weakref
 from typing import Any
 
@@ -17,25 +13,15 @@ from psycopg2.sql import Composable
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import early_end
-from tallymq._db.guard import Guard, Hooks, guard_of
-from tallymq._db.intercept import intercept, unwrapped
-from tallymq._db.steps import Rows, Statement, number, with_style
-from tallymq._db.undone import ended_unseen, forbid_commit
+from tallymq._db.guard import Hooks, Observer, noting
+from tallymq._db.intercept import intercept, route, unwrapped
+from tallymq._db.steps import Rows, Statement, with_style
 from tallymq.exceptions import ConfigurationError
 
 patches.require("psycopg2")
-patches.patch_psycopg2(psycopg2)
 
 _NOT_OPEN = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN)
-_XID = extensions.Xid(0, "tallymq", "")
-_COUNT = "CAST(coalesce(nullif(current_setting('tallymq.messages', true), ''), '0') AS integer)"
-_CURSOR = "tallymq_messages"
-_ADD = (
-    f"DO $do$BEGIN IF {_COUNT} = 0 THEN EXECUTE $${forbid_commit(_CURSOR)}$$; END IF; END$do$; "
-    f"SELECT set_config('tallymq.messages', CAST({_COUNT} + 1 AS text), true)"
-)
-_FINISH = f"DO $$BEGIN IF {_COUNT} > 0 THEN EXECUTE 'CLOSE {_CURSOR}'; END IF; END$$; SELECT {_COUNT}"
+_WRITES = ("executemany", "callproc", "copy_from", "copy_expert")
 
 
 class Psycopg2Adapter(Adapter):
@@ -46,7 +32,7 @@ class Psycopg2Adapter(Adapter):
 
     def __init__(self) -> None:
         self._autocommit_before: weakref.WeakKeyDictionary[Connection, bool] = weakref.WeakKeyDictionary()
-        self._had_autocommit: weakref.WeakSet[Connection] = weakref.WeakSet()
+        self._entered: weakref.WeakSet[Connection] = weakref.WeakSet()
 
     def own(self, connection: Connection) -> None:
         """Leave BEGIN and COMMIT to the steps, until `restore`."""
@@ -77,109 +63,57 @@ class Psycopg2Adapter(Adapter):
         return connection.info.transaction_status not in _NOT_OPEN
 
     def begin(self, connection: Connection) -> None:
-        """Open a transaction with the connection's isolation level and access mode.
+        """Have psycopg2 send BEGIN, with the connection's isolation level and access mode, before the next statement.
 
-        psycopg2 refuses commit() and rollback() in a two-phase transaction. This one is never prepared, so PostgreSQL
-        sees a plain BEGIN and COMMIT.
+        With autocommit on, it does so only inside `with connection`, which the program may have entered itself.
+        Turning autocommit off instead would reset the session's default isolation level and access mode.
         """
         if connection.autocommit:
-            connection.autocommit = False
-            self._had_autocommit.add(connection)
+            with contextlib.suppress(psycopg2.ProgrammingError):
+                Connection.__enter__(unwrapped(connection))
+                self._entered.add(unwrapped(connection))
         elif connection.status != extensions.STATUS_READY:
             # A function for inbox= may have run statements, such as SET, after it connected.
             connection.commit()
-        connection.tpc_begin(_XID)
 
-    def hook(self, connection: Connection, guard: Guard) -> Hooks:
-        """Check the statements of the cursors that are made from now on."""
-        factory: Any = connection.cursor_factory
+    def mark(self) -> Statement:
+        """Return a statement that only causes the BEGIN. The program can still choose the isolation level after it."""
+        return Statement("SHOW transaction_isolation")
 
-        def cursor(plain: Any, name: object = None, cursor_factory: Any = None, *others: Any, **named: Any) -> object:
-            if cursor_factory is None and not others:
-                return plain(name, **named)
-            return plain(name, cursor_factory and _guarded(cursor_factory), *others, **named)
+    def hook(self, connection: Connection, guard: Observer) -> Hooks:
+        """Route the methods of the driver's two classes, which the methods of any subclass end in."""
 
-        def stop() -> None:
-            stop_intercepting()
-            if connection.cursor_factory is _guarded(factory):
-                connection.cursor_factory = factory
+        def execute(plain: Any, query: object, *others: object, **named: object) -> object:
+            text = query.as_string(plain.__self__) if isinstance(query, Composable) else query
+            return guard.run(guard.statement(text, lambda sql: plain(sql, *others, **named)))
 
-        def is_open() -> bool:
-            return connection.info.transaction_status != extensions.TRANSACTION_STATUS_IDLE
-
-        connection.cursor_factory = _guarded(factory)
-        db, stop_intercepting = intercept(connection, {**guard.overrides(), "cursor": cursor})
-        return Hooks(db, stop, is_open, counter=_Counter(connection), sees_commits=False)
-
-    def explain(self, error: BaseException) -> BaseException:
-        """Reword psycopg2's refusal. If the program rolled back because of an error, that error is the one to raise."""
-        method, found, _rest = str(error).partition(patches.PSYCOPG2_REFUSAL)
-        if not found or not isinstance(error, psycopg2.ProgrammingError):
-            return error
-        if method == "rollback" and error.__context__ is not None:
-            return self.explain(error.__context__)
-        return early_end(f"{method}() or the end of `with connection:`")
+        route(Connection, "commit", "rollback", "close", "__enter__", "__exit__", "lobject")
+        route(extensions.cursor, "execute", *_WRITES, connection_of=lambda cursor: cursor.connection)
+        writes = dict.fromkeys(("lobject", *(f"cursor.{name}" for name in _WRITES)), noting(guard))
+        stop = intercept(connection, {**guard.overrides(), **writes, "cursor.execute": execute}, Connection)
+        return Hooks(stop, lambda: connection.info.transaction_status != extensions.TRANSACTION_STATUS_IDLE)
 
     def commit(self, connection: Connection) -> None:
         """Commit."""
-        connection.tpc_commit()
-        self._restore_autocommit(connection)
+        connection.commit()
+        self._leave(unwrapped(connection))
 
     def rollback(self, connection: Connection) -> None:
         """Roll back."""
-        if connection.status == extensions.STATUS_READY:
-            # After a failed COMMIT, psycopg2 goes on refusing commit() until a two-phase transaction has ended well.
-            self.begin(connection)
-        connection.tpc_rollback()
-        self._restore_autocommit(connection)
+        try:
+            connection.rollback()
+        finally:
+            self._leave(unwrapped(connection))
 
-    def _restore_autocommit(self, connection: Connection) -> None:
-        if connection in self._had_autocommit:
-            self._had_autocommit.discard(connection)
-            connection.autocommit = True
+    def _leave(self, connection: Connection) -> None:
+        """Exit the `with connection` that `begin` has entered. The transaction is over, so this sends nothing."""
+        if connection in self._entered:
+            self._entered.discard(connection)
+            with contextlib.suppress(psycopg2.Error):
+                Connection.__exit__(connection, Exception, None, None)
 
 
 _ADAPTER = Psycopg2Adapter()
-
-
-class _Counter:
-    """Counts in a setting of the transaction. The cursor that forbids COMMIT exists while the count is above 0."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-        self._is_used = False
-
-    def add(self) -> int | None:
-        status = self._connection.info.transaction_status
-        if status == extensions.TRANSACTION_STATUS_IDLE:
-            raise ended_unseen()
-        self._is_used = True
-        return None if status == extensions.TRANSACTION_STATUS_INERROR else self._ask(_ADD) - 1
-
-    def finish(self) -> int:
-        return self._ask(_FINISH) if self._is_used else 0
-
-    def _ask(self, sql: str) -> int:
-        return number(_ADAPTER.execute(self._connection, Statement(sql)).rows[0][0])
-
-
-@functools.lru_cache(maxsize=256)
-def _guarded(factory: Any) -> Any:
-    """Return a cursor factory whose cursors pass their statements to the guard of their connection."""
-    base = factory or extensions.cursor
-    if not isinstance(base, type) or getattr(base, "is_guarded", False):
-        return base
-
-    class GuardedCursor(base):  # type: ignore[valid-type,misc]
-        is_guarded = True
-
-        def execute(self, query: object, *others: object, **named: object) -> object:
-            if (guard := guard_of(self.connection)) is None:
-                return super().execute(query, *others, **named)
-            text = query.as_string(self) if isinstance(query, Composable) else query
-            return guard.checked(super().execute, text, *others, **named)
-
-    return GuardedCursor
 
 
 def adapter_for(connection: Connection) -> Adapter:

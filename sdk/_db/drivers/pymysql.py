@@ -15,6 +15,7 @@ from tallymq._db.drivers.mysql import BlockingMySqlAdapter
 class PyMySqlAdapter(BlockingMySqlAdapter):
     """A blocking connection."""
 
+    connection_class = Connection
     cursor_class = Cursor
 
     def in_transaction(self, connection: Connection[Any]) -> bool:

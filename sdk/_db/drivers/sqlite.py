@@ -3,11 +3,56 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Callable
+from typing import Any
 
+from tallymq._base.flows import Flow
 from tallymq._db.adapter import Adapter
-from tallymq._db.drivers.sqlite_guard import Authorizer, autocommit_of
-from tallymq._db.guard import Guard, Hooks
+from tallymq._db.control import Kind, parts_of
+from tallymq._db.guard import Hooks, Observer, checking, noting
+from tallymq._db.intercept import intercept, route, unwrapped
 from tallymq._db.steps import Rows, Statement
+
+_ENDINGS = ("commit", "rollback", "close", "__enter__", "__exit__")
+_QUERIES = ("execute", "executemany")
+_SETTINGS = ("isolation_level", "autocommit")
+
+_postponed: dict[int, dict[str, object]] = {}
+"""By the id() of a connection: the settings that were assigned in its guarded transaction, where that would commit."""
+
+
+def autocommit_of(connection: sqlite3.Connection) -> bool | None:
+    """Return the `autocommit` setting of Python 3.12 and later, or None where `isolation_level` is in control."""
+    setting = getattr(connection, "autocommit", None)
+    return setting if isinstance(setting, bool) else None
+
+
+def is_open(connection: sqlite3.Connection) -> bool:
+    """Return whether a transaction is open. A closed connection has none."""
+    try:
+        return connection.in_transaction
+    except sqlite3.ProgrammingError:
+        return False
+
+
+def run_script(script: str, execute: Callable[[str], Any], commit: Callable[[], object]) -> Flow[None]:
+    """Run a script statement by statement. As in executescript(), it commits what is outside of its own BEGIN."""
+    yield commit()
+    has_begun, sql = False, ""
+    try:
+        for part in parts_of("sqlite", script):
+            sql += part.text
+            # The body of a trigger has semicolons too.
+            if sqlite3.complete_statement(sql) or script.endswith(sql):
+                yield (yield execute(sql)).fetchall()
+                has_begun = part.kind is Kind.BEGIN or (has_begun and part.kind not in {Kind.COMMIT, Kind.ROLLBACK})
+                sql = ""
+    except sqlite3.Error:
+        if not has_begun:
+            yield commit()
+        raise
+    if not has_begun:
+        yield commit()
 
 
 class SqliteAdapter(Adapter):
@@ -38,9 +83,42 @@ class SqliteAdapter(Adapter):
         if autocommit_of(connection) is not False or not connection.in_transaction:
             connection.execute("BEGIN IMMEDIATE")
 
-    def hook(self, connection: sqlite3.Connection, guard: Guard) -> Hooks:
-        """Install an authorizer."""
-        return Authorizer(connection, guard).hooks(guard)
+    def hook(self, connection: sqlite3.Connection, guard: Observer) -> Hooks:
+        """Route the methods of the driver's two classes. The application keeps its authorizer and trace callback."""
+        inner, endings = unwrapped(connection), guard.overrides()
+
+        def execute_script(plain: Any, script: str) -> object:
+            cursor = plain.__self__
+            guard.run(
+                run_script(script, lambda sql: sqlite3.Cursor.execute(cursor, sql), lambda: endings["commit"](None))
+            )
+            return cursor
+
+        def postponing(name: str) -> Callable[..., object]:
+            def access(plain: Callable[..., object], *value: object) -> object:
+                if not value:
+                    return _postponed.get(id(inner), {}).get(name, plain())
+                if value[0] is None or value[0] is True:
+                    endings["commit"](None)
+                _postponed.setdefault(id(inner), {})[name] = value[0]
+                return None
+
+            return access
+
+        def on_new_cursor(name: str) -> Callable[..., object]:
+            # The connection's own shortcuts would bypass the cursor's methods.
+            return lambda _plain, *arguments: getattr(sqlite3.Connection.cursor(inner), name)(*arguments)
+
+        route(sqlite3.Connection, *_ENDINGS, *_QUERIES, *_SETTINGS, "blobopen")
+        route(sqlite3.Cursor, *_QUERIES, "executescript", connection_of=lambda cursor: cursor.connection)
+        overrides = {**endings, "blobopen": noting(guard)}
+        for name in _QUERIES:
+            overrides |= {name: on_new_cursor(name), f"cursor.{name}": checking(guard)}
+        if "commit" in endings:
+            overrides["cursor.executescript"] = execute_script
+        if "rollback" in endings:
+            overrides |= {name: postponing(name) for name in _SETTINGS}
+        return Hooks(intercept(connection, overrides, sqlite3.Connection), lambda: is_open(inner))
 
     def commit(self, connection: sqlite3.Connection) -> None:
         """Commit."""
@@ -56,9 +134,12 @@ class SqliteAdapter(Adapter):
         commit() and rollback() do nothing with autocommit=True. With autocommit=False they fail if SQLite has rolled
         the transaction back by itself, and every later statement would then commit at once.
         """
+        postponed = _postponed.pop(id(unwrapped(connection)), {})
         if connection.in_transaction:
             connection.execute(sql)
-        if autocommit_of(connection) is False:
+        for name, value in postponed.items():
+            setattr(connection, name, value)
+        if autocommit_of(connection) is False and not connection.in_transaction:
             connection.execute("BEGIN")
 
 

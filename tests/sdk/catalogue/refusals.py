@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 class Refusal(NamedTuple):
     program: str
+    """A pattern of program names."""
     drivers: str
     """Patterns of driver names, separated by spaces."""
     modes: str
@@ -13,13 +14,41 @@ class Refusal(NamedTuple):
     """A part of the error's text."""
 
 
-REFUSALS = (Refusal("ddl", "*mysql*", "block handler group bound atomic", "would end the database transaction"),)
+GUARDED = "block handler group"
+POSTGRESQL = "*psycopg* *asyncpg"
+ENDS_EARLY = "would end the database transaction"
+UNDONE = "ended before its block"
+SEPARATES = "may separate a message from the change"
+REFUSALS = (
+    # What would really commit.
+    Refusal("ddl", "*mysql*", f"{GUARDED} bound atomic", ENDS_EARLY),
+    Refusal("autocommit_off_for_a_while", "*mysql*", GUARDED, ENDS_EARLY),
+    Refusal("script_with_two_transactions", POSTGRESQL, GUARDED, ENDS_EARLY),
+    Refusal("commit_statement", "django*", "atomic", ENDS_EARLY),
+    Refusal("script_with_transaction", "django*", "atomic", ENDS_EARLY),
+    # A rollback is not taken for success.
+    Refusal("caught_error_and_rollback", "*", "block", UNDONE),
+    Refusal("caught_error_and_rollback", "*", "handler group", "rolled back by its own call"),
+    Refusal("insert_or_else_update", "*", "block", UNDONE),
+    Refusal("caught_error_without_rollback", POSTGRESQL, "block bound", "transaction is aborted"),
+    Refusal("caught_error_without_rollback", POSTGRESQL, "handler group", "can only roll back"),
+    Refusal("listener_swallows_an_error", POSTGRESQL, f"{GUARDED} bound", "transaction is aborted"),
+    Refusal("set_rollback", "django*", GUARDED, "An error occurred in the current transaction"),
+    Refusal("publish_before_failed_step", "*", GUARDED, SEPARATES),
+    Refusal("*_then_failed_statistics", "*", GUARDED, SEPARATES),
+    # What needs the transaction to be over.
+    Refusal("after_commit_sends_mail", "session*", GUARDED, "cannot stand in"),
+    Refusal("cursor_name_reused_after_commit", POSTGRESQL, GUARDED, "already exists"),
+    Refusal("read_only_session_after_commit", "psycopg2", GUARDED, "cannot be used inside a transaction"),
+    Refusal("isolation_level_as_first_statement", POSTGRESQL, "handler group", "must be called before any query"),
+    Refusal("deferred_constraint_caught_at_commit", "*sqlite*", GUARDED, "FOREIGN KEY constraint failed"),
+)
 
 
 def refusal_of(driver, program, mode):
     """Return the refusal that is declared for a case, or None."""
     for each in REFUSALS:
         is_driver = any(fnmatchcase(driver, pattern) for pattern in each.drivers.split())
-        if is_driver and each.program == program and mode in each.modes.split():
+        if is_driver and fnmatchcase(program, each.program) and mode in each.modes.split():
             return each
     return None

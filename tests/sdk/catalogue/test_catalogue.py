@@ -186,6 +186,10 @@ def cases(*, rest=None):
     return found
 
 
+def modes_of(driver, program):
+    return [mode for mode in DRIVERS[driver].modes if mode != DRIVERS[driver].programs[program].not_in]
+
+
 def check(driver, program, faults_by_mode):
     lines = [f"{program} on {driver}, {mode}: {fault}" for mode, faults in faults_by_mode.items() for fault in faults]
     if lines:
@@ -194,14 +198,14 @@ def check(driver, program, faults_by_mode):
 
 @pytest.mark.parametrize(("driver", "program"), cases(rest=pytest.mark.soak))
 def test_current(current, driver, program):
-    check(driver, program, {mode: current.faults(driver, program, mode) for mode in DRIVERS[driver].modes})
+    check(driver, program, {mode: current.faults(driver, program, mode) for mode in modes_of(driver, program)})
 
 
 @pytest.mark.needs_oldest_drivers
 @pytest.mark.sample(40)
 @pytest.mark.parametrize(("driver", "program"), cases())
 def test_oldest(oldest, driver, program):
-    check(driver, program, {mode: oldest.faults(driver, program, mode) for mode in DRIVERS[driver].modes})
+    check(driver, program, {mode: oldest.faults(driver, program, mode) for mode in modes_of(driver, program)})
 
 
 @pytest.mark.soak
@@ -210,7 +214,7 @@ def test_oldest(oldest, driver, program):
 def test_released(current, releases, driver, program):
     """What a release ran like the bare driver still runs so, if need be with `guard=False`."""
     faults = {}
-    for mode in DRIVERS[driver].modes:
+    for mode in modes_of(driver, program):
         options = {"guard": False} if refusal_of(driver, program, mode) else {}
         # The releases matter only for a case that differs now.
         if differences := current.differences(driver, program, mode, **options):

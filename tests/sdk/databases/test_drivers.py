@@ -223,7 +223,7 @@ def test_psycopg2_sends_nothing_after_a_rollback_by_hand_and_works_inside_its_ow
         Tally(place.url, group="a", checker=pg.url()) as tally,
     ):
         connection.autocommit = autocommit
-        with pytest.raises(ConfigurationError, match=r"rollback\(\).* was not run"):
+        with pytest.raises(ConfigurationError, match="ended before its block"):
             transfer("rolled back", connection.rollback)
         with connection:
             transfer("sent", lambda: None)

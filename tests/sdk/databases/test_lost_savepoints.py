@@ -31,7 +31,7 @@ def test_a_cached_savepoint_commits_nothing_after_a_rollback(place, path, steps)
 
     books = sqlite_bank(path)
     with Tally(place.url, group="bank", checker=books.url()) as tally, contextlib.closing(sqlite3.connect(path)) as db:
-        with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
+        with pytest.raises(ConfigurationError, match="No message was sent"):
             program(db)
         assert books.balance() == 1_000
         save(db)

@@ -15,7 +15,7 @@ from sqlalchemy import create_engine, event, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from tallymq import AsyncTally, ConfigurationError, Message, Tally
+from tallymq import AsyncTally, ConfigurationError, Message, Retry, Tally
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._db.adapter import drive
 from tallymq._db.drivers.sqlite import SqliteAdapter
@@ -179,11 +179,8 @@ async def test_an_engine_whose_listener_begins_is_an_inbox(sqlite: Bank) -> None
 
 
 async def test_another_consumers_claim_does_not_stand_for_one_that_was_rolled_back(sqlite: Bank) -> None:
-    message = delivered(100, token=0)
-
-    def handler(_message: Message, db: sqlite3.Connection) -> None:
-        db.set_authorizer(None)  # Leave the detection to the inbox row.
-        db.cursor().execute("ROLLBACK")
+    def handler(message: Message, db: sqlite3.Connection) -> None:
+        db.rollback()
         # Simulate a lease that was lost meanwhile.
         with contextlib.closing(sqlite.connect()) as other, other:
             claim = InboxClaim("bank-b")
@@ -191,12 +188,13 @@ async def test_another_consumers_claim_does_not_stand_for_one_that_was_rolled_ba
             drive(SqliteAdapter(), other, claim.insert("sqlite", [(message.id, message)]))
         db.cursor().execute("BEGIN")
 
-    worker = Worker(
-        ConsumerSpec("transfers", "bank-b", handler, None, 1, None, 30_000, True, source_of(sqlite.url())), 0
-    )
-    with pytest.raises(RolledBack):
-        await worker.handle([message])
-    await worker.close(wait=True)
+    # Without the guard, the detection is left to the inbox row.
+    with Broker() as place, Tally(place.url, inbox=sqlite.url(), guard=False) as tally:
+        tally.consumer("transfers", group="bank-b", retry=Retry(1))(handler)
+        tally.publish("transfers", 100)
+        tally.start()
+        await place.until_idle(WAIT_S)
+        assert "RolledBack" in place.dead_letters("transfers", "bank-b")[0].reason
 
 
 def test_a_connection_that_cannot_roll_back_is_refused_for_sending_too(sqlite: Bank) -> None:

@@ -174,6 +174,30 @@ async def test_an_async_session_sends_nothing_for_rolled_back_work(tmp_path: Pat
 
 
 @pytest.mark.needs_postgres
+async def test_nothing_is_sent_on_asyncpg_if_a_listener_catches_an_error_after_the_markers(postgres, place):  # noqa: F811 - fixtures
+    """Its dialect handles errors in a method of its own."""
+
+    def audit(session):
+        with pytest.raises(IntegrityError):
+            session.execute(text(adapters.DUPLICATE))
+
+    bank = adapters.postgres_bank(postgres)
+    bank.prepare()
+    engine = create_async_engine(bank.url("asyncpg"))
+    sessions = async_sessionmaker(engine)
+    async with AsyncTally(place.url, group="bank-a", checker=engine) as tally:
+        tally.bind(sessions)
+        async with sessions() as session:
+            await session.execute(text(TAKE))
+            await tally.publish(session, "transfers", 100)
+            event.listen(session.sync_session, "before_commit", audit)
+            with pytest.raises(DBAPIError, match="aborted"):
+                await session.commit()
+        assert (bank.balance(), place.messages("transfers")) == (1_000, [])
+    await engine.dispose()
+
+
+@pytest.mark.needs_postgres
 def test_nothing_is_sent_if_a_listener_catches_a_postgresql_error_after_the_markers(
     postgres: Postgres,  # noqa: F811 - fixtures
     place: Broker,  # noqa: F811 - fixtures
@@ -186,7 +210,6 @@ def test_nothing_is_sent_if_a_listener_catches_a_postgresql_error_after_the_mark
     with Tally(place.url, group="bank-a", checker=engine) as tally:
         tally.bind(sessions)
 
-        @event.listens_for(sessions, "before_commit")
         def audit(session: Session) -> None:
             with pytest.raises(IntegrityError):
                 session.execute(text(adapters.DUPLICATE))
@@ -194,6 +217,7 @@ def test_nothing_is_sent_if_a_listener_catches_a_postgresql_error_after_the_mark
         with sessions() as session:
             session.execute(text(TAKE))
             tally.publish(session, "transfers", 100)
+            event.listen(session, "before_commit", audit)
             with pytest.raises(DBAPIError, match="aborted"):
                 session.commit()
         with engine.connect() as next_one:

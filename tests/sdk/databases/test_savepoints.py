@@ -9,7 +9,7 @@ import sqlalchemy
 from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import ConfigurationError, Tally
-from tallymq._db.control import controls_in
+from tallymq._db.control import parts_of
 from tallymq._db.savepoints import Savepoints
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, DUPLICATE, done, entered
@@ -38,7 +38,7 @@ def test_statements_move_the_end_of_the_list(script, kept):
     savepoints = Savepoints.over(messages)
     dialect = "mysql" if "MySQL" in str(script) else "postgresql"
     for step in script:
-        messages.append(step) if isinstance(step, int) else savepoints.executed(controls_in(dialect, step))
+        messages.append(step) if isinstance(step, int) else savepoints.executed(parts_of(dialect, step))
     assert messages == kept
 
 
@@ -57,7 +57,7 @@ def test_statements_move_the_end_of_the_list(script, kept):
     ],
 )
 def test_statements_that_end_a_transaction_are_told_from_others(dialect, sql, kinds):
-    assert [each.kind.name for each in controls_in(dialect, sql)] == kinds
+    assert [each.kind.name for each in parts_of(dialect, sql) if each.name] == kinds
 
 
 async def nest(kit, connection, publish, savepoint):  # noqa: F811 - a fixture

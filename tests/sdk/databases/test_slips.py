@@ -84,9 +84,6 @@ async def test_a_commit_in_a_block_waits_for_its_end(kit, place):
 
     async with Running(client(kit, place), kit) as tally, kit.open() as db:
         commits = [lambda: kit.run(db, "/* done */ commit;"), lambda: end(db, "commit")]
-        if isinstance(db, psycopg2.extensions.connection):
-            with pytest.raises(ConfigurationError, match=r"commit\(\).* was not run"):
-                await transfer(commits.pop())
         for commit in commits:
             await transfer(commit)
             with pytest.raises(KeyError):
@@ -207,23 +204,23 @@ async def test_a_script_commits_nothing_early(kit, place):
 async def test_a_handler_may_pass_its_connection_to_the_drivers_c_functions(kit, place):
     async def handle(db, credit):
         await credit(1)
-        with contextlib.suppress(TypeError):
-            texts.append((psycopg2.sql.Identifier("it") + psycopg2.sql.Literal(1)).as_string(db))
+        texts.append((psycopg2.sql.Identifier("it") + psycopg2.sql.Literal(1)).as_string(db))
         psycopg2.extensions.register_type(psycopg2.extensions.UNICODE, db)
+        db.commit()
 
     texts = []
-    assert (await consume(kit, place, handle), texts) == ((1, 1), ['"it"1'] * 2)
+    assert (await consume(kit, place, handle), texts) == ((1, 1), ['"it"1'])
 
 
 @only("psycopg2", "psycopg")
-async def test_a_program_that_catches_the_refusal_of_its_commit_cannot_repeat_its_work(kit, place):
+async def test_a_program_that_catches_the_refusal_of_its_script_cannot_repeat_its_work(kit, place):
     with client(kit, place) as tally, contextlib.closing(kit.connect()) as db, db.cursor() as cursor:
         with pytest.raises(ConfigurationError, match="was not run"), tally.transaction(db) as tx:  # noqa: PT012
             for _attempt in range(3):
                 with contextlib.suppress(Exception):
                     cursor.execute(ADD + "1")
                     db.commit()
-                    cursor.execute("SELECT 1; COMMIT")
+                    cursor.execute("SELECT 1; ROLLBACK")
             tx.publish("out", 1)
         assert await books(kit, place) == (0, 0)
 
@@ -236,13 +233,15 @@ async def test_a_program_that_catches_the_refusal_of_its_commit_cannot_repeat_it
         "debit commit publish debit rollback",
         "debit commit publish close",
         "publish commit debit close",
+        "publish debit commit credit rollback",
     ],
 )
 async def test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message(kit, place, script):
     async with Running(client(kit, place), kit) as tally, kit.open() as db:
         steps = {"debit": lambda: kit.run(db, ADD + "1"), "publish": lambda: tally.publish(db, "out", 1)}
+        steps["credit"] = lambda: kit.run(db, "DELETE FROM account")
         steps["ROLLBACK"] = lambda: kit.run(db, "ROLLBACK")
-        with pytest.raises(ConfigurationError, match="ended before its block"):  # noqa: PT012
+        with pytest.raises(ConfigurationError, match=r"[Nn]o message was sent"):  # noqa: PT012
             async with tally.transaction(db):
                 for step in script.split():
                     await (steps.get(step) or getattr(db, step))()
@@ -250,8 +249,10 @@ async def test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message(
 
 
 @only("sqlite3", "sqlalchemy-asyncsession-aiosqlite")
-@pytest.mark.parametrize(("sql", "failures"), [(DUPLICATE, 0), ("SELECT * FROM absent", 2)])
-async def test_a_handler_that_rolls_back_and_swallows_an_error_fails_unless_it_is_a_violation(
+@pytest.mark.parametrize(
+    ("sql", "failures"), [(DUPLICATE, 0), ("SELECT * FROM absent", 2), ("UPDATE account SET balance = NULL", 2)]
+)
+async def test_a_handler_that_rolls_back_and_swallows_an_error_fails_unless_it_is_a_duplicate(
     kit, place, sql, failures
 ):
     async def handle(db, credit):
@@ -282,15 +283,15 @@ async def test_a_rollback_in_a_batch_undoes_no_other_message(kit, place):
 
 
 @only("sqlite3")
-@pytest.mark.parametrize(("on_cursor", "credited"), [(False, 2), (True, 0)])
-async def test_manual_transactions_of_sqlite3_commit_nothing_by_themselves(kit, place, on_cursor, credited):
+@pytest.mark.parametrize("on_cursor", [False, True])
+async def test_manual_transactions_of_sqlite3_commit_nothing_by_themselves(kit, place, on_cursor):
     async def handle(db, credit):
         db.isolation_level = None
         for sql in ("BEGIN", ADD + "1", "ROLLBACK"):
             (db.cursor() if on_cursor else db).execute(sql)
         await credit(2)
 
-    assert await consume(kit, place, handle) == (credited, credited)
+    assert await consume(kit, place, handle) == (2, 2)
 
 
 @only("sqlalchemy-session-pysqlite")
@@ -347,13 +348,18 @@ async def test_after_commit_listeners_hear_only_of_the_real_commit(kit, place):
     assert (await consume(kit, place, handle), seen) == ((1, 1), [1_001])
 
 
-@only("psycopg2")
-async def test_postgresql_refuses_a_commit_that_the_guard_cannot_see(kit, place):
-    with client(kit, place) as tally, contextlib.closing(kit.connect()) as db, db.cursor() as earlier:
-        with pytest.raises(psycopg2.Error, match="left to TallyMQ"), tally.transaction(db) as tx:  # noqa: PT012
+@only("psycopg2", "sqlite3")
+async def test_a_cursor_from_before_the_block_is_guarded(kit, place):
+    with client(kit, place) as tally, contextlib.closing(kit.connect()) as db:
+        earlier = db.cursor()
+        with tally.transaction(db) as tx:
             tx.publish("out", 1)
-            earlier.execute(f"{ADD}1; COMMIT")
-        assert await books(kit, place) == (0, 0)
+            for sql in (ADD + "1", "COMMIT", "SAVEPOINT mine"):
+                earlier.execute(sql)
+            tx.publish("out", 2)
+            earlier.execute("ROLLBACK TO mine")
+            assert kit.bank.balance() == 1_000
+        assert await books(kit, place) == (1, 1)
 
 
 @only("pymysql")
@@ -409,7 +415,7 @@ async def test_a_bound_session_does_not_commit_without_a_saga_that_was_not_await
 
 @only("sqlite3", "aiosqlite")
 async def test_each_immediate_publish_in_a_transaction_warns_once_unless_it_is_meant(kit, place, caplog, monkeypatch):
-    monkeypatch.setattr("tallymq._runtime.immediate._warned", set())
+    monkeypatch.setattr("tallymq._base.call_sites._logged", set())
     tally = client(kit, place)
 
     async def handle(_message, _db):

@@ -136,14 +136,14 @@ def test_a_half_that_cannot_be_stored_fails_the_commit(
 def test_a_commit_that_fails_after_the_halves_is_left_to_the_check(
     cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
 ) -> None:
-    # Registered after the SDK's listener, so it fails once the halves are stored and the markers written.
-    @event.listens_for(sessions, "before_commit")
     def fail(_session: Session) -> None:
         raise LookupError
 
     session = sessions()
     session.get_one(Account, "it").balance = 0
     tally.publish(session, topic, "in doubt")
+    # Registered after the SDK's listener, so it fails once the halves are stored and the markers written.
+    event.listen(session, "before_commit", fail)
     with pytest.raises(LookupError):
         session.commit()
     session.close()
@@ -217,8 +217,6 @@ def test_what_the_session_holds_is_written_before_the_markers(
 def test_a_savepoint_released_while_committing_decides_nothing(
     cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
 ) -> None:
-    # Registered after the SDK's listener, so the commit fails once the halves are stored and the markers written.
-    @event.listens_for(sessions, "before_commit")
     def fail_after_a_savepoint(session: Session) -> None:
         if session.in_nested_transaction():
             return
@@ -229,6 +227,8 @@ def test_a_savepoint_released_while_committing_decides_nothing(
     session = sessions()
     session.get_one(Account, "it").balance = 0
     tally.publish(session, topic, "never")
+    # Registered after the SDK's listener, so the commit fails once the halves are stored and the markers written.
+    event.listen(session, "before_commit", fail_after_a_savepoint)
     with pytest.raises(LookupError):
         session.commit()
     session.close()

@@ -21,17 +21,19 @@ class Program:
     name: str
     function: Callable
     only: frozenset
+    not_in: str
     raises: str
     keeps_all: bool
     options: dict
 
 
-def program(variant="", *, only="", raises="", keeps_all=False, **options):
+def program(variant="", *, only="", not_in="", raises="", keeps_all=False, **options):
     """Return a decorator that adds a function to the catalogue. Stack it for variants.
 
     Args:
         variant: Is appended to the function's name.
         only: The traits that a driver must have, separated by spaces. See `Driver.traits`.
+        not_in: A mode that the program is not run in.
         raises: A part of the error with which the program, or the commit after it, fails on the bare driver.
         keeps_all: The program never rolls back a message. On the bare driver `publish` then only lists the messages.
             Otherwise it inserts them into a table, which a streamed result or a statement listener would notice.
@@ -40,7 +42,7 @@ def program(variant="", *, only="", raises="", keeps_all=False, **options):
 
     def add(function):
         name = f"{function.__name__}_{variant}" if variant else function.__name__
-        made = Program(name, function, frozenset(only.split()), raises, keeps_all, options)
+        made = Program(name, function, frozenset(only.split()), not_in, raises, keeps_all, options)
         function.programs = [made, *getattr(function, "programs", ())]
         return function
 

@@ -146,7 +146,8 @@ def function_and_procedure(db, publish):
     return total
 
 
-@program()
+# A block cannot stop the procedure's COMMIT, and reports it afterwards.
+@program(not_in="block")
 def procedure_that_commits(db, publish):
     execute(db, "CALL credit_and_commit(10)")
     publish("credited")

@@ -177,6 +177,7 @@ def deferred_constraint_violated(db, publish):
 @program()
 def deferred_constraint_caught_at_commit(db, publish):
     execute(db, DEBIT)
+    publish("debited")
     db.commit()
     try:
         execute(db, "INSERT INTO card VALUES (99)")

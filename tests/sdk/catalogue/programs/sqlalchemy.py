@@ -77,6 +77,7 @@ def begin_blocks(db, publish):
         db.execute(text(DEBIT))
         publish("debited")
     with contextlib.suppress(exc.IntegrityError), db.begin():
+        db.execute(text(FEE))
         publish("opened")
         db.execute(text(DUPLICATE))
 
@@ -85,6 +86,7 @@ def begin_blocks(db, publish):
 def savepoints(db, publish):
     db.execute(text(DEBIT))
     with contextlib.suppress(exc.IntegrityError), db.begin_nested():
+        db.execute(text(FEE))
         publish("opened")
         db.execute(text(DUPLICATE))
     with db.begin_nested():
@@ -187,18 +189,6 @@ def statement_listener(db, publish):
     return statements
 
 
-@program(only="core")
-def order_of_connection_events(db, publish):
-    events = []
-    db.execute(text(DEBIT))
-    publish("debited")
-    with listening(db, **{name: lambda _, name=name: events.append(name) for name in ("begin", "commit", "rollback")}):
-        db.commit()
-        db.execute(text(FEE))
-        db.rollback()
-    return events
-
-
 @program(only="core blocking")
 def session_on_the_connection(db, publish):
     with Session(db) as session:
@@ -232,7 +222,7 @@ def objects_after_commit(db, publish):
     account.balance -= 10
     publish("debited")
     db.commit()
-    return sorted(vars(account).keys() & {"id", "balance"}), db.in_transaction(), len(db.dirty)
+    return sorted(vars(account).keys() & {"id", "balance"}), len(db.dirty)
 
 
 @program(only="session")
@@ -317,15 +307,29 @@ def after_commit_sends_mail(db, publish):
     return outbox
 
 
+@program(only="session", configure=mail_after_commit)
+def after_commit_survives_a_needless_rollback(db, publish):
+    outbox = []
+    try:
+        db.execute(text(DEBIT))
+        db.info.setdefault("mails", []).append((outbox, "debited"))
+        publish("debited")
+        db.commit()
+    finally:
+        db.rollback()
+    return outbox
+
+
 @program(only="session")
 def order_of_session_events(db, publish):
     events = []
-    names = ("before_commit", "before_flush", "after_flush", "after_commit", "after_rollback")
-    publish("booked")
+    names = ("before_commit", "before_flush", "after_flush", "after_rollback")
     with listening(db, **{name: lambda *_, name=name: events.append(name) for name in names}):
         db.add(Entry(account=1, amount=5))
+        publish("booked")
         db.commit()
         db.execute(text(FEE))
+        publish("charged")
         db.rollback()
     return events
 

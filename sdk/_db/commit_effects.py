@@ -1,0 +1,132 @@
+"""Does on PostgreSQL what COMMIT does and a savepoint does not.
+
+That is to check deferred constraints, to end `SET LOCAL`, and to empty or drop temporary tables. PostgreSQL tells
+neither a table's ON COMMIT clause nor the value beneath a local setting, so both are noted as the statements pass.
+What cannot be known is listed in `unknown`, and the guard then refuses the next statement.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+from tallymq._base.flows import Flow
+from tallymq._db.control import Part
+from tallymq._db.steps import Statement, number, text
+
+_FLAGS = re.IGNORECASE | re.VERBOSE | re.DOTALL
+_START = r"(?:\s|/\*.*?\*/|--[^\n]*+)*+"
+_SET = re.compile(
+    rf"""{_START} (?: SET\s+(?P<local>LOCAL\s+)? | RESET\s+ ) (?:SESSION\s+)?
+    (?!TRANSACTION\b|CONSTRAINTS\b) (?P<name>[\w."]+)""",
+    _FLAGS,
+)
+_SET_CONFIG = re.compile(
+    r"""\bset_config\s*\(\s* (?: '(?P<name>[\w.]+)'\s*, )?
+    (?: (?: '[^']*+' | \([^()]*+\) | [^'()] )*? \b(?P<local>true|false) '?\s*\) )?""",
+    _FLAGS,
+)
+_SETTING_NAMES = {
+    "time": "timezone",
+    "schema": "search_path",
+    "names": "client_encoding",
+    "xml": "xmloption",
+    "authorization": "session_authorization",
+}
+_CREATE_TEMPORARY = re.compile(
+    rf"""{_START} CREATE\s+ (?:(?:GLOBAL|LOCAL)\s+)? TEMP(?:ORARY)?\s+TABLE\s+ (?:IF\s+NOT\s+EXISTS\s+)? (?:pg_temp\.)?
+    (?: "(?P<quoted>[^"]+)" | (?P<name>\w+) ) (?: .*? \bON\s+COMMIT\s+(?P<action>DELETE|DROP) )?""",
+    _FLAGS,
+)
+_CLEANUPS = {"DELETE": "DELETE FROM {}", "DROP": "DROP TABLE IF EXISTS {} CASCADE", "": ""}
+_WRITTEN_TEMPORARY_TABLES = Statement(
+    "SELECT DISTINCT CAST(relname AS text) FROM pg_locks JOIN pg_class ON pg_class.oid = relation "
+    "WHERE pg_my_temp_schema() <> 0 AND pid = pg_backend_pid() AND relnamespace = pg_my_temp_schema() "
+    "AND relkind IN ('r', 'p') AND mode <> 'AccessShareLock'"
+)
+CHECK_CONSTRAINTS = Statement(
+    "DO $$BEGIN SET CONSTRAINTS ALL IMMEDIATE; RAISE SQLSTATE 'TM000'; EXCEPTION WHEN SQLSTATE 'TM000' THEN END$$"
+)
+"""The exception undoes SET CONSTRAINTS, so that the constraints are deferred again afterwards."""
+_UNNAMED = "set_config()"
+_UNREAD = object()
+
+
+class CommitEffects:
+    """The local settings and the temporary tables of one transaction."""
+
+    def __init__(self, execute: Callable[[Statement], object], *, has_queried: bool) -> None:
+        self._execute = execute
+        self._has_queried = has_queried
+        """Whether the transaction has its snapshot. Until then a query of ours would fix the isolation level."""
+        self._beneath: dict[str, object] = {}
+        """For each local setting, the value that a commit brings back."""
+        self._cleanups: dict[str, str] = {}
+        """For each temporary table whose CREATE was seen, the statement that stands for its ON COMMIT clause."""
+        self.unknown: dict[str, str] = {}
+        """Describes what the last commit could not do, by the name of the setting or the table."""
+
+    def note(self, part: Part) -> Flow[bool]:
+        """Read what a commit will need to know of a statement, before that runs. Return whether it sets a setting."""
+        if setting := _SET.match(part.text):
+            name = setting["name"].replace('"', "").lower()
+            yield from self._note_setting(_SETTING_NAMES.get(name, name), is_local=bool(setting["local"]))
+            return True
+        self._has_queried |= not part.name
+        if table := _CREATE_TEMPORARY.match(part.text):
+            self._cleanups[table["quoted"] or table["name"].lower()] = _CLEANUPS[(table["action"] or "").upper()]
+        calls = list(_SET_CONFIG.finditer(part.text)) if "set_config" in part.text.lower() else []
+        for call in calls:
+            name = call["name"].lower() if call["name"] and call["local"] else _UNNAMED
+            yield from self._note_setting(name, is_local=(call["local"] or "true").lower() == "true")
+        return bool(calls)
+
+    def _note_setting(self, name: str, *, is_local: bool) -> Flow[None]:
+        self.unknown.pop(name, None)
+        if name == "all":
+            self._beneath = {each: value for each, value in self._beneath.items() if each == "role"}
+        elif not is_local:
+            self._beneath.pop(name, None)
+        elif name not in self._beneath:
+            self._beneath[name] = yield from self._read(name)
+
+    def _read(self, name: str) -> Flow[object]:
+        """SHOW takes no snapshot, but fails for an application's own setting that was never set."""
+        if name == _UNNAMED or ("." in name and not self._has_queried):
+            return _UNREAD
+        query = Statement("SELECT current_setting(?, true)", [name]) if "." in name else Statement(f'SHOW "{name}"')
+        value = (yield self._execute(query)).rows[0][0]
+        return None if value is None else text(value)
+
+    def forget_settings(self) -> None:
+        """Record a rollback, which has undone the local settings since the last commit."""
+        self._beneath.clear()
+
+    def end_settings(self) -> Flow[bool]:
+        """End the local settings. Return whether there were any."""
+        beneath, self._beneath = self._beneath, {}
+        for name, value in reversed(beneath.items()):
+            if value is _UNREAD:
+                self.unknown[name] = f"A statement follows a commit that should end the local setting of {name}"
+            else:
+                yield self._execute(Statement("SELECT set_config(?, ?, true)", [name, value]))
+        return bool(beneath)
+
+    def cleanups(self) -> Flow[list[str]]:
+        """Return the statements that stand for the ON COMMIT clauses of the temporary tables that were written."""
+        found: Any = yield self._execute(_WRITTEN_TEMPORARY_TABLES)
+        statements = []
+        for name in (text(row[0]) for row in found.rows):
+            table = 'pg_temp."{}"'.format(name.replace('"', '""'))
+            if name in self._cleanups:
+                statements.append(self._cleanups[name].format(table))
+                continue
+            # An empty table needs nothing, and one with a row of an earlier transaction keeps its rows.
+            age = (yield self._execute(Statement(f"SELECT max(age(xmin)) FROM {table}"))).rows[0][0]  # noqa: S608
+            if age is not None and number(age) <= 0:
+                self.unknown[name] = (
+                    f"A statement follows a commit that may have to empty the temporary table {name}, whose CREATE "
+                    "is not in this transaction"
+                )
+        return list(filter(None, statements))

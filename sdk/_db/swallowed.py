@@ -1,0 +1,37 @@
+"""Reports a transaction that commits although a `publish()` in it has failed, because the program caught the error.
+
+The failure waits among the transaction's messages, so that rolling back a savepoint withdraws it with the changes
+before it. A later message excuses it: the program may have published a fallback.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from tallymq._base.call_sites import call_site
+
+
+class FailedPublish:
+    """Made while the error is being raised. It keeps only the error's class, since the text may quote the body."""
+
+    def __init__(self, error: BaseException) -> None:
+        self._error = type(error).__name__
+        self._site = call_site()
+
+    def report(self) -> None:
+        """Log an error, once for each call site."""
+        self._site.log_once(
+            logging.ERROR,
+            "%s:%d failed to publish, with %s. The program caught the error, so the database transaction commits "
+            "without that message. Let the error leave the transaction, or publish another message",
+            self._error,
+        )
+
+
+def drop_failures(messages: list[Any]) -> Callable[[], None]:
+    """Remove the failures from a transaction's messages. Return a function to call if the transaction commits."""
+    last = messages[-1] if messages else None
+    messages[:] = [each for each in messages if not isinstance(each, FailedPublish)]
+    return last.report if isinstance(last, FailedPublish) else lambda: None
