@@ -199,13 +199,10 @@ def settings_of(
     guard: bool = True,
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
-    for name, value in (
-        ("timeout_s", timeout_s),
-        ("shutdown_timeout_s", shutdown_timeout_s),
-        ("check_after_s", check_after_s),
-        ("fallback_after_s", fallback_after_s),
-    ):
-        check_seconds(name, value)
+    check_seconds("timeout_s", timeout_s)
+    check_seconds("shutdown_timeout_s", shutdown_timeout_s)
+    check_seconds("check_after_s", check_after_s)
+    check_seconds("fallback_after_s", fallback_after_s)
     if not isinstance(url, str):
         raise ConfigurationError(f"A TallyMQ address is a string, not {url!r}.", hint=ADDRESS_HINT)
     if service:

@@ -50,7 +50,7 @@ class GroupCommit:
         except EndedByHandler:
             self.is_allowed = False
             log.error(
-                "The handler of %s, group %s, needs a transaction for each message, so group_commit is off: it calls a "
+                "The handler of %s, group %s, gets a transaction for each message from now on: it calls a "
                 "stored procedure, uses a temporary table that a commit empties, or commits with guard=False",
                 self._spec.topic,
                 self._spec.group,

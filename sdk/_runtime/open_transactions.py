@@ -89,12 +89,13 @@ class OpenTransactions:
         return self._by_connection.get(id(unwrapped(connection)))
 
     @contextmanager
-    def publishing(self, connection: object) -> Iterator[None]:
+    def publishing(self, connection: object, *, is_of_block: bool = False) -> Iterator[None]:
         """Have a connection's transaction report an error of the block if it commits all the same."""
         try:
             yield
         except Exception as error:
-            if binding := self.binding_of(connection):
+            # The failure goes where the message would have gone.
+            if not is_of_block and (binding := self.binding_of(connection)):
                 binding.add_failure(connection, FailedPublish(error))
             elif (work := self.of(connection)) and work.guard is not None:
                 work.guard.messages.append(FailedPublish(error))

@@ -315,7 +315,6 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         if (named := identified(connection, sent)) is not None:
             send_with(connection, named, timeout_s)
     except Exception as error:
-        _excuse_failures(connection)
         Watcher.of(connection)
         transaction.on_commit(_Failed(FailedPublish(error)), using=connection.alias, robust=True)
         raise

@@ -38,6 +38,9 @@ REFUSALS = (
     Refusal("*_then_failed_statistics", "*", GUARDED, SEPARATES),
     # What needs the transaction to be over.
     Refusal("after_commit_sends_mail", "session*", GUARDED, "cannot stand in"),
+    Refusal("tenant_set_once", POSTGRESQL, GUARDED, "cannot stand in"),
+    Refusal("staging_table_that_a_function_creates", POSTGRESQL, GUARDED, "cannot stand in"),
+    Refusal("staging_table_in_a_script", POSTGRESQL, GUARDED, "cannot stand in"),
     Refusal("cursor_name_reused_after_commit", POSTGRESQL, GUARDED, "already exists"),
     Refusal("read_only_session_after_commit", "psycopg2", GUARDED, "cannot be used inside a transaction"),
     Refusal("isolation_level_as_first_statement", POSTGRESQL, "handler group", "must be called before any query"),

@@ -40,6 +40,16 @@ def test_a_migrated_database_has_no_errors_and_stays_empty(books):
     assert not any(books.ask(f"SELECT 1 FROM {each}") for each in table_names())
 
 
+def test_a_driver_whose_hooks_do_not_fire_is_found(books, monkeypatch):
+    for driver in ("sqlite", "psycopg", "mysql"):
+        monkeypatch.setattr(f"tallymq._db.drivers.{driver}.intercept", lambda *_arguments: lambda: None)
+    found = errors(books.url())
+    assert [(each.check, each.problem.partition(" on ")[0]) for each in found] == [
+        ("guard", "A COMMIT statement"),
+        ("guard", "commit()"),
+    ]
+
+
 def test_missing_tables_stranded_rows_and_stuck_sagas_are_found(books):
     run(books, outbox.defer("gone", [outgoing(topic, b"") for topic in ("old", "new", "bad")]))
     changes = sql(

@@ -53,11 +53,30 @@ def test_statements_move_the_end_of_the_list(script, kept):
         ("mysql", "# tidy up\nTRUNCATE t; start transaction", ["IMPLICIT_COMMIT", "BEGIN"]),
         ("mysql", "CREATE OR REPLACE TEMPORARY TABLE t (a int); DROP TEMPORARY TABLE t; SET autocommit = 0", []),
         ("mysql", "/*!40000 ALTER TABLE t DISABLE KEYS */; SET autocommit = @old", ["IMPLICIT_COMMIT"] * 2),
+        ("mysql", "INSERT INTO t VALUES ('C:\\', '; DROP TABLE t')", []),
+        ("mysql", "UPDATE t SET a = 'it\\'s'; COMMIT", ["COMMIT"]),
+        ("mysql", "BEGIN NOT ATOMIC BEGIN SELECT 1; END; COMMIT; END", ["PROCEDURE"]),
+        ("postgresql", "COMMIT PREPARED 'a'", []),
         ("mysql", b"SET @@session.autocommit=1; CALL f('\xff')", ["IMPLICIT_COMMIT", "PROCEDURE"]),
     ],
 )
 def test_statements_that_end_a_transaction_are_told_from_others(dialect, sql, kinds):
     assert [each.kind.name for each in parts_of(dialect, sql) if each.name] == kinds
+
+
+@pytest.mark.parametrize(
+    ("sql", "is_read"),
+    [
+        ("/* report */ SELECT count(*), max (n) FROM t WHERE id IN (1) FOR UPDATE", True),
+        ("SELECT debit(1)", False),
+        ('SELECT * FROM "Debit"(1)', False),
+        ("WITH gone AS (DELETE FROM t RETURNING id) SELECT * FROM gone", False),
+        ("SELECT * INTO copy FROM t", False),
+        ("EXPLAIN ANALYZE UPDATE t SET n = 1", False),
+    ],
+)
+def test_only_a_certain_read_is_no_write(sql, is_read):
+    assert [each.kind.name for each in parts_of("postgresql", sql)] == ["READ" if is_read else "WRITE"]
 
 
 async def nest(kit, connection, publish, savepoint):  # noqa: F811 - a fixture

@@ -6,6 +6,7 @@ import functools
 import sqlite3
 import weakref
 
+import psycopg
 import psycopg2.sql
 import pytest
 import sqlalchemy
@@ -378,6 +379,41 @@ async def test_a_procedure_that_commits_is_reported_and_never_runs_in_a_group(ki
             tx.publish("out", 1)
             kit.run(db, "CALL finish()")
         assert not raised.value.definite
+
+
+@only("pymysql", "sqlalchemy-session-pymysql")
+async def test_a_batch_that_calls_a_procedure_runs_singly(kit, place, caplog):
+    kit.bank.ask(f"CREATE OR REPLACE PROCEDURE credit(amount int) BEGIN {ADD}amount; COMMIT; END")
+    tally = client(kit, place)
+
+    @tally.consumer("in", group="bank", batch=10, concurrency=1, retry=Retry(1))
+    def credit(messages, db):
+        raw = db.connection().connection if kit.sessions else db
+        for message in messages:
+            raw.cursor().callproc("credit", [int(message.text())])
+            adapters.raise_if(KeyError() if message.text() == "8" else None)
+
+    for amount in ("1", "not a number", "2", "8", "4"):
+        tally.publish("in", amount, key="it")
+    async with Running(tally, kit):
+        assert await books(kit, place) == (15, 0)
+    assert caplog.text.count("by itself, and then failed with KeyError") == 1
+
+
+@only("psycopg")
+async def test_a_handler_that_loses_a_race_for_a_key_runs_again(kit, place):
+    keys = ["free", "it", "first"]
+    with kit.bank.connect() as other:
+        other.execute("INSERT INTO account VALUES ('first', 0)")
+
+    async def handle(db, credit):
+        try:
+            await credit(1)
+            db.execute("INSERT INTO account VALUES (%s, 0)", [keys.pop()])
+        except psycopg.IntegrityError:
+            db.rollback()
+
+    assert await consume(kit, place, handle) == (1, 1)
 
 
 @only("sqlite3", "psycopg", "sqlalchemy-session-pymysql")

@@ -11,7 +11,7 @@ from tallymq._inbox.causes import Cause
 from tallymq.proto.headers import derived_id
 from tallymq.proto.messaging_pb2 import Record
 from tests.sdk import adapters
-from tests.sdk.adapters import ADD
+from tests.sdk.adapters import ADD, entered
 from tests.sdk.conftest import balance
 from tests.sdk.databases.test_adapters import WAIT_S, Running, bank_of
 from tests.support.waiting import until
@@ -27,8 +27,10 @@ async def test_a_repair_pays_nothing_twice_but_a_reapplied_message_is_new(
     tally = kit.client(place.url, group="b", checker=kit.where, inbox=kit.sessions or kit.where, mode=mode)
 
     async def charge(_message, db):
-        for body in ("the same", "the same", secrets.token_hex()):
+        for body in ("the same", secrets.token_hex()):
             tally.publish(db, "payouts", body)
+        async with entered(tally.transaction(db)) as tx:
+            tx.publish("payouts", "the same")
 
     async def paid(published):
         await until(lambda: len(place.messages("payouts")) == published)

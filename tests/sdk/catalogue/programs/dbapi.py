@@ -245,3 +245,15 @@ def ddl(db, publish):
     execute(db, "CREATE TABLE IF NOT EXISTS log (line text)")
     with contextlib.closing(db.cursor()) as cursor:
         cursor.execute("INSERT INTO log (line) VALUES ('debited')")
+
+
+@program()
+def optional_step_fails_after_the_commit(db, publish):
+    execute(db, DEBIT)
+    publish("debited")
+    db.commit()
+    try:
+        execute(db, ORPHAN)
+        db.commit()
+    except integrity_error(db):
+        db.rollback()

@@ -253,3 +253,50 @@ def pool(db, publish):
     publish("debited")
     db.commit()
     return execute(db, "SHOW lock_timeout")
+
+
+@program()
+def set_local_over_a_setting_of_the_session(db, publish):
+    execute(db, "SET lock_timeout = '7s'")
+    execute(db, "SET LOCAL lock_timeout = '1s'")
+    execute(db, DEBIT)
+    publish("debited")
+    db.commit()
+    return execute(db, "SHOW lock_timeout")
+
+
+@program()
+def tenant_set_in_each_transaction(db, publish):
+    seen = []
+    for tenant in ("acme", "globex"):
+        execute(db, "SELECT set_config(%s, %s, true)", ["app.tenant", tenant])
+        execute(db, DEBIT)
+        publish(tenant)
+        seen += execute(db, "SELECT current_setting('app.tenant')")
+        db.commit()
+    return seen
+
+
+@program()
+def tenant_set_once(db, publish):
+    execute(db, "SELECT set_config(%s, %s, true)", ["app.tenant", "acme"])
+    execute(db, DEBIT)
+    publish("debited")
+    db.commit()
+    return execute(db, "SELECT current_setting('app.tenant')")
+
+
+@program()
+def staging_table_that_a_function_creates(db, publish):
+    execute(db, f"DO $$ BEGIN {STAGING} DELETE ROWS; END $$")
+    for account in (1, 2):
+        execute(db, "INSERT INTO staging VALUES (%s, 100)", [account])
+        execute(db, APPLY)
+        publish(f"paid {account}")
+        db.commit()
+
+
+@program()
+def staging_table_in_a_script(db, publish):
+    publish("paid")
+    execute(db, f"{STAGING} DELETE ROWS; INSERT INTO staging VALUES (1, 100); {APPLY}; COMMIT; {APPLY}; COMMIT")

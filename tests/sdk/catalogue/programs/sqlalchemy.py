@@ -358,3 +358,14 @@ def subclass_overrides_commit(db, publish):
     publish("booked")
     db.commit()
     return db.info.get("commits", 0) - before
+
+
+@program(only="session blocking")
+def raw_cursor_then_failed_statistics(db, publish):
+    db.connection().connection.cursor().execute(DEBIT)
+    db.commit()
+    publish("debited")
+    try:
+        db.execute(text(DUPLICATE))
+    except exc.IntegrityError:
+        db.rollback()

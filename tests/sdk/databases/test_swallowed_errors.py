@@ -1,0 +1,76 @@
+"""A transaction that commits after a failed `publish()` logs an error, once for each call site."""
+
+import contextlib
+
+import pytest
+
+from tests.sdk.adapters import done, entered
+from tests.sdk.databases.test_adapters import Running
+from tests.sdk.databases.test_django import mariadb, postgres, project, world  # noqa: F401 - fixtures
+from tests.sdk.databases.test_slips import client, kit, only  # noqa: F401 - a fixture
+
+UNENCODABLE = {"secret": object()}
+SCRIPTS = pytest.mark.parametrize(
+    ("script", "errors"), [("fail", 1), ("publish fail", 1), ("fail publish", 0), ("undone", 0), ("fail undone", 1)]
+)
+
+
+@pytest.fixture(autouse=True)
+def _new_process(monkeypatch):
+    monkeypatch.setattr("tallymq._base.call_sites._logged", set())
+
+
+def logged(caplog):
+    return [(each.levelname, each.args[0], each.args[2]) for each in caplog.records if "failed to publish" in each.msg]
+
+
+async def run(script, publish, savepoint):
+    for step in script.split():
+        with contextlib.suppress(TypeError):
+            async with entered(savepoint()) if step == "undone" else contextlib.nullcontext():
+                await done(publish("out", 1 if step == "publish" else UNENCODABLE))
+
+
+@SCRIPTS
+@only("sqlite3", "sqlalchemy-asyncsession-aiosqlite")
+async def test_in_a_block(kit, place, caplog, script, errors):  # noqa: F811 - a fixture
+    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+        for _again in range(2):
+            async with entered(tally.transaction(db)) as tx:
+                await run(script, tx.publish, tx.savepoint)
+    assert logged(caplog) == [("ERROR", __file__, "TypeError")] * errors
+
+
+@SCRIPTS
+@only("sqlalchemy-session-pysqlite")
+async def test_in_a_bound_session(kit, place, caplog, script, errors):  # noqa: F811 - a fixture
+    async with Running(client(kit, place), kit) as tally:
+        with kit.sessions.begin() as db:
+            await run(script, lambda *message: tally.publish(db, *message), db.begin_nested)
+    assert logged(caplog) == [("ERROR", __file__, "TypeError")] * errors
+
+
+@only("aiosqlite")
+async def test_in_a_handler(kit, place, caplog):  # noqa: F811 - a fixture
+    tally = client(kit, place)
+
+    @tally.consumer("in", group="bank")
+    async def handle(_message, db):
+        await run("fail", lambda *message: tally.publish(db, *message), None)
+
+    async with Running(tally, kit):
+        await tally.publish("in", 1)
+        await place.until_idle()
+    assert logged(caplog) == [("ERROR", __file__, "TypeError")]
+
+
+@SCRIPTS
+@pytest.mark.parametrize("world", ["default"], indirect=True)
+def test_in_django(world, caplog, script, errors):  # noqa: F811 - a fixture
+    from tallymq.django import atomic, publish
+
+    with atomic():
+        for step in script.split():
+            with contextlib.suppress(TypeError), atomic() if step == "undone" else contextlib.nullcontext():
+                publish("transfers", 1 if step == "publish" else UNENCODABLE)
+    assert logged(caplog) == [("ERROR", __file__, "TypeError")] * errors
