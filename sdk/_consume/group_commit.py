@@ -51,7 +51,8 @@ class GroupCommit:
             self.is_allowed = False
             log.error(
                 "The handler of %s, group %s, gets a transaction for each message from now on: it calls a "
-                "stored procedure, uses a temporary table that a commit empties, or commits with guard=False",
+                "stored procedure, uses a temporary table that a commit empties, has listeners before and after a "
+                "commit, or commits with guard=False",
                 self._spec.topic,
                 self._spec.group,
             )

@@ -9,7 +9,7 @@ from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db.adapter import DRIVERS, adapter_of, packages_of
 from tallymq._db.control import Kind, parts_of
-from tallymq._db.guard import Guard, Run
+from tallymq._db.guard import Guard, Run, leave
 from tallymq._db.intercept import Overrides
 from tallymq._db.savepoints import Stop
 
@@ -33,12 +33,20 @@ class Beneath:
         self.run = run
 
     def overrides(self) -> Overrides:
-        """Make commit() wait for the end of the transaction."""
+        """Make commit() wait for the end of the transaction, and report a rollback."""
 
         def commit() -> Flow[None]:
-            yield self._guard.note_ignored_commit()  # type: ignore[func-returns-value]
+            yield None
+            self._guard.note_ignored_commit()
 
-        return {"commit": lambda _plain: self.run(commit())}
+        def rollback(plain: Callable[[], object]) -> object:
+            if not self._guard.is_running_own:
+                self._guard.note_rollback()
+            return plain()
+
+        overrides: dict[str, Callable[..., Any]] = {"commit": lambda _plain: self.run(commit()), "rollback": rollback}
+        # Only sqlite3 ends `with connection:` without calling those methods.
+        return overrides | ({"__exit__": leave} if self._guard.dialect == "sqlite" else {})
 
     def statement(self, sql: Any, send: Callable[[Any], object]) -> Flow[Any]:
         """See `Observer`."""

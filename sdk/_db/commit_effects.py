@@ -12,7 +12,8 @@ from collections.abc import Callable
 from typing import Any
 
 from tallymq._base.flows import Flow
-from tallymq._db.control import Part
+from tallymq._db.control import Part, code_of
+from tallymq._db.errors import first_line
 from tallymq._db.steps import Statement, number, text
 
 _FLAGS = re.IGNORECASE | re.VERBOSE | re.DOTALL
@@ -39,16 +40,21 @@ _CREATE_TEMPORARY = re.compile(
     (?: "(?P<quoted>[^"]+)" | (?P<name>\w+) ) (?: .*? \bON\s+COMMIT\s+(?P<action>DELETE|DROP) )?""",
     _FLAGS,
 )
-_CLEANUPS = {"DELETE": "DELETE FROM {}", "DROP": "DROP TABLE IF EXISTS {} CASCADE", "": ""}
+_SELECT_INTO = re.compile(r"\bINTO\s+TEMP(?:ORARY)?\s+(?:TABLE\s+)?(\w+)", _FLAGS)
 _WRITTEN_TEMPORARY_TABLES = Statement(
     "SELECT DISTINCT CAST(relname AS text) FROM pg_locks JOIN pg_class ON pg_class.oid = relation "
     "WHERE pg_my_temp_schema() <> 0 AND pid = pg_backend_pid() AND relnamespace = pg_my_temp_schema() "
     "AND relkind IN ('r', 'p') AND mode <> 'AccessShareLock'"
 )
 CHECK_CONSTRAINTS = Statement(
-    "DO $$BEGIN SET CONSTRAINTS ALL IMMEDIATE; RAISE SQLSTATE 'TM000'; EXCEPTION WHEN SQLSTATE 'TM000' THEN END$$"
+    "DO $$DECLARE names text; BEGIN SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED; "
+    "SELECT string_agg(concat(CAST(connamespace AS regnamespace), '.', quote_ident(conname)), ',') INTO names "
+    "FROM pg_constraint WHERE condeferrable AND NOT condeferred AND NOT pg_is_other_temp_schema(connamespace) "
+    "AND has_schema_privilege(connamespace, 'USAGE'); "
+    "IF names IS NOT NULL THEN EXECUTE concat('SET CONSTRAINTS ', names, ' IMMEDIATE'); END IF; END$$"
 )
-"""The exception undoes SET CONSTRAINTS, so that the constraints are deferred again afterwards."""
+"""Runs the deferred checks, and then gives each constraint its initial mode, as in a new transaction."""
+_SAVEPOINT = "SAVEPOINT tallymq_effects"
 _UNNAMED = "set_config()"
 _UNREAD = object()
 
@@ -62,8 +68,8 @@ class CommitEffects:
         """Whether the transaction has its snapshot. Until then a query of ours would fix the isolation level."""
         self._beneath: dict[str, object] = {}
         """For each local setting, the value that a commit brings back."""
-        self._cleanups: dict[str, str] = {}
-        """For each temporary table whose CREATE was seen, the statement that stands for its ON COMMIT clause."""
+        self._on_commit: dict[str, str] = {}
+        """For each temporary table whose CREATE was seen: DELETE, DROP, or "" if it keeps its rows."""
         self.unknown: dict[str, str] = {}
         """Describes what the last commit could not do, by the name of the setting or the table."""
 
@@ -75,8 +81,11 @@ class CommitEffects:
             return True
         self._has_queried |= not part.name
         if table := _CREATE_TEMPORARY.match(part.text):
-            self._cleanups[table["quoted"] or table["name"].lower()] = _CLEANUPS[(table["action"] or "").upper()]
-        calls = list(_SET_CONFIG.finditer(part.text)) if "set_config" in part.text.lower() else []
+            self._on_commit[table["quoted"] or table["name"].lower()] = (table["action"] or "").upper()
+        elif table := _SELECT_INTO.search(part.text):
+            self._on_commit[table[1].lower()] = ""
+        has_call = "set_config" in part.text.lower() and "set_config" in code_of("postgresql", part.text).lower()
+        calls = list(_SET_CONFIG.finditer(part.text)) if has_call else []
         for call in calls:
             name = call["name"].lower() if call["name"] and call["local"] else _UNNAMED
             yield from self._note_setting(name, is_local=(call["local"] or "true").lower() == "true")
@@ -103,24 +112,34 @@ class CommitEffects:
         """Record a rollback, which has undone the local settings since the last commit."""
         self._beneath.clear()
 
-    def end_settings(self) -> Flow[bool]:
-        """End the local settings. Return whether there were any."""
-        beneath, self._beneath = self._beneath, {}
-        for name, value in reversed(beneath.items()):
+    def end(self, *, with_tables: bool) -> Flow[bool]:
+        """End the local settings, and clean the temporary tables up. Return whether there was anything to do."""
+        statements = (yield from self.cleanups()) if with_tables else []
+        while self._beneath:
+            name, value = self._beneath.popitem()
             if value is _UNREAD:
                 self.unknown[name] = f"A statement follows a commit that should end the local setting of {name}"
             else:
-                yield self._execute(Statement("SELECT set_config(?, ?, true)", [name, value]))
-        return bool(beneath)
+                statements.append(Statement("SELECT set_config(?, ?, true)", [name, value]))
+        if statements:
+            yield self._execute(Statement(_SAVEPOINT))
+            try:
+                for statement in statements:
+                    yield self._execute(statement)
+            except Exception as error:  # noqa: BLE001 - such as a table with an open cursor; no later statement may care
+                yield self._execute(Statement(f"ROLLBACK TO {_SAVEPOINT}"))
+                self.unknown[""] = f"A statement follows a commit whose cleanup has failed ({first_line(error)})"
+            yield self._execute(Statement(f"RELEASE {_SAVEPOINT}"))
+        return bool(statements or self.unknown)
 
-    def cleanups(self) -> Flow[list[str]]:
+    def cleanups(self) -> Flow[list[Statement]]:
         """Return the statements that stand for the ON COMMIT clauses of the temporary tables that were written."""
         found: Any = yield self._execute(_WRITTEN_TEMPORARY_TABLES)
-        statements = []
+        tables: dict[str, list[str]] = {"DROP": [], "DELETE": [], "": []}
         for name in (text(row[0]) for row in found.rows):
             table = 'pg_temp."{}"'.format(name.replace('"', '""'))
-            if name in self._cleanups:
-                statements.append(self._cleanups[name].format(table))
+            if name in self._on_commit:
+                tables[self._on_commit[name]].append(table)
                 continue
             # An empty table needs nothing, and one with a row of an earlier transaction keeps its rows.
             age = (yield self._execute(Statement(f"SELECT max(age(xmin)) FROM {table}"))).rows[0][0]  # noqa: S608
@@ -129,4 +148,5 @@ class CommitEffects:
                     f"A statement follows a commit that may have to empty the temporary table {name}, whose CREATE "
                     "is not in this transaction"
                 )
-        return list(filter(None, statements))
+        forms = {"DROP": "DROP TABLE {} CASCADE", "DELETE": "TRUNCATE {}"}
+        return [Statement(form.format(", ".join(tables[action]))) for action, form in forms.items() if tables[action]]

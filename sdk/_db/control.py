@@ -57,16 +57,22 @@ _MYSQL_KINDS = r"""
 _READS = (
     "SELECT | WITH | SHOW | SET | RESET | BEGIN | START | DECLARE | FETCH | MOVE | CLOSE | DEALLOCATE | PRAGMA | VALUES"
 )
-_MAY_WRITE = re.compile(
-    r"""\b(?: INSERT | (?<!FOR\s)(?<!KEY\s)UPDATE | DELETE | MERGE | INTO )\b
-      | \b(?!(?: SELECT | FROM | JOIN | ON | USING | WHERE | AND | OR | NOT | IN | EXISTS | ANY | ALL | AS | BY | VALUES
-               | WHEN | THEN | ELSE | OVER | FILTER | UNION | DISTINCT | CAST | count | sum | min | max | avg | coalesce
-               | nullif | lower | upper | now | current_setting | set_config | pg_\w*advisory\w+ | pg_backend_pid )\b)
-        \w++ ["`]? \s*+ \(""",
-    _FLAGS,
-)
-"""What keeps a query from being a certain read: a verb that writes, or a call of a function that is not built in."""
-_OPENS_BODY = re.compile(r"\bCREATE\b.*?\b(?:TRIGGER\b[^$']*?\bBEGIN|BEGIN\s+ATOMIC)\b", _FLAGS)
+_HARMLESS_BEFORE_BRACKET = """
+    select from join on using where and or not in exists any some all as by values when then else over filter union
+    intersect except distinct lateral having between like group row array cast extract numeric decimal varchar char
+    count sum min max avg coalesce nullif greatest least if ifnull abs round trunc truncate floor ceil ceiling mod
+    lower upper length char_length trim ltrim rtrim left right substr substring replace concat concat_ws format md5
+    now date year month day date_trunc date_part date_format date_add date_sub to_char to_date to_timestamp age
+    string_agg array_agg group_concat bool_and bool_or row_number rank lag lead unnest generate_series random
+    json_agg jsonb_agg json_build_object jsonb_build_object json_object json_extract to_json to_jsonb row_to_json
+    version database current_database current_setting set_config currval lastval last_insert_id row_count
+    pg_backend_pid pg_advisory_xact_lock pg_try_advisory_xact_lock
+"""
+_READ_CALLS = frozenset(_HARMLESS_BEFORE_BRACKET.split())
+"""Keywords, and the common built-in functions that write nothing."""
+_CALL = re.compile(r"\b(\w++)\s*+\(")
+_WRITING_VERB = re.compile(r"\b(?: INSERT | (?<!FOR\s)(?<!KEY\s)UPDATE | DELETE | MERGE | INTO )\b", _FLAGS)
+_OPENS_BODY = re.compile(r"\bCREATE\b.*?\b(?:TRIGGER\b.*?\bBEGIN|BEGIN\s+ATOMIC)\b", _FLAGS)
 """The body of a trigger or a function has statements of its own, and then an END that commits nothing."""
 
 
@@ -95,17 +101,18 @@ class _Syntax:
         """What may contain or be a semicolon, by whether a backslash escapes the next character of a string."""
 
 
-_COMMENT = r"/\*.*?\*/|--[^\n]*+"
+# What has no end runs to the end of the text. Otherwise each of its repeats would be searched to there.
+_COMMENT = r"/\*.*?(?:\*/|\Z)|--[^\n]*+"
 _SYNTAX = {
     "postgresql": _Syntax(
         _COMMENT,
-        r"(?<=\bE)'(?:[^'\\]|\\.|'')*+' | (?<![\w$])(\$(?:[^\W\d]\w*)?\$).*?\1",
+        r"(?<=\bE)'(?:[^'\\]|\\.|'')*+' | (?<![\w$])(\$(?:[^\W\d]\w*)?\$).*?(?:\1|\Z)",
         "COMMIT | END",
         "(?P<IMPLICIT_COMMIT> PREPARE~TRANSACTION )",
     ),
     "sqlite": _Syntax(_COMMENT, "`[^`]*+`", "COMMIT | END", "(?P<BEGIN> BEGIN )"),
     # The server runs what stands in /*! ... */.
-    "mysql": _Syntax(r"/\*M?!\d*+|\*/|/\*.*?\*/|(?:--(?=\s)|\#)[^\n]*+", "`[^`]*+`", "COMMIT", _MYSQL_KINDS),
+    "mysql": _Syntax(r"/\*M?!\d*+|\*/|/\*.*?(?:\*/|\Z)|(?:--(?=\s)|\#)[^\n]*+", "`[^`]*+`", "COMMIT", _MYSQL_KINDS),
 }
 BACKSLASH_ESCAPES = {
     "postgresql": "SELECT CAST(current_setting('standard_conforming_strings') = 'off' AS integer)",
@@ -141,18 +148,32 @@ def ending_in(parts: list[Part]) -> str:
     return next((each.name for each in parts if each.kind in ENDINGS), "")
 
 
+def code_of(dialect: str, text: str) -> str:
+    """Return a text without its strings and comments, and with a placeholder for each quoted name."""
+    tokens = _SYNTAX[dialect].tokens[dialect == "mysql"]
+    return tokens.sub(lambda token: " quoted" if token[0][0] in '"`' else " ", text)
+
+
+def _may_write(dialect: str, query: str) -> bool:
+    """Return whether a query has a verb that writes, or calls a function that may. SQLite's functions cannot."""
+    code = code_of(dialect, query).lower()
+    return bool(_WRITING_VERB.search(code)) or (dialect != "sqlite" and not _READ_CALLS.issuperset(_CALL.findall(code)))
+
+
 def _controls(parts: list[Part]) -> list[Part]:
     return [each for each in parts if each.name]
 
 
 def _split(dialect: str, text: str, escapes: bool) -> list[Part]:
     """Return nothing if a string has no end."""
-    syntax, ends = _SYNTAX[dialect], [0]
+    syntax, ends, previous = _SYNTAX[dialect], [0], 0
     for token in syntax.tokens[escapes].finditer(text):
         if token[0] in {"'", '"'}:
             return []
-        if token[0] == ";" and not syntax.blank.fullmatch(text, ends[-1], token.end()):
-            ends.append(token.end())
+        if token[0] == ";":
+            if not syntax.blank.fullmatch(text, previous, token.end()):
+                ends.append(token.end())
+            previous = token.end()
     if len(ends) > 1 and syntax.blank.fullmatch(text, ends[-1]):
         ends.pop()
     parts: list[Part] = []
@@ -160,7 +181,7 @@ def _split(dialect: str, text: str, escapes: bool) -> list[Part]:
         part = _part(dialect, text[start:end])
         if part.kind is Kind.PROCEDURE and part.name.startswith("BEGIN"):
             return [*parts, part._replace(text=text[start:])]
-        if part.name == "END" and _OPENS_BODY.search(text, 0, start):
+        if part.name == "END" and _OPENS_BODY.search(code_of(dialect, text[:start])):
             part = Part(Kind.WRITE, "", part.text)
         parts.append(part)
     return parts
@@ -170,7 +191,7 @@ def _part(dialect: str, text: str) -> Part:
     if (match := _SYNTAX[dialect].first_words.match(text)) is None:
         return Part(Kind.WRITE, "", text)
     if match["READ"]:
-        return Part(Kind.WRITE if _MAY_WRITE.search(text, match.end()) else Kind.READ, "", text)
+        return Part(Kind.WRITE if _may_write(dialect, text) else Kind.READ, "", text)
     groups = match.groupdict()
     kind = next(each for each in Kind if groups.get(each.name))
     if match["quoted"] and dialect == "postgresql":

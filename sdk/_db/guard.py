@@ -12,6 +12,7 @@ The guard runs statements of its own only where the application runs one, commit
 
 from __future__ import annotations
 
+import copy
 import functools
 import logging
 import weakref
@@ -31,7 +32,7 @@ from tallymq._db.history import History
 from tallymq._db.intercept import Overrides, unwrapped
 from tallymq._db.savepoints import Savepoints, Stop
 from tallymq._db.steps import Statement, number
-from tallymq._db.swallowed import drop_failures
+from tallymq._db.swallowed import FailedPublish, drop_failures, last_failures
 from tallymq._db.undone import cannot_imitate, early_end, ended_unseen, separated, undone
 
 log = logging.getLogger("tallymq")
@@ -43,6 +44,7 @@ _CLEANUPS = {Kind.ROLLBACK, Kind.ROLLBACK_TO, Kind.RELEASE}
 _guards: dict[int, Guard] = {}
 """By the id() of the connection, because not every connection can be hashed."""
 _current: ContextVar[tuple[weakref.ref[Guard], ...]] = ContextVar("tallymq guards", default=())
+_running_own = ContextVar("tallymq guard that runs its own statements", default=0)
 
 
 @dataclass(slots=True)
@@ -109,6 +111,11 @@ def call_for_effect(db: object, call: Callable[[], object]) -> Flow[Any]:
     return (yield call()) if guard is None else (yield from guard.call(call, needs_effect=True))
 
 
+def leave(plain: Any, kind: object, *_error: object) -> object:
+    """Override the end of `with connection:`."""
+    return plain.__self__.commit() if kind is None else plain.__self__.rollback()
+
+
 def checking(guard: Observer) -> Callable[..., Any]:
     """Return an override for a method whose first argument is a text of SQL."""
 
@@ -167,13 +174,14 @@ class Guard:
         """Whether the calls need a transaction for each message."""
         self.may_have_committed = self.only_watches
         """Whether the application may have committed out of the guard's reach."""
-        self.is_in_call = self.is_running_own = self._lacked_checkpoint = self._has_messages_elsewhere = False
+        self.is_in_call = self._lacked_checkpoint = self._has_messages_elsewhere = False
         self.is_idle = False
-        """Whether no statement has followed the application's last commit, so that it expects no open transaction."""
+        """Whether no statement has followed the application's commit or rollback, so that it expects no transaction."""
         self.has_ended = False
         """Whether the transaction was seen to be over."""
         self._refusal: Callable[[], Exception] | None = None
         self._warnings: list[tuple[int, object, str]] = []
+        self._failures: list[FailedPublish] = []
         self._connection = connection
         self._mark = adapter.mark()
         self._intercepts = intercepts
@@ -199,6 +207,8 @@ class Guard:
     def note_message(self) -> None:
         """Record a message that a bound session or Django keeps for the commit."""
         self._has_messages_elsewhere = True
+        for failure in last_failures(self.messages):
+            failure.is_excused = True
         self.history.published()
 
     def warn_if_kept(self, text: str) -> None:
@@ -211,13 +221,15 @@ class Guard:
         with self._own_statements():
             if self._effects is not None:
                 # In a group, the previous call would have had a commit of its own.
-                yield from self._effects.end_settings()
+                yield from self._effects.end(with_tables=False)
             if self._expects_rollbacks:
                 yield from self._checkpoints.set()
             elif self._checkpoints.is_set:
                 yield from self._checkpoints.release()
         self.history, self.is_in_call, self.is_idle = History(self._checkpoints), True, False
         result = yield function()
+        # The messages of the next call excuse none of them.
+        self._failures += [copy.copy(each) for each in last_failures(self.messages)]
         if self.history.has_no_effect:
             cause = self.history.cause
             if cause is not None and errors.is_duplicate(cause) and not needs_effect:
@@ -260,14 +272,15 @@ class Guard:
     def settle(self) -> Flow[None]:
         """After `stop`, make the list of messages final. Raise if the transaction must not commit."""
         warnings = [text for at, each, text in self._warnings if at < len(self.messages) and self.messages[at] is each]
-        report_failure = drop_failures(self.messages)
+        failures = [*self._failures, *drop_failures(self.messages)]
         if self.is_broken or (self.is_rolled_back and self.messages):
             raise self._ended()
         if self.has_ended and self.only_watches and not self.is_in_call and self.messages:
             raise ended_unseen()
         for text in warnings:
             log.warning("%s", text)
-        report_failure()
+        for failure in failures:
+            failure.report()
         yield from self._checkpoints.release()
         if self.history.has_committed and self.dialect == "postgresql":
             # After an error that the application caught, COMMIT would roll back silently.
@@ -287,11 +300,17 @@ class Guard:
     @contextmanager
     def _own_statements(self) -> Iterator[None]:
         """Let the guard's statements pass its own checks."""
-        before, self.is_running_own = self.is_running_own, True
+        before = _running_own.get()
+        _running_own.set(id(self))
         try:
             yield
         finally:
-            self.is_running_own = before
+            _running_own.set(before)
+
+    @property
+    def is_running_own(self) -> bool:
+        """Whether the calling code is the guard itself. Another task or thread may use the connection meanwhile."""
+        return _running_own.get() == id(self)
 
     # For the connection's methods
 
@@ -300,9 +319,6 @@ class Guard:
         if self.only_watches:
             return {}
         run = run or self.run
-
-        def leave(plain: Any, kind: object, *_error: object) -> object:
-            return plain.__self__.commit() if kind is None else plain.__self__.rollback()
 
         async def enter_async(_plain: object) -> object:
             return self._connection
@@ -333,7 +349,7 @@ class Guard:
 
     def _committed(self) -> None:
         if not self._intercepts:
-            raise self._refuse_sharing("A commit")
+            self.require_single("A commit")
         self.history.committed()
         self.is_idle = True
 
@@ -351,11 +367,7 @@ class Guard:
                     self.history.failed(error)
                     yield from self.rollback()
                 raise
-            had_settings = yield from self._effects.end_settings()
-            cleanups = yield from self._effects.cleanups()
-            for sql in cleanups:
-                yield self.execute(Statement(sql))
-        return had_settings or bool(cleanups or self._effects.unknown)
+            return (yield from self._effects.end(with_tables=True))
 
     def rollback(self) -> Flow[None]:
         """Go back to the last checkpoint. A failure is raised later, so that it hides no error of the application."""
@@ -381,6 +393,7 @@ class Guard:
     def _note_own_rollback(self) -> None:
         if self.history.rolls_back():
             self._break(separated)
+        self.is_idle = self.history.has_committed
         if self._effects is not None:
             self._effects.forget_settings()
 
@@ -398,9 +411,11 @@ class Guard:
         """Return the error for a commit that a checkpoint cannot stand in for. Nothing may commit."""
         return self._break(functools.partial(cannot_imitate, what))
 
-    def _refuse_sharing(self, what: str) -> Exception:
-        self.cannot_share = True
-        return self.refuse(what)
+    def require_single(self, what: str) -> None:
+        """Raise if the transaction is shared by several messages, which then run singly."""
+        if self._is_shared:
+            self.cannot_share = True
+            raise self.refuse(what)
 
     def _break(self, refusal: Callable[[], Exception]) -> Exception:
         self.is_broken, self._refusal = True, self._refusal or refusal
@@ -491,8 +506,7 @@ class Guard:
         for part in parts:
             self.history.ran(part)
             if part.kind is Kind.PROCEDURE:
-                if self._is_shared:
-                    raise self._refuse_sharing("A stored procedure that commits")
+                self.require_single("A stored procedure that commits")
                 self.may_have_committed = True
             elif part.kind in ENDINGS:
                 if not self.only_watches:

@@ -29,7 +29,7 @@ _NEEDS = {
     "psycopg": (
         (3, 1),
         (4, 0),
-        ["psycopg:Connection._exec_command", "psycopg:Connection._start_query", "psycopg:Connection.wait"],
+        ["psycopg:Connection._exec_command", "psycopg._cursor_base:BaseCursor._start_query", "psycopg:Connection.wait"],
     ),
     "psycopg2": ((2, 9), (3, 0), []),
     "sqlalchemy": (
@@ -104,9 +104,11 @@ def psycopg_command(connection: Any, sql: str) -> Any:
     return connection.wait(connection._exec_command(sql))
 
 
-def psycopg_calls(command: Callable[..., object], query: Callable[..., object]) -> Overrides:
+def psycopg_calls(command: Callable[..., object], start: Callable[..., object]) -> Overrides:
     """Return overrides of the generators that send psycopg's own commands, and that precede each query of a cursor."""
-    return {"_exec_command": command, "_start_query": query}
+    cursors = pkgutil.resolve_name("psycopg._cursor_base:BaseCursor")
+    route(cursors, "_start_query", connection_of=lambda cursor: cursor.connection)
+    return {"_exec_command": command, "cursor._start_query": start}
 
 
 # SQLAlchemy

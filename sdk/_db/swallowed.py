@@ -6,8 +6,8 @@ before it. A later message excuses it: the program may have published a fallback
 
 from __future__ import annotations
 
+import itertools
 import logging
-from collections.abc import Callable
 from typing import Any
 
 from tallymq._base.call_sites import call_site
@@ -19,9 +19,13 @@ class FailedPublish:
     def __init__(self, error: BaseException) -> None:
         self._error = type(error).__name__
         self._site = call_site()
+        self.is_excused = False
+        """Set by a later message that waits in another list."""
 
     def report(self) -> None:
         """Log an error, once for each call site."""
+        if self.is_excused:
+            return
         self._site.log_once(
             logging.ERROR,
             "%s:%d failed to publish, with %s. The program caught the error, so the database transaction commits "
@@ -30,8 +34,13 @@ class FailedPublish:
         )
 
 
-def drop_failures(messages: list[Any]) -> Callable[[], None]:
-    """Remove the failures from a transaction's messages. Return a function to call if the transaction commits."""
-    last = messages[-1] if messages else None
+def last_failures(messages: list[Any]) -> list[FailedPublish]:
+    """Return the failures that no message follows."""
+    return list(itertools.takewhile(lambda each: isinstance(each, FailedPublish), reversed(messages)))
+
+
+def drop_failures(messages: list[Any]) -> list[FailedPublish]:
+    """Remove the failures from a transaction's messages. Return those to report if the transaction commits."""
+    failures = last_failures(messages)
     messages[:] = [each for each in messages if not isinstance(each, FailedPublish)]
-    return last.report if isinstance(last, FailedPublish) else lambda: None
+    return failures

@@ -52,7 +52,7 @@ class HandlerTimeout(Exception):
 
 class EndedByHandler(SplitBatch):
     """The handler needs a transaction for each message. It may commit, which would mark the others as done, or it
-    relies on the commit to empty a temporary table.
+    relies on what follows each commit.
     """
 
 

@@ -58,7 +58,7 @@ class BaseTransaction(Forkable):
             TypeError: An argument has the wrong type.
         """
         self._require_open()
-        with self._transactions.publishing(self._work.connection, is_of_block=True):
+        with self._transactions.publishing(self._work.connection):
             sent = outgoing(topic, body, self._settings.compression, self._settings.encoder, **options)
             if (named := identified(self._work.connection, sent)) is not None:
                 self._work.add(named)

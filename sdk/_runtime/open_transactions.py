@@ -11,7 +11,7 @@ from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
 from tallymq._db.adapter import Adapter
-from tallymq._db.guard import Guard
+from tallymq._db.guard import Guard, guard_of
 from tallymq._db.intercept import unwrapped
 from tallymq._db.swallowed import FailedPublish
 from tallymq._runtime import sending
@@ -89,16 +89,15 @@ class OpenTransactions:
         return self._by_connection.get(id(unwrapped(connection)))
 
     @contextmanager
-    def publishing(self, connection: object, *, is_of_block: bool = False) -> Iterator[None]:
+    def publishing(self, connection: object) -> Iterator[None]:
         """Have a connection's transaction report an error of the block if it commits all the same."""
         try:
             yield
         except Exception as error:
-            # The failure goes where the message would have gone.
-            if not is_of_block and (binding := self.binding_of(connection)):
+            if guard := guard_of(connection):
+                guard.messages.append(FailedPublish(error))
+            elif binding := self.binding_of(connection):
                 binding.add_failure(connection, FailedPublish(error))
-            elif (work := self.of(connection)) and work.guard is not None:
-                work.guard.messages.append(FailedPublish(error))
             raise
 
     def add(self, work: UnitOfWork) -> None:

@@ -83,6 +83,10 @@ class _Pending:
     def __post_init__(self) -> None:
         self.savepoints = Savepoints.over(self.messages)
 
+    def report_failures(self) -> None:
+        for failure in drop_failures(self.messages):
+            failure.report()
+
 
 class Binding:
     """The listeners of one client on one session class."""
@@ -203,7 +207,7 @@ class Binding:
         pending = self._pending(session) or self._new_pending(session)
         sending.require_awaited(pending.unawaited_starts)
         pending.is_collected = False
-        drop_failures(pending.messages)()
+        pending.report_failures()
         if pending.messages:
             # SQLAlchemy would release these savepoints now anyway. Iterate a snapshot: a listener may open a new one
             # for each that ends.
@@ -223,7 +227,7 @@ class Binding:
 
     def _store(self, session: Session, pending: _Pending) -> None:
         """Store the messages published since the last call. A retried commit does not store the earlier ones again."""
-        drop_failures(pending.messages)()
+        pending.report_failures()
         if not pending.messages:
             return
         self._require_one_database(session)

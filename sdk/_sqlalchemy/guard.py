@@ -6,6 +6,7 @@ The async classes pass their calls on to the blocking ones, in a greenlet, so it
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Callable
 from typing import Any, Self
 
@@ -15,6 +16,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from tallymq._base import flows
+from tallymq._base.call_sites import call_site
 from tallymq._base.flows import Flow
 from tallymq._db import patches
 from tallymq._db.beneath import watch_beneath
@@ -24,6 +26,11 @@ from tallymq._db.intercept import intercept
 from tallymq._db.savepoints import Stop
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq._sqlalchemy.events import follow, is_undone, note_last_check, on_end, release_quietly, report_to
+
+_LISTENERS_OUT_OF_STEP = (
+    "%s:%d commits a session again inside one transaction, so its before_commit listeners run twice, and after_commit "
+    "once. If they pass objects on, they must add to what they have, or the client needs guard=False"
+)
 
 
 class Guarded:
@@ -52,6 +59,11 @@ class Guarded:
         if isinstance(target, Session):
             event.listen(target, "after_begin", self._after_begin)
             self._stops.append(lambda: event.remove(target, "after_begin", self._after_begin))
+
+    @property
+    def is_active(self) -> bool:
+        """False once the guard has stopped."""
+        return bool(self._stops)
 
     def hooks(self) -> Hooks:
         """Return what the guard needs."""
@@ -222,7 +234,14 @@ class _SessionCheckpoints(Checkpoints):
 
     def _flush(self) -> None:
         """Call the application's `before_commit` listeners while the objects are unflushed, as a commit does."""
-        for listener in _of_application(self._session.dispatch.before_commit):
+        listeners = _of_application(self._session.dispatch.before_commit)
+        if listeners and _of_application(self._session.dispatch.after_commit):
+            # Such a pair often passes the session's new objects on, in a place that the next commit overwrites.
+            if self._guarded.is_active:
+                self._guard.require_single("A commit of a session with after_commit listeners")
+            if self._has_flushed:
+                call_site().log_once(logging.WARNING, _LISTENERS_OUT_OF_STEP)
+        for listener in listeners:
             listener(self._session)
         self._has_flushed = True
         self._session.flush()

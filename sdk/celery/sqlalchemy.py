@@ -178,7 +178,9 @@ class Sessions:
         )
         session = default.session()
         assert session is not None
-        if len(candidates) == 1 or any(each.is_async for one in candidates for each in one.writes):
+        # A task does not overtake those that wait for their session to be chosen.
+        is_decided = len(candidates) == 1 and not default.unassigned
+        if is_decided or any(each.is_async for one in candidates for each in one.writes):
             self._join(task, _choose(candidates, default))
         elif default.is_committing or session.in_nested_transaction() or guard_of(session) is not None:
             # No further event precedes this commit, or the rollback of a savepoint or a handler.
@@ -345,8 +347,18 @@ class Sessions:
         transaction = session.info.get(self)
         if transaction is not None and not transaction.needs_commit:
             transaction.has_queried |= not transaction.is_reloading
+            # First, so that a statement that bypasses the session does not count as written before the task.
+            event.listen(
+                connection, "before_cursor_execute", functools.partial(self._before_statement, transaction.session)
+            )
+            # Now, because the task may join during that event, when no listener can be added.
+            listen(connection)
             transaction.writes.append(Writes(connection))
             event.listen(connection, "before_cursor_execute", transaction.note_statement, named=True)
+
+    def _before_statement(self, session: weakref.ref[Session], *_event: object) -> None:
+        if (alive := session()) is not None:
+            self._assign_tasks(alive)
 
     def _after_commit(self, session: Session) -> None:
         if self not in session.info:

@@ -52,11 +52,11 @@ class Watcher:
         """Run a statement."""
         if (guard := guard_of(self._connection)) is not None:
             return checking(guard)(self._follow, sql, execute, *others)
-        if self.is_in_block and (ending := ending_in(parts_of(self._connection.vendor, sql))):
+        if self.is_in_block and (ending := ending_in(parts := parts_of(self._connection.vendor, sql))):
             if is_guarded():
                 self.ending = ending
                 raise early_end(ending)
-            if any(each.kind is Kind.ROLLBACK for each in parts_of(self._connection.vendor, sql)):
+            if any(each.kind is Kind.ROLLBACK for each in parts):
                 self.ending = ending
         return self._follow(sql, execute, *others)
 

@@ -88,12 +88,10 @@ class _Failed(Withdrawable):
     """The on_commit callback that reports a failed publish, unless a later one has succeeded."""
 
     def __init__(self, failure: FailedPublish) -> None:
-        self._failure = failure
-        self.is_excused = False
+        self.failure = failure
 
     def __call__(self) -> None:
-        if not self.is_excused:
-            self._failure.report()
+        self.failure.report()
 
 
 class _Committed:
@@ -315,15 +313,18 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         if (named := identified(connection, sent)) is not None:
             send_with(connection, named, timeout_s)
     except Exception as error:
-        Watcher.of(connection)
-        transaction.on_commit(_Failed(FailedPublish(error)), using=connection.alias, robust=True)
+        if guard := guard_of(connection):
+            guard.messages.append(FailedPublish(error))
+        else:
+            Watcher.of(connection)
+            transaction.on_commit(_Failed(FailedPublish(error)), using=connection.alias, robust=True)
         raise
 
 
 def _excuse_failures(connection: BaseDatabaseWrapper) -> None:
     for _savepoints, each, *_ in connection.run_on_commit:
         if isinstance(each, _Failed):
-            each.is_excused = True
+            each.failure.is_excused = True
 
 
 def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float | None = None) -> None:

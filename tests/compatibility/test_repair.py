@@ -4,7 +4,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq.exceptions import UpgradeUnfinished
-from tests.compatibility.releases import VERSION_0_2, export
+from tests.compatibility.releases import VERSION_0_2, export, soak_unless
 from tests.compatibility.test_rolling_upgrade import SETTINGS
 from tests.sdk.conftest import balance, bank, path  # noqa: F401 - fixtures
 from tests.sdk.inbox.test_held_repairs import paying, restore
@@ -14,8 +14,8 @@ from tests.support.waiting import wait_for
 pytestmark = pytest.mark.needs_release
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.long
+@pytest.mark.parametrize("size", [pytest.param(each, marks=soak_unless(each == 1)) for each in (1, 3)])
 def test_a_repair_beside_a_released_node(tmp_path, path, size):  # noqa: F811 - a fixture
     url = f"sqlite:///{path}"
     with Cluster.create(tmp_path, size, SETTINGS) as cluster:

@@ -91,17 +91,17 @@ class PsycopgAdapter(Adapter):
             succeeded()
             return result
 
-        def query(plain: Callable[[], object]) -> object:
+        def start(plain: Any, query: object = None) -> object:
             if not checked_calls:
-                # executemany(), copy(), stream() or a server's cursor.
-                guard.note(UNKNOWN_WRITE)
-            return plain()
+                # executemany(), stream() or a server's cursor; copy() passes no query.
+                guard.note(UNKNOWN_WRITE if query is None else _text(plain.__self__, query))
+            return plain(query)
 
         base, cursor = (
             (psycopg.AsyncConnection, psycopg.AsyncCursor) if self.is_async else (psycopg.Connection, psycopg.Cursor)
         )
         route(cursor, "execute", connection_of=lambda each: each.connection)
-        overrides = {**guard.overrides(), **patches.psycopg_calls(command, query)}
+        overrides = {**guard.overrides(), **patches.psycopg_calls(command, start)}
         overrides["cursor.execute"] = lambda *arguments, **named: guard.run(send(*arguments, **named))
         if isinstance(guard, Guard) and not guard.only_watches:
             overrides["transaction"] = functools.partial(_transaction_async if self.is_async else _transaction, guard)

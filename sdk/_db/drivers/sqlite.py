@@ -116,7 +116,8 @@ class SqliteAdapter(Adapter):
             overrides |= {name: on_new_cursor(name), f"cursor.{name}": checking(guard)}
         if "commit" in endings:
             overrides["cursor.executescript"] = execute_script
-        if "rollback" in endings:
+        if "close" in endings:
+            # Not beneath an ORM, whose commit would not apply them.
             overrides |= {name: postponing(name) for name in _SETTINGS}
         return Hooks(intercept(connection, overrides, sqlite3.Connection), lambda: is_open(inner))
 

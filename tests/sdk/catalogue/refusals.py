@@ -27,8 +27,10 @@ REFUSALS = (
     Refusal("commit_statement", "django*", "atomic", ENDS_EARLY),
     Refusal("script_with_transaction", "django*", "atomic", ENDS_EARLY),
     # A rollback is not taken for success.
-    Refusal("caught_error_and_rollback", "*", "block", UNDONE),
-    Refusal("caught_error_and_rollback", "*", "handler group", "rolled back by its own call"),
+    Refusal("caught_error_and_rollback*", "*", "block", UNDONE),
+    Refusal("caught_error_and_rollback*", "*", "handler group", "rolled back by its own call"),
+    Refusal("rollback_of_the_drivers_connection", "*", "block", UNDONE),
+    Refusal("rollback_of_the_drivers_connection", "*", "handler group", "its transaction was rolled back"),
     Refusal("insert_or_else_update", "*", "block", UNDONE),
     Refusal("caught_error_without_rollback", POSTGRESQL, "block bound", "transaction is aborted"),
     Refusal("caught_error_without_rollback", POSTGRESQL, "handler group", "can only roll back"),

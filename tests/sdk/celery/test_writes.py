@@ -14,7 +14,7 @@ from sqlalchemy.orm import sessionmaker
 from tallymq import Tally
 from tallymq._base.records import RECORD_BYTES_MAX
 from tallymq.databases.schema import statements
-from tests.sdk.celery.test_sessions import Shop
+from tests.sdk.celery.test_sessions import Order, Shop
 
 ASYNC_DRIVERS = {"sqlite": "aiosqlite", "postgresql": "asyncpg", "mysql": "aiomysql"}
 DEBIT = "UPDATE funds SET amount = amount - 1"
@@ -113,6 +113,29 @@ def test_what_a_session_does_after_a_task_does_not_change_the_choice(shop):
             shop.app.send_task("before a write")
             earlier.scalar(text("SELECT spend()"))
         assert shop.take().headers["task"] == "before a write"
+
+
+def test_a_statement_on_a_connection_does_not_change_the_choice(shop):
+    with shop.sessions() as earlier, shop.sessions() as later:
+        connection = earlier.connection()
+        later.scalar(text("SELECT 1"))
+        shop.app.send_task("before a write")
+        connection.scalar(text("SELECT spend()"))
+        earlier.rollback()
+        later.commit()
+    assert shop.sent() == ["before a write"]
+
+
+def test_a_task_does_not_overtake_one_whose_session_is_not_chosen(shop):
+    with shop.sessions() as reader, shop.sessions() as writer:
+        reader.scalar(text("SELECT 1"))
+        writer.scalar(text("SELECT 1"))
+        shop.app.send_task("first")
+        writer.add(order := Order())
+        shop.app.send_task("second")
+        writer.expunge(order)
+        writer.commit()
+    assert shop.sent() == ["first", "second"]
 
 
 def test_a_commit_takes_its_tasks_although_a_later_reader_was_left_open(shop):

@@ -1,6 +1,8 @@
 """With group_commit=, ordinary handlers share database transactions, and nothing else changes for them."""
 
 import asyncio
+import inspect
+import sqlite3
 import threading
 from types import SimpleNamespace
 
@@ -59,7 +61,7 @@ async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(ki
     async with Running(tally, kit):
         await place.until_idle(WAIT_S)
     assert [letter.message.json() for letter in place.dead_letters("transfers", "bank-b")] == [2]
-    assert (kit.bank.balance(), caplog.text.count("group_commit is off")) == (1_005, 0)
+    assert (kit.bank.balance(), caplog.text.count("a transaction for each message")) == (1_005, 0)
 
 
 @pytest.mark.parametrize("kit", ["sqlalchemy-session-pysqlite"], indirect=True)
@@ -69,7 +71,8 @@ async def test_a_handler_that_commits_and_then_fails_loses_no_other_message(kit,
 
     async def credit(message, db):
         await done(kit.run(db, ADD + str(message.json())))
-        db.connection().connection.driver_connection.commit()  # Out of the guard's sight.
+        # Out of the guard's sight, like the COMMIT of a stored function.
+        inspect.unwrap(sqlite3.Connection.commit)(db.connection().connection.driver_connection)
         raise_if(KeyError() if message.json() == 1 else None)
 
     for amount in (1, 2, 4):
@@ -79,7 +82,7 @@ async def test_a_handler_that_commits_and_then_fails_loses_no_other_message(kit,
     )
     async with Running(tally, kit):
         await place.until_idle(WAIT_S)
-    assert (kit.bank.balance(), caplog.text.count("group_commit is off")) == (1_007, 1)
+    assert (kit.bank.balance(), caplog.text.count("a transaction for each message")) == (1_007, 1)
 
 
 async def test_a_group_that_hangs_after_a_conflict_holds_up_others_only_for_a_lease():

@@ -349,6 +349,16 @@ async def test_after_commit_listeners_hear_only_of_the_real_commit(kit, place):
     assert (await consume(kit, place, handle), seen) == ((1, 1), [1_001])
 
 
+@only("psycopg-async-pool")
+async def test_a_commit_is_guarded_while_the_guard_runs_a_statement_for_another_task(kit, place):
+    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+        with contextlib.suppress(KeyError):
+            async with tally.transaction(db):
+                await asyncio.gather(db.execute("SET LOCAL lock_timeout = 900"), db.execute(f"{ADD}1; COMMIT"))
+                raise KeyError
+    assert kit.bank.balance() == 1_000
+
+
 @only("psycopg2", "sqlite3")
 async def test_a_cursor_from_before_the_block_is_guarded(kit, place):
     with client(kit, place) as tally, contextlib.closing(kit.connect()) as db:
@@ -402,14 +412,15 @@ async def test_a_batch_that_calls_a_procedure_runs_singly(kit, place, caplog):
 
 @only("psycopg")
 async def test_a_handler_that_loses_a_race_for_a_key_runs_again(kit, place):
-    keys = ["free", "it", "first"]
+    keys = ["free", "second", "first"]
     with kit.bank.connect() as other:
-        other.execute("INSERT INTO account VALUES ('first', 0)")
+        other.execute("CREATE TABLE IF NOT EXISTS taken (id text PRIMARY KEY); TRUNCATE taken")
+        other.execute("INSERT INTO taken VALUES ('first'), ('second')")
 
     async def handle(db, credit):
         try:
             await credit(1)
-            db.execute("INSERT INTO account VALUES (%s, 0)", [keys.pop()])
+            db.execute("INSERT INTO taken VALUES (%s)", [keys.pop()])
         except psycopg.IntegrityError:
             db.rollback()
 

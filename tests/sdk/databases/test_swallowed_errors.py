@@ -50,16 +50,17 @@ async def test_in_a_bound_session(kit, place, caplog, script, errors):  # noqa: 
     assert logged(caplog) == [("ERROR", __file__, "TypeError")] * errors
 
 
-@only("aiosqlite")
-async def test_in_a_handler(kit, place, caplog):  # noqa: F811 - a fixture
+@only("aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
+async def test_in_a_group_the_next_message_excuses_nothing(kit, place, caplog):  # noqa: F811 - a fixture
     tally = client(kit, place)
 
-    @tally.consumer("in", group="bank")
-    async def handle(_message, db):
-        await run("fail", lambda *message: tally.publish(db, *message), None)
+    @tally.consumer("in", group="bank", group_commit=10, concurrency=1)
+    async def handle(message, db):
+        await run(message.text(), lambda *message: tally.publish(db, *message), None)
 
+    for script in ("fail", "publish"):
+        await tally.publish("in", script, key="it")
     async with Running(tally, kit):
-        await tally.publish("in", 1)
         await place.until_idle()
     assert logged(caplog) == [("ERROR", __file__, "TypeError")]
 

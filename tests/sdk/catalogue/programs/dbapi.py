@@ -257,3 +257,24 @@ def optional_step_fails_after_the_commit(db, publish):
         db.commit()
     except integrity_error(db):
         db.rollback()
+
+
+@program()
+def report_after_the_commit(db, publish):
+    execute(db, DEBIT)
+    db.commit()
+    publish("debited")
+    db.commit()
+    report = execute(db, "SELECT round(balance), 'Acme (EU)' FROM account ORDER BY id")
+    db.rollback()
+    return report
+
+
+@program()
+def caught_error_and_rollback_then_report(db, publish):
+    try:
+        publish("credited")
+        execute(db, ORPHAN)
+    except integrity_error(db):
+        db.rollback()
+    return execute(db, "SELECT abs(balance) FROM account ORDER BY id")

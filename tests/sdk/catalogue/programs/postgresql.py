@@ -300,3 +300,39 @@ def staging_table_that_a_function_creates(db, publish):
 def staging_table_in_a_script(db, publish):
     publish("paid")
     execute(db, f"{STAGING} DELETE ROWS; INSERT INTO staging VALUES (1, 100); {APPLY}; COMMIT; {APPLY}; COMMIT")
+
+
+@program()
+def staging_tables_with_a_foreign_key(db, publish):
+    execute(db, "CREATE TEMP TABLE IF NOT EXISTS head (id int PRIMARY KEY) ON COMMIT DELETE ROWS")
+    execute(db, "CREATE TEMP TABLE IF NOT EXISTS line (id int REFERENCES head) ON COMMIT DELETE ROWS")
+    for _ in range(2):
+        execute(db, "INSERT INTO head VALUES (1); INSERT INTO line VALUES (1)")
+        db.commit()
+    publish("loaded")
+
+
+@program()
+def staging_table_with_an_open_cursor(db, publish):
+    execute(db, "CREATE TEMP TABLE page ON COMMIT DROP AS SELECT id FROM account")
+    execute(db, "DECLARE reader CURSOR FOR SELECT id FROM page")
+    execute(db, DEBIT)
+    publish("debited")
+    db.commit()
+
+
+@program()
+def select_into_a_temporary_table(db, publish):
+    execute(db, "SELECT id, 'set_config(' AS note INTO TEMP copy FROM account")
+    db.commit()
+    publish("copied")
+    return execute(db, "SELECT count(*) FROM copy"), execute(db, "DROP TABLE copy")
+
+
+@program()
+def constraints_are_deferred_again_after_commit(db, publish):
+    execute(db, DEBIT)
+    db.commit()
+    execute(db, "INSERT INTO card VALUES (99)")
+    execute(db, "DELETE FROM card")
+    publish("checked")

@@ -196,3 +196,15 @@ def with_connection(db, publish):
     with db:
         db.execute(DEBIT)
         publish("debited")
+
+
+@program()
+def transaction_block_after_rollback(db, publish):
+    db.execute(DEBIT)
+    db.commit()
+    db.execute("SELECT 1")
+    db.rollback()
+    with db.transaction():
+        db.execute(CREDIT)
+        publish("transferred")
+    db.rollback()

@@ -369,3 +369,12 @@ def raw_cursor_then_failed_statistics(db, publish):
         db.execute(text(DUPLICATE))
     except exc.IntegrityError:
         db.rollback()
+
+
+# A bound session has no guard.
+@program(only="session blocking", not_in="bound")
+def rollback_of_the_drivers_connection(db, publish):
+    raw = db.connection().connection.driver_connection
+    raw.cursor().execute(DEBIT)
+    publish("debited")
+    raw.rollback()

@@ -225,3 +225,11 @@ def deferred_constraint_caught_at_commit(db, publish):
         db.rollback()
         return "refused"
     return "issued"
+
+
+@program()
+def trigger_with_a_condition(db, publish):
+    body = "BEGIN UPDATE account SET balance = balance - 1 WHERE id = 3; END"
+    db.execute(f"CREATE TEMP TRIGGER IF NOT EXISTS fee AFTER INSERT ON log WHEN NEW.line = 'fee' {body}")
+    db.execute("INSERT INTO log (line) VALUES ('fee')")
+    publish("charged")
