@@ -49,11 +49,12 @@ class Adapter(ABC):
     dialect: str
     is_async: bool
     needs_mark = False
-    """Whether a block sets a savepoint at its start, because the driver may not show that a transaction has ended."""
+    """Whether a block always looks for its first savepoint, because the driver may hide an early end."""
 
     def mark(self) -> Statement | None:
         """Return the statement with which a block begins, if it needs one."""
-        return undone.MARK if self.needs_mark else None
+        # Under an ORM too, a stored procedure of MySQL can end the transaction unseen.
+        return undone.MARK if self.needs_mark or self.dialect == "mysql" else None
 
     @abstractmethod
     def own(self, connection: Any) -> Any:

@@ -12,36 +12,58 @@ from tallymq._db.control import Kind, parts_of
 from tallymq._db.guard import Guard, Run, leave
 from tallymq._db.intercept import Overrides
 from tallymq._db.savepoints import Stop
+from tallymq._db.undone import undone
 
 
 def watch_beneath(guard: Guard, connection: object) -> Stop:
     """Report to an ORM's guard what runs on the driver's connection, if the client has an adapter for that."""
     if guard.only_watches or DRIVERS.isdisjoint(packages_of(connection)):
         return lambda: None
-    adapter = adapter_of(connection)
-    return adapter.hook(connection, Beneath(guard, flows.run_async if adapter.is_async else flows.run)).stop
+    return _Beneath(guard, connection).stop
 
 
-class Beneath:
+class _Beneath:
     """An `Observer` that replaces no statement, since the ORM would not know of the checkpoint.
 
     The ORM's own statements pass here too, after the guard has checked them. Recording them twice changes nothing.
     """
 
-    def __init__(self, guard: Guard, run: Run) -> None:
+    def __init__(self, guard: Guard, connection: object) -> None:
+        adapter = adapter_of(connection)
+        self.run: Run = flows.run_async if adapter.is_async else flows.run
         self._guard = guard
-        self.run = run
+        self._was_open = self._has_ended = False
+        """The driver may begin as late as the first write. After an end, a write might commit by itself."""
+        self._hooks = adapter.hook(connection, self)
+
+    def stop(self) -> None:
+        try:
+            self._look()
+            if self._has_ended:
+                self._guard.note_rollback()
+        finally:
+            self._hooks.stop()
+            # They refer to this object, and such a cycle would keep a dropped connection open.
+            del self._hooks
+
+    def _look(self) -> None:
+        if self._guard.is_running_own:
+            # The guard may be beginning the next transaction.
+            self._was_open = self._has_ended = False
+        elif self._hooks.is_open():
+            self._was_open = True
+        else:
+            self._has_ended |= self._was_open
 
     def overrides(self) -> Overrides:
-        """Make commit() wait for the end of the transaction, and report a rollback."""
+        """Make commit() wait for the end of the transaction, and notice a rollback."""
 
         def commit() -> Flow[None]:
             yield None
             self._guard.note_ignored_commit()
 
         def rollback(plain: Callable[[], object]) -> object:
-            if not self._guard.is_running_own:
-                self._guard.note_rollback()
+            self._has_ended = not self._guard.is_running_own
             return plain()
 
         overrides: dict[str, Callable[..., Any]] = {"commit": lambda _plain: self.run(commit()), "rollback": rollback}
@@ -51,16 +73,24 @@ class Beneath:
     def statement(self, sql: Any, send: Callable[[Any], object]) -> Flow[Any]:
         """See `Observer`."""
         self.note(sql)
-        return (yield send(sql))
+        result = yield send(sql)
+        self._was_open |= not self._guard.is_running_own and self._hooks.is_open()
+        return result
 
     def note(self, sql: object) -> Callable[[], None]:
         """Record writes, and refuse what commits."""
         guard = self._guard
-        # The ORMs send BEGIN to SQLite themselves, where it commits nothing.
-        ignored = {Kind.BEGIN, Kind.ROLLBACK} if guard.dialect == "sqlite" else {Kind.ROLLBACK}
+        self._look()
         if not guard.is_running_own:
             parts = parts_of(guard.dialect, sql)
-            if any(each.kind is Kind.ROLLBACK for each in parts):
-                guard.note_rollback()
-            guard.record([each for each in parts if each.kind not in ignored])
+            kinds = {each.kind for each in parts}
+            if self._has_ended and kinds & {Kind.WRITE, Kind.PROCEDURE, Kind.SAVEPOINT}:
+                guard.is_broken = True
+                raise undone()
+            if Kind.ROLLBACK in kinds and len(parts) == 1:
+                # The guard knows of a ROLLBACK that has passed the ORM, and has it begin the next transaction.
+                self._has_ended = "AND CHAIN" not in parts[0].text or not guard.is_rolled_back
+            elif kinds != {Kind.BEGIN} or guard.dialect != "sqlite":
+                # The ORMs send BEGIN to SQLite themselves, where it commits nothing.
+                guard.record(parts)
         return lambda: None

@@ -15,6 +15,7 @@ from __future__ import annotations
 import copy
 import functools
 import logging
+import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -23,6 +24,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from tallymq._base import flows
+from tallymq._base.call_sites import CallSite
 from tallymq._base.flows import Flow
 from tallymq._db import control, errors
 from tallymq._db.checkpoints import PREFIX, Checkpoints
@@ -39,6 +41,10 @@ log = logging.getLogger("tallymq")
 
 Run = Callable[[Flow[Any]], Any]
 
+_DUPLICATE = (
+    "%s:%d rolls back all of a handler's work because a key exists already, and the message counts as done. If that "
+    "does not mean that the work was done before, let the error out"
+)
 _CLEANUPS = {Kind.ROLLBACK, Kind.ROLLBACK_TO, Kind.RELEASE}
 
 _guards: dict[int, Guard] = {}
@@ -181,7 +187,9 @@ class Guard:
         """Whether the transaction was seen to be over."""
         self._refusal: Callable[[], Exception] | None = None
         self._warnings: list[tuple[int, object, str]] = []
+        self._duplicate_site: CallSite | None = None
         self._failures: list[FailedPublish] = []
+        self._own_turn = threading.RLock()
         self._connection = connection
         self._mark = adapter.mark()
         self._intercepts = intercepts
@@ -234,6 +242,7 @@ class Guard:
             cause = self.history.cause
             if cause is not None and errors.is_duplicate(cause) and not needs_effect:
                 self.duplicates.add(str(errors.original(cause)))
+                self._duplicate_site = self.history.rollback_site
             else:
                 self.has_given_up = True
         return result
@@ -279,6 +288,8 @@ class Guard:
             raise ended_unseen()
         for text in warnings:
             log.warning("%s", text)
+        if self._duplicate_site is not None:
+            self._duplicate_site.log_once(logging.WARNING, _DUPLICATE)
         for failure in failures:
             failure.report()
         yield from self._checkpoints.release()
@@ -299,11 +310,12 @@ class Guard:
 
     @contextmanager
     def _own_statements(self) -> Iterator[None]:
-        """Let the guard's statements pass its own checks."""
+        """Let the guard's statements pass its own checks. Threads that share the connection take turns."""
         before = _running_own.get()
         _running_own.set(id(self))
         try:
-            yield
+            with self._own_turn:
+                yield
         finally:
             _running_own.set(before)
 
@@ -511,7 +523,8 @@ class Guard:
             elif part.kind in ENDINGS:
                 if not self.only_watches:
                     raise self.refuse(part.name)
-                self.has_ended = True
+                # After a COMMIT statement, only the database can tell whether the messages can still follow.
+                self.has_ended |= part.kind is Kind.ROLLBACK
             elif part.name:
                 self.note_savepoint(part.name)
 

@@ -10,7 +10,7 @@ import logging
 import sys
 from dataclasses import dataclass
 
-from tallymq._base.call_sites import call_site
+from tallymq._base.call_sites import CallSite, call_site
 from tallymq._db import errors
 from tallymq._db.checkpoints import Checkpoints
 from tallymq._db.control import Kind, Part
@@ -41,6 +41,7 @@ class History:
         self.has_committed = self.has_rolled_back = False
         self.cause: BaseException | None = None
         """The error that the last rollback answered."""
+        self.rollback_site: CallSite | None = None
 
     @property
     def _has_changes(self) -> bool:
@@ -94,7 +95,7 @@ class History:
         causes = [each for each in (sys.exception(), self._unit.error) if each is not None]
         if not self._has_met_conflict and (causes or self._has_changes):
             transient = [each for each in causes if errors.is_transient(each)]
-            self.cause = next(iter(transient + causes), None)
+            self.cause, self.rollback_site = next(iter(transient + causes), None), call_site()
             self.has_lost_work, self._has_met_conflict = True, bool(transient)
         separates = self._withdraws_report(is_forced=bool(causes)) if self._unit.has_messages else self._undoes_report()
         self.has_rolled_back, self._unit = True, _Unit()

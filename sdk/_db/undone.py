@@ -20,6 +20,8 @@ from tallymq.exceptions import ConfigurationError
 
 _SAVEPOINT = "tallymq_whole"
 MARK = Statement(f"SAVEPOINT {_SAVEPOINT}")
+CAUSE_BEGIN = Statement("SHOW transaction_isolation")
+"""Makes a driver of PostgreSQL send its BEGIN. The program can still choose the isolation level afterwards."""
 MYSQL_GIVES_UP = {1020, 1206, 1213}
 """The errors that roll back a transaction: row changed since the snapshot (MariaDB), lock table full, deadlock."""
 _WITHOUT_GUARD = "With the client's guard=False, commits are real."

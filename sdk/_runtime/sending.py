@@ -115,17 +115,30 @@ def begin(work: UnitOfWork, *, intercepts: bool) -> Flow[None]:
 def end(work: UnitOfWork, error: BaseException | None) -> Flow[None]:
     """End a block, whose guard has stopped: commit, or roll back after an error."""
     assert work.guard is not None
+    has_called_procedure = work.guard.may_have_committed and not work.guard.only_watches
     if error is not None:
-        yield from _roll_back(work)
+        try:
+            if has_called_procedure and isinstance(error, Exception):
+                yield from _report_early_end(work)
+        finally:
+            yield from _roll_back(work)
         return
     try:
         yield from work.guard.settle()
-        if work.outgoing and work.adapter.needs_mark:
+        if work.outgoing and (work.adapter.needs_mark or has_called_procedure):
             yield from work.execute(undone.need_mark())
     except BaseException:
         yield from _roll_back(work)
         raise
     yield from finish(work)
+
+
+def _report_early_end(work: UnitOfWork) -> Flow[None]:
+    """Log that a failed block cannot be undone. The block's own error is the one to raise."""
+    try:
+        yield from work.execute(undone.need_mark())
+    except Exception as error:  # noqa: BLE001 - any driver's
+        log.error("A block has failed after calling a stored procedure, and may not be undone: %s", error)
 
 
 class Savepoint:

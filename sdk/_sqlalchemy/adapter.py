@@ -15,6 +15,7 @@ from tallymq._db.adapter import Adapter
 from tallymq._db.drivers.sqlite import autocommit_of
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement, with_style
+from tallymq._db.undone import CAUSE_BEGIN
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq._sqlalchemy.events import is_undone, listen, on_rollback_of_open_savepoint
 from tallymq._sqlalchemy.guard import Guarded
@@ -204,6 +205,11 @@ class AsyncSqlAlchemyAdapter(Adapter):
     def __init__(self, connection: AsyncConnection | AsyncSession) -> None:
         self._blocking = SqlAlchemyAdapter(connection)
         self.dialect = self._blocking.dialect
+
+    def mark(self) -> Statement | None:
+        """SQLAlchemy begins on asyncpg with its own first statement. A COPY on the driver before that would commit."""
+        opened = self._blocking._opened
+        return CAUSE_BEGIN if opened is not None and opened.dialect.driver == "asyncpg" else super().mark()
 
     def is_ambiguous(self, error: BaseException) -> bool:
         """See `Adapter`."""

@@ -139,7 +139,7 @@ class Binding:
     def add_failure(self, given: object, failure: FailedPublish) -> None:
         """Have the session's commit report a failed publish."""
         session = _plain(given)
-        if session.in_transaction() and _AUTOCOMMIT not in session.info:
+        if _AUTOCOMMIT not in session.info:
             pending = self.pending_of(session)
             if pending.is_collected and _is_ending(pending.root):
                 failure.report()

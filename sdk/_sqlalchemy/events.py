@@ -138,8 +138,9 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
     elif (ending := ending_in(parts := _parts(connection, statement))) and _has_waiting(connection):
         _undone.update(filter(None, [connection.get_transaction()]))
         raise early_end(ending)
-    if is_unbegun and parts[0].kind in {Kind.SAVEPOINT, Kind.ROLLBACK}:
-        # Outside of a transaction, releasing the savepoint would commit.
+    is_guarded_write = parts[0].kind is Kind.WRITE and reporting is not None and not reporting.guard.only_watches
+    if is_unbegun and (is_guarded_write or parts[0].kind in {Kind.SAVEPOINT, Kind.ROLLBACK}):
+        # Outside of a transaction, releasing the savepoint would commit, and so would DDL or WITH ... INSERT.
         cursor.execute("BEGIN")
     return statement, parameters
 

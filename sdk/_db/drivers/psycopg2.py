@@ -16,6 +16,7 @@ from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Hooks, Observer, noting
 from tallymq._db.intercept import intercept, route, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
+from tallymq._db.undone import CAUSE_BEGIN
 from tallymq.exceptions import ConfigurationError
 
 patches.require("psycopg2")
@@ -77,8 +78,8 @@ class Psycopg2Adapter(Adapter):
             connection.commit()
 
     def mark(self) -> Statement:
-        """Return a statement that only causes the BEGIN. The program can still choose the isolation level after it."""
-        return Statement("SHOW transaction_isolation")
+        """See `Adapter`."""
+        return CAUSE_BEGIN
 
     def hook(self, connection: Connection, guard: Observer) -> Hooks:
         """Route the methods of the driver's two classes, which the methods of any subclass end in."""

@@ -11,7 +11,7 @@ from collections import defaultdict
 import pytest
 from packaging.version import Version
 
-from tests.compatibility.releases import export, python_environment, run_python
+from tests.compatibility.releases import VERSION_0_2, export, python_environment, run_python
 from tests.conftest import OLDEST_DRIVERS, RELEASES, SAMPLE_SEED
 from tests.sdk.catalogue import databases
 from tests.sdk.catalogue.drivers import DRIVERS
@@ -212,13 +212,14 @@ def test_oldest(oldest, driver, program):
 @pytest.mark.needs_release
 @pytest.mark.parametrize(("driver", "program"), cases())
 def test_released(current, releases, driver, program):
-    """What a release ran like the bare driver still runs so, if need be with `guard=False`."""
+    """What a release ran like the bare driver still runs so. A refused program runs with `guard=False` as in 0.2.0."""
     faults = {}
     for mode in modes_of(driver, program):
         options = {"guard": False} if refusal_of(driver, program, mode) else {}
         # The releases matter only for a case that differs now.
         if differences := current.differences(driver, program, mode, **options):
-            right = [commit for commit, each in releases.items() if not each.differences(driver, program, mode)]
+            earlier = {VERSION_0_2: releases[VERSION_0_2]} if options else releases
+            right = [commit for commit, each in earlier.items() if not each.differences(driver, program, mode)]
             if right:
                 faults[f"{mode}{' with guard=False' if options else ''} (right in {' '.join(right)})"] = differences
     check(driver, program, faults)

@@ -5,6 +5,7 @@ import contextlib
 import functools
 import sqlite3
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import psycopg2.sql
@@ -408,6 +409,60 @@ async def test_a_batch_that_calls_a_procedure_runs_singly(kit, place, caplog):
     async with Running(tally, kit):
         assert await books(kit, place) == (15, 0)
     assert caplog.text.count("by itself, and then failed with KeyError") == 1
+
+
+@only("pymysql", "sqlalchemy-session-pymysql")
+async def test_a_block_reports_a_procedure_that_ends_its_transaction(kit, place, caplog):
+    kit.bank.ask("CREATE OR REPLACE PROCEDURE give_up() ROLLBACK")
+
+    def transfer(error):
+        with tally.transaction(db) as tx:
+            kit.run(db, ADD + "1")
+            tx.publish("out", 1)
+            kit.run(db, "CALL give_up()")
+            adapters.raise_if(error)
+
+    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+        with pytest.raises(ConfigurationError, match="stored procedure"):
+            transfer(None)
+        with pytest.raises(KeyError):
+            transfer(KeyError())
+        assert (await books(kit, place), caplog.text.count("may not be undone")) == ((0, 0), 1)
+
+
+@only("sqlalchemy-session-pysqlite", "sqlalchemy-session-psycopg2")
+async def test_nothing_commits_by_itself_after_a_rollback_beneath_a_session(kit, place):
+    async def handle(db, credit):
+        db.connection().connection.cursor().execute("ROLLBACK")
+        await credit(1)
+
+    assert await consume(kit, place, handle) == (0, 0)
+
+
+@only("sqlalchemy-session-pysqlite", "sqlalchemy-asyncsession-asyncpg")
+async def test_a_first_write_that_begins_no_transaction_is_undone(kit, place):
+    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+        with contextlib.suppress(KeyError):
+            async with entered(tally.transaction(db)):
+                if kit.is_async:
+                    raw = await (await db.connection()).get_raw_connection()
+                    await raw.driver_connection.execute(ADD + "1")
+                else:
+                    kit.run(db, f"WITH one AS (SELECT 1) {ADD}1")
+                raise KeyError
+    assert kit.bank.balance() == 1_000
+
+
+@only("psycopg", "psycopg2")
+async def test_threads_that_share_a_connection_may_commit(kit, place):
+    def credit(_number):
+        kit.run(db, ADD + "1")
+        db.commit()
+
+    tally, db = client(kit, place), kit.connect()
+    with tally, contextlib.closing(db), tally.transaction(db), ThreadPoolExecutor(4) as threads:
+        list(threads.map(credit, range(100)))
+    assert kit.bank.balance() == 1_100
 
 
 @only("psycopg")

@@ -45,8 +45,9 @@ async def test_in_a_block(kit, place, caplog, script, errors):  # noqa: F811 - a
 @only("sqlalchemy-session-pysqlite")
 async def test_in_a_bound_session(kit, place, caplog, script, errors):  # noqa: F811 - a fixture
     async with Running(client(kit, place), kit) as tally:
-        with kit.sessions.begin() as db:
+        with kit.sessions() as db:
             await run(script, lambda *message: tally.publish(db, *message), db.begin_nested)
+            db.commit()
     assert logged(caplog) == [("ERROR", __file__, "TypeError")] * errors
 
 
