@@ -35,7 +35,7 @@ from tallymq._db.intercept import Overrides, unwrapped
 from tallymq._db.savepoints import Savepoints, Stop
 from tallymq._db.steps import Statement, number
 from tallymq._db.swallowed import FailedPublish, drop_failures, last_failures
-from tallymq._db.undone import cannot_imitate, early_end, ended_unseen, separated, undone
+from tallymq._db.undone import cannot_imitate, early_end, ended_unseen, explain_open_transaction, separated, undone
 
 log = logging.getLogger("tallymq")
 
@@ -262,6 +262,11 @@ class Guard:
             yield from self._checkpoints.flush()
         if is_last:
             self._checkpoints.skip_next_flush()
+
+    def explain(self, error: BaseException) -> None:
+        """Tell of `guard=False` in an error that leaves the application, if a real commit would have avoided it."""
+        if self.history.has_committed:
+            explain_open_transaction(error)
 
     def stop(self) -> None:
         """Remove the hooks: the application's part of the transaction is over."""

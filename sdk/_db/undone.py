@@ -10,11 +10,12 @@ it ends with the transaction. With SQLAlchemy and Django the client sees each er
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
-from tallymq._db.errors import sqlite_code
+from tallymq._db.errors import codes, sqlite_code
 from tallymq._db.steps import Plain, Statement
 from tallymq.exceptions import ConfigurationError
 
@@ -25,6 +26,10 @@ CAUSE_BEGIN = Statement("SHOW transaction_isolation")
 MYSQL_GIVES_UP = {1020, 1206, 1213}
 """The errors that roll back a transaction: row changed since the snapshot (MariaDB), lock table full, deadlock."""
 _WITHOUT_GUARD = "With the client's guard=False, commits are real."
+_NEEDS_NEW_TRANSACTION = {"25001", "42P03", 1568}
+"""An active transaction and a duplicate cursor on PostgreSQL, and a transaction in progress on MySQL."""
+_NEEDS_NEW_TRANSACTION_TEXT = re.compile("(inside|within) a transaction|transaction status INTRANS")
+"""The errors of psycopg2, SQLite and psycopg, which have no code."""
 _MYSQL_LOCK_TIMEOUT = 1205
 _SQLITE_MAY_GIVE_UP = {7, 9, 10, 13, 19}
 """NOMEM, INTERRUPT, IOERR, FULL and CONSTRAINT, by number: Python may be built without sqlite3."""
@@ -79,6 +84,12 @@ def cannot_imitate(what: str) -> ConfigurationError:
         "commits.",
         hint=f"Commit only at the end. {_WITHOUT_GUARD}",
     )
+
+
+def explain_open_transaction(error: BaseException) -> None:
+    """Add a note to a driver's error that arises because a commit of the program has not ended the transaction."""
+    if codes(error) & _NEEDS_NEW_TRANSACTION or _NEEDS_NEW_TRANSACTION_TEXT.search(str(error)):
+        error.add_note(f"Inside a block or a handler, a commit does not end the transaction. {_WITHOUT_GUARD}")
 
 
 def separated() -> ConfigurationError:

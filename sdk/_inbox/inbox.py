@@ -227,6 +227,7 @@ class Inbox:
                     if guard.is_rolled_back or guard.is_broken or guard.has_given_up:
                         break
         except Exception as error:
+            guard.explain(error)
             if isinstance(error, Undone) or guard.cannot_share:
                 self._adapt_to(guard)
             raise

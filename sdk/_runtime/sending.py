@@ -117,6 +117,7 @@ def end(work: UnitOfWork, error: BaseException | None) -> Flow[None]:
     assert work.guard is not None
     has_called_procedure = work.guard.may_have_committed and not work.guard.only_watches
     if error is not None:
+        work.guard.explain(error)
         try:
             if has_called_procedure and isinstance(error, Exception):
                 yield from _report_early_end(work)

@@ -454,6 +454,16 @@ async def test_a_first_write_that_begins_no_transaction_is_undone(kit, place):
 
 
 @only("psycopg", "psycopg2")
+@pytest.mark.parametrize("step", ["autocommit", "VACUUM"])
+async def test_a_drivers_error_for_the_open_transaction_names_the_way_out(kit, place, step):
+    with client(kit, place) as tally, contextlib.closing(kit.connect()) as db:
+        with pytest.raises(Exception, match="guard=False"), tally.transaction(db):  # noqa: PT012
+            db.commit()
+            setattr(db, step, True) if step == "autocommit" else kit.run(db, step)
+        assert not db.autocommit
+
+
+@only("psycopg", "psycopg2")
 async def test_threads_that_share_a_connection_may_commit(kit, place):
     def credit(_number):
         kit.run(db, ADD + "1")
