@@ -196,14 +196,13 @@ def check(driver, program, faults_by_mode):
         pytest.fail("\n".join(lines), pytrace=False)
 
 
-@pytest.mark.parametrize(("driver", "program"), cases(rest=pytest.mark.soak))
+@pytest.mark.parametrize(("driver", "program"), cases())
 def test_current(current, driver, program):
     check(driver, program, {mode: current.faults(driver, program, mode) for mode in modes_of(driver, program)})
 
 
 @pytest.mark.needs_oldest_drivers
-@pytest.mark.sample(40)
-@pytest.mark.parametrize(("driver", "program"), cases())
+@pytest.mark.parametrize(("driver", "program"), cases(rest=pytest.mark.soak))
 def test_oldest(oldest, driver, program):
     check(driver, program, {mode: oldest.faults(driver, program, mode) for mode in modes_of(driver, program)})
 
