@@ -181,6 +181,7 @@ class Guard:
         self.may_have_committed = self.only_watches
         """Whether the application may have committed out of the guard's reach."""
         self.is_in_call = self._lacked_checkpoint = self._has_messages_elsewhere = False
+        self._has_flushed_last = False
         self.is_idle = False
         """Whether no statement has followed the application's commit or rollback, so that it expects no transaction."""
         self.has_ended = False
@@ -258,9 +259,12 @@ class Guard:
 
     def flush(self, *, is_last: bool) -> Flow[None]:
         """Have an ORM prepare for a commit, between the calls of a group or after `stop`."""
+        if self._has_flushed_last:
+            return
         if not self.history.is_committed:
             yield from self._checkpoints.flush()
         if is_last:
+            self._has_flushed_last = True
             self._checkpoints.skip_next_flush()
 
     def explain(self, error: BaseException) -> None:
@@ -297,6 +301,9 @@ class Guard:
             self._duplicate_site.log_once(logging.WARNING, _DUPLICATE)
         for failure in failures:
             failure.report()
+        if self._checkpoints.is_set:
+            # Releasing would flush a session's last objects before its listeners have seen them.
+            yield from self.flush(is_last=True)
         yield from self._checkpoints.release()
         if self.history.has_committed and self.dialect == "postgresql":
             # After an error that the application caught, COMMIT would roll back silently.

@@ -246,8 +246,8 @@ def is_undone(connection: Connection) -> bool:
 
 
 def release_quietly(nested: SessionTransaction) -> None:
-    """Release a savepoint, unknown to the application's listeners of commits: nothing has committed yet."""
-    with patches.sqlalchemy_listeners(nested.session, before_commit=lambda _session: None, after_commit=_committed):
+    """Release a savepoint, unknown to the application's `after_commit` listeners: nothing has committed yet."""
+    with patches.sqlalchemy_listeners(nested.session, after_commit=_committed):
         nested.commit()
 
 

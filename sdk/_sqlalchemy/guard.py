@@ -206,7 +206,7 @@ class _SessionCheckpoints(Checkpoints):
         self._guard = guard
         self._guarded = guarded
         self._nested: SessionTransaction | None = None
-        self._has_flushed = False
+        self._has_flushed = self._is_skipping = False
         self._is_outermost = not session.in_nested_transaction()
 
     @property
@@ -234,6 +234,10 @@ class _SessionCheckpoints(Checkpoints):
 
     def _flush(self) -> None:
         """Call the application's `before_commit` listeners while the objects are unflushed, as a commit does."""
+        if self._is_skipping:
+            # The real commit calls no listener of the application any more.
+            self._session.flush()
+            return
         listeners = _of_application(self._session.dispatch.before_commit)
         if listeners and _of_application(self._session.dispatch.after_commit):
             # Such a pair often passes the session's new objects on, in a place that the next commit overwrites.
@@ -251,7 +255,7 @@ class _SessionCheckpoints(Checkpoints):
         session = self._session
         # The end of a task's savepoint in its caller's transaction is not the real commit.
         if self._has_flushed and self._is_outermost and (skipped := _of_application(session.dispatch.before_commit)):
-            self._has_flushed, undo = False, contextlib.ExitStack()
+            self._has_flushed, self._is_skipping, undo = False, True, contextlib.ExitStack()
             others = [each for each in session.dispatch.before_commit if each not in skipped]
 
             def before_commit(_session: Session) -> None:
@@ -274,8 +278,13 @@ class _SessionCheckpoints(Checkpoints):
 
     def release(self) -> Flow[None]:
         if self._nested is not None and self._nested is self._session.get_nested_transaction():
-            yield self._guarded.call(release_quietly, self._nested)
+            yield self._guarded.call(self._release, self._nested)
         self.forget()
+
+    def _release(self, nested: SessionTransaction) -> None:
+        """The `before_commit` listeners are left to `flush`."""
+        with patches.sqlalchemy_listeners(self._session, before_commit=_ignore):
+            release_quietly(nested)
 
     def forget(self) -> None:
         super().forget()

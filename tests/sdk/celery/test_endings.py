@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 import pytest
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine, event, text
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from tallymq import Tally
@@ -74,6 +74,20 @@ def test_an_inbox_task_that_runs_in_its_callers_transaction_is_a_savepoint(shop,
             run("debit pay commit raise")
         end()
     assert (balance(path), shop.sent()) == (998, ["pay"])
+
+
+def test_before_commit_listeners_see_the_objects_of_a_task_in_its_callers_transaction(shop):
+    @shop.app.task(base=InboxTask, bind=True, name="order", shared=False)
+    def order(task):
+        task.db.add(Order())
+
+    seen = []
+    Base.metadata.create_all(shop.sessions.bind)
+    event.listen(shop.sessions, "before_commit", lambda session: seen.extend(map(type, session.new)))
+    shop.sessions.execute(DEBIT)
+    order()
+    shop.sessions.commit()
+    assert seen == [Order]
 
 
 def test_a_task_that_only_reads_sends_its_tasks_although_it_leaves_its_session_open(shop):

@@ -378,3 +378,11 @@ def rollback_of_the_drivers_connection(db, publish):
     raw.cursor().execute(DEBIT)
     publish("debited")
     raw.rollback()
+
+
+@program(only="session", configure=on("before_commit", audit))
+def audit_of_objects_after_the_last_commit(db, publish):
+    db.add(Entry(account=1, amount=5))
+    db.commit()
+    db.add(Entry(account=2, amount=6))
+    publish("booked")
