@@ -12,10 +12,9 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run
-from tallymq._base.records import outgoing, published, with_request_id
+from tallymq._base.records import outgoing, published
 from tallymq._base.settings import Forwarding, Mode, OnRejected, settings_of
 from tallymq._consume.options import pull_spec
-from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
@@ -215,14 +214,8 @@ class Tally(Registry):
             receipt = tally.publish("transfers", {"amount": 100}, key="account-1")
         """
         session, topic, body = published(arguments, options, immediate=immediate)
-        with self._transactions.publishing(session):
-            sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
-            if request_id is not None:
-                sent = with_request_id(sent, request_id, session)
-            if session is not None:
-                if (named := identified(session, sent)) is not None:
-                    self._publish_with(session, named, timeout_s)
-                return None
+        if (sent := self._queue_or_encode(session, topic, body, request_id, timeout_s, options)) is None:
+            return None
         if not immediate:
             warn_in_transaction(topic)
         return self._drive(flows.publish(sent, self._timeout(timeout_s)))

@@ -149,7 +149,7 @@ def ending_in(parts: list[Part]) -> str:
 
 
 def code_of(dialect: str, text: str) -> str:
-    """Return a text without its strings and comments, and with a placeholder for each quoted name."""
+    """Return a text without its strings and comments, and with the word "quoted" for each quoted name."""
     tokens = _SYNTAX[dialect].tokens[dialect == "mysql"]
     return tokens.sub(lambda token: " quoted" if token[0][0] in '"`' else " ", text)
 

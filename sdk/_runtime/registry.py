@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack
 
 from tallymq._base.callables import check_function, name_of
 from tallymq._base.flows import Flow
-from tallymq._base.records import Outgoing, check_name
+from tallymq._base.records import Outgoing, check_name, outgoing, with_request_id
 from tallymq._base.settings import Settings, check_seconds
 from tallymq._base.topics import topic_request
 from tallymq._consume.handlers import ConsumerSpec, Handler
@@ -21,6 +21,7 @@ from tallymq._db.adapter import adapter_of, packages_of
 from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
+from tallymq._inbox.causes import identified
 from tallymq._runtime.handles import BaseTransaction
 from tallymq._runtime.open_transactions import HandlerSender, OpenTransactions
 from tallymq._runtime.runtime import Runtime
@@ -28,7 +29,7 @@ from tallymq._runtime.sending import UnitOfWork
 from tallymq._transactions.checks import CheckFunction
 from tallymq._transactions.home import Expected
 from tallymq.exceptions import ConfigurationError
-from tallymq.types import DeliveryPath, Duration, SubscribeOptions
+from tallymq.types import Body, DeliveryPath, Duration, MessageOptions, SubscribeOptions
 
 if TYPE_CHECKING:
     from tallymq.proto.admin_pb2 import CreateTopicRequest
@@ -174,6 +175,26 @@ class Registry(ABC):
     def _shorten_timeout(self, work: UnitOfWork, timeout_s: float | None) -> None:
         if timeout_s is not None:
             work.timeout_s = min(work.timeout_s, self._timeout(timeout_s))
+
+    def _queue_or_encode(
+        self,
+        db: object,
+        topic: str,
+        body: Body,
+        request_id: str | None,
+        timeout_s: float | None,
+        options: MessageOptions,
+    ) -> Outgoing | None:
+        """Queue the message of a publish() for the commit of `db`. Without `db`, return it to be sent at once."""
+        with self._transactions.publishing(db):
+            sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
+            if request_id is not None:
+                sent = with_request_id(sent, request_id, db)
+            if db is None:
+                return sent
+            if (named := identified(db, sent)) is not None:
+                self._publish_with(db, named, timeout_s)
+        return None
 
     def _publish_with(self, connection: object, message: Outgoing, timeout_s: float | None) -> None:
         """Queue a message for the commit of a bound session, a block or a handler's transaction."""

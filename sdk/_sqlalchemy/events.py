@@ -146,9 +146,10 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
 
 
 def _executed(connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
+    parts = _parts(connection, statement) if _followed[connection] else []
     for savepoints in _followed[connection]:
         _failed_to_end.pop(savepoints, None)
-        savepoints.executed(_parts(connection, statement))
+        savepoints.executed(parts)
     if (reporting := _guards.get(connection)) and (checked := reporting.running):
         reporting.running = None
         if checked.from_commit:
