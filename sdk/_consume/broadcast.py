@@ -7,7 +7,6 @@ import logging
 import secrets
 from collections.abc import Iterable, Sequence
 
-from tallymq._base.backoff import backoff_s
 from tallymq._base.tasks import end_tasks
 from tallymq._consume.credit import CREDIT_BYTES, Credit, Prefetch
 from tallymq._consume.handlers import ConsumerSpec
@@ -27,7 +26,6 @@ RECORDS_MAX = 1_024
 WAIT_MS = 5_000
 ANSWER_S = 5.0
 """How long a node may take beyond the wait, before the next node is asked."""
-RETRY_S_MIN, RETRY_S_MAX = 0.05, 1.0
 
 
 class BroadcastBuffer:
@@ -82,9 +80,9 @@ class BroadcastBuffer:
             # A read that does not wait shows at once whether a backlog or an outage has ended.
             self._request.wait_ms = 0 if self._has_backlog or failures else WAIT_MS
             addresses = [*cluster.routes.node_addresses()] or cluster.settings.addresses
-            channel, timeout_s = cluster.channels.of(addresses[node % len(addresses)]), WAIT_MS / 1000 + ANSWER_S
+            address, timeout_s = addresses[node % len(addresses)], WAIT_MS / 1000 + ANSWER_S
             try:
-                self._take(await channel.unary(READ, self._request, messaging_pb2.ReadReply, timeout_s))
+                self._take(await cluster.attempt(address, READ, self._request, messaging_pb2.ReadReply, timeout_s))
                 failures = 0
             except TallyError as error:
                 if not failures:
@@ -92,8 +90,9 @@ class BroadcastBuffer:
                     log.log(level, "The broadcast consumer of %s keeps trying after: %s", self._topic, error)
                 self._is_failing = True
                 node, failures = node + 1, failures + 1
-                cluster.routes.refresh_soon()
-                await asyncio.sleep(backoff_s(failures, RETRY_S_MIN, RETRY_S_MAX))
+                again = asyncio.Event()
+                cluster.leaders.retry(None, address, error, failures, again.set)
+                await again.wait()
 
     def _take(self, reply: messaging_pb2.ReadReply) -> None:
         self._request.cursor, self._has_backlog, self._is_failing = reply.cursor, reply.more, False

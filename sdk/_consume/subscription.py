@@ -67,7 +67,7 @@ class Subscription:
         self._draining: dict[Credit, asyncio.Event] = {}
         self._resumed = asyncio.Event()
         self._topic_is_missing = False
-        self._per_node = PerNode(cluster.routes, self._serve, f"Subscription to {spec.topic}", self._drain)
+        self._per_node = PerNode(cluster.leaders, self._serve, f"Subscription to {spec.topic}", self._drain)
 
     def start(self, *, has_position: bool) -> None:
         """Open the streams. If the group has a position everywhere, a queue without one is newer than the consumer."""

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
 
 from tallymq._base.records import Outgoing, bits_of, message_id
+from tallymq._transport.leaders import Wait
 from tallymq.exceptions import TallyError
 from tallymq.proto import frames_pb2, messaging_pb2
 
@@ -123,6 +124,8 @@ class Frame:
         """The shard's count of "no leader" replies when the frame was created."""
         self.sent_time = 0.0
         self.address = ""
+        self.wait: Wait | None = None
+        """Its wait for a retry or, while it is stuck, for another leader."""
         self.cross_shard: CrossShardRole | None = None
         self.understood = True
         """False if an older node stored the frame and ignored `cross_shard`."""

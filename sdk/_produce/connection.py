@@ -232,11 +232,13 @@ class ProduceLink:
                 self._on_reply(reply)
 
     def _on_reply(self, reply: messaging_pb2.ProduceReply) -> None:
-        self._unanswered.pop(reply.correlation, None)
+        is_awaited = self._unanswered.pop(reply.correlation, None) is not None
         if self._outgoing:
             # A full stream is replaced once its last frame is answered.
             self._wake.set()
-        self._answered(reply)
+        # A former leader's late rejection says nothing about the attempt that is in flight elsewhere.
+        if is_awaited or not reply.HasField("refusal"):
+            self._answered(reply)
 
     def _fail_unanswered(self, problem: TallyError) -> None:
         frames = [*self._unanswered.values(), *self._outgoing]

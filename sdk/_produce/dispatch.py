@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from functools import partial
 
-from tallymq._base.backoff import at_least_s, backoff_s
+from tallymq._base.backoff import at_least_s
 from tallymq._base.tasks import stop_tasks
 from tallymq._produce import answers
 from tallymq._produce.batcher import RETRY_MARGIN_S, Frame, Hold
 from tallymq._produce.connection import ProduceLink
-from tallymq._transport.access import RETRY_S_MAX, RETRY_S_MIN
 from tallymq._transport.attempts import after_unknown_outcome, copy_of
-from tallymq._transport.channel import DENIED, FORWARDING, Channels
-from tallymq._transport.routes import Routes
+from tallymq._transport.channel import DENIED, FORWARDING
+from tallymq._transport.leaders import STUCK_S, Leaders
 from tallymq.exceptions import OutcomeUnknown, TallyError, Unavailable, UnknownTopic, error_of_refusal, refusal_error
 from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import Error
-from tallymq.types import jitter
 
-STUCK_S = 2.0
-"""A frame that is unanswered for this long is rerouted if the shard's leader has changed."""
 LEADERLESS_S_MIN = 5.0
 LEADERLESS_SHARE = 1 / 6
 """A frame fails once its shard is leaderless for this share of its timeout, but at least LEADERLESS_S_MIN."""
@@ -37,22 +34,13 @@ RESIZED = frozenset((Error.QUEUE_COUNT_CHANGED, Error.UNKNOWN_QUEUE))
 class Dispatcher:
     """Runs on the engine's loop. `reroute(frame, name, error)` takes frames whose items must be routed again."""
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        routes: Routes,
-        channels: Channels,
-        reroute: Callable[[Frame, str, TallyError], None],
-    ) -> None:
-        self._loop = loop
-        self._routes = routes
-        self._channels = channels
+    def __init__(self, leaders: Leaders, reroute: Callable[[Frame, str, TallyError], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._leaders, self._routes, self._channels = leaders, leaders.routes, leaders.channels
         self._reroute = reroute
         self._links: dict[str, ProduceLink] = {}
         self._frames: dict[int, Frame] = {}
         self._searches: set[asyncio.Task[None]] = set()
-        self._ask_time = 0.0
-        """The earliest loop time for the next route refresh caused by a stuck frame."""
 
     def send(self, frame: Frame) -> None:
         """Take over a frame. Each of its items eventually gets a result or an error."""
@@ -65,6 +53,8 @@ class Dispatcher:
     def _dispatch(self, frame: Frame) -> None:
         if frame.correlation not in self._frames:
             return
+        if frame.wait is not None:
+            self._end_wait(frame)
         frame.sent_time = self._loop.time()
         address = self._routes.leaders.get(frame.accumulator.shard)
         if address is None:
@@ -76,7 +66,7 @@ class Dispatcher:
             self._links[address] = link
         link.send(frame)
 
-    def _retry_without_leader(self, frame: Frame) -> None:
+    def _retry_without_leader(self, frame: Frame, *, is_redirect: bool = False) -> None:
         """Retry a frame whose shard has no known leader, or fail it if that has lasted too long."""
         problem = Unavailable(
             f"No node leads shard {frame.accumulator.shard}: most of its nodes are down or cut off from each other, "
@@ -88,8 +78,7 @@ class Dispatcher:
             self._finish(frame)
             return
         # The shard may have a leader by now, or a topic of the frame may have been recreated on another shard.
-        self._routes.refresh_soon(frame.topics)
-        self._retry_later(frame, problem)
+        self._retry_later(frame, problem, frame.topics, is_redirect=is_redirect)
 
     def _is_leaderless(self, frame: Frame) -> bool:
         """Return whether the shard has been leaderless too long, by one reply per known node since the frame began."""
@@ -105,15 +94,24 @@ class Dispatcher:
 
     def _unassign(self, frame: Frame, problem: TallyError) -> None:
         """Mark the frame as not assigned to any node."""
+        self._end_wait(frame)
         frame.problem = problem
         frame.sent = False
         frame.address = ""
 
-    def _retry_later(self, frame: Frame, problem: TallyError) -> None:
+    def _end_wait(self, frame: Frame) -> None:
+        if frame.wait is not None:
+            self._leaders.cancel(frame.wait)
+            frame.wait = None
+
+    def _retry_later(
+        self, frame: Frame, problem: TallyError, topics: Collection[str] = (), *, is_redirect: bool = False
+    ) -> None:
+        shard = None if is_redirect else frame.accumulator.shard
+        tried = frame.address or self._routes.leaders.get(frame.accumulator.shard, "")
         self._unassign(frame, problem)
         frame.attempts += 1
-        pause_s = backoff_s(frame.attempts, RETRY_S_MIN, RETRY_S_MAX)
-        self._loop.call_later(pause_s, self._dispatch, frame)
+        frame.wait = self._leaders.retry(shard, tried, problem, frame.attempts, partial(self._dispatch, frame), topics)
 
     def _failed(self, frame: Frame, problem: TallyError) -> None:
         """Retry a frame whose stream broke. If it was sent, it may have been stored."""
@@ -131,7 +129,6 @@ class Dispatcher:
         if is_denied:
             self._reject(frame, problem)
             return
-        self._routes.refresh_soon()
         self._retry_later(frame, problem)
 
     def _on_oversize(self, frame: Frame, error: TallyError) -> None:
@@ -156,6 +153,8 @@ class Dispatcher:
 
     def _finish(self, frame: Frame) -> None:
         self._frames.pop(frame.correlation, None)
+        if frame.wait is not None:
+            self._end_wait(frame)
         frame.accumulator.finished(frame)
 
     def _on_error(self, frame: Frame, rejection: messaging_pb2.Refusal) -> None:
@@ -171,7 +170,6 @@ class Dispatcher:
         elif rejection.retry_after_ms and frame.kind != "decide":
             self._retry_after(frame, rejection, error)
         elif rejection.retryable:
-            self._routes.refresh_soon()
             self._retry_later(frame, error)
         elif (
             frame.kind != "decide"
@@ -252,7 +250,7 @@ class Dispatcher:
         if frame.kind != "decide" and not frame.maybe_stored and self._has_moved(frame):
             self._reroute_moved(frame)
             return
-        self._retry_without_leader(frame)
+        self._retry_without_leader(frame, is_redirect=moved)
 
     def _has_moved(self, frame: Frame) -> bool:
         """Return whether one of the frame's queues is now known to be on another shard."""
@@ -279,7 +277,7 @@ class Dispatcher:
         self._reroute(frame, error.name, error)
 
     def check_timeouts(self, frame: Frame, now: float) -> None:
-        """Fail the items whose deadline has passed, and reroute the frame if it is stuck at a former leader."""
+        """Fail the items whose deadline has passed, and watch for a new leader while the frame is unanswered."""
         if now >= frame.first_deadline:
             late = [item for item in frame.items if item.deadline <= now]
             left = [item.deadline for item in frame.items if item.deadline > now]
@@ -289,16 +287,15 @@ class Dispatcher:
                 self._forget(frame)
                 return
             frame.first_deadline = min(left)
-        if frame.address and now - frame.sent_time > STUCK_S:
-            if now >= self._ask_time:
-                # When a leader hangs, all clients are stuck at once. Limit the refreshes that they send to the other
-                # nodes.
-                self._ask_time = now + jitter(RETRY_S_MAX)
-                self._routes.refresh_soon()
-            if self._routes.leaders.get(frame.accumulator.shard, frame.address) != frame.address:
-                self._links[frame.address].forget(frame)
-                frame.maybe_stored |= frame.sent
-                self._retry_later(frame, Unavailable(f"{frame.address} does not answer."))
+        if frame.address and frame.wait is None and now - frame.sent_time > STUCK_S:
+            moved = partial(self._leave_former_leader, frame)
+            frame.wait = self._leaders.watch(frame.accumulator.shard, frame.address, frame.sent_time, moved)
+
+    def _leave_former_leader(self, frame: Frame) -> None:
+        self._links[frame.address].forget(frame)
+        frame.maybe_stored |= frame.sent
+        self._unassign(frame, Unavailable(f"{frame.address} does not answer."))
+        self._dispatch(frame)
 
     def _timeout_error(self, frame: Frame) -> TallyError:
         if (
@@ -321,6 +318,7 @@ class Dispatcher:
         for frame in self._frames.values():
             # Stop links from writing their queued frames, whose callers are told that they were not sent.
             frame.address = ""
+            self._end_wait(frame)
         self._frames.clear()
         await stop_tasks(self._searches)
         await asyncio.gather(*(link.close() for link in self._links.values()))

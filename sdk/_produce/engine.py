@@ -68,7 +68,7 @@ class Engine:
         """Without an identity there is nothing to protect, and ids in order are cheaper to index."""
         self._accumulators: dict[tuple[int, Kind], BatchAccumulator] = {}
         self._lingers: dict[int, DecisionLinger] = {}
-        self._dispatcher = Dispatcher(self.loop, self.routes, cluster.channels, self._reroute)
+        self._dispatcher = Dispatcher(cluster.leaders, self._reroute)
         self._sticky: dict[str, int] = {}
         self._held_bytes = 0
         self._held_items = 0

@@ -38,7 +38,7 @@ class Sessions:
         self._function_slots = asyncio.Semaphore(ANSWERS_AT_ONCE)
         self._opened: set[str] = set()
         self._changed = asyncio.Event()
-        self._per_node = PerNode(engine.routes, self._serve, "Session", on_rejected=self._rejected)
+        self._per_node = PerNode(engine.cluster.leaders, self._serve, "Session", on_rejected=self._rejected)
         self._rejection: TallyError | None = None
         engine.on_new_instance = self._per_node.restart
 

@@ -1,4 +1,4 @@
-"""A client's access to its cluster: the connections, the routes, and the loop that follows leaders."""
+"""A client's access to its cluster: the connections, the routes, and calls that follow leaders."""
 
 from __future__ import annotations
 
@@ -8,16 +8,14 @@ from typing import NamedTuple
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._base.backoff import backoff_s
 from tallymq._base.settings import Settings
 from tallymq._transport.attempts import Attempts
 from tallymq._transport.channel import Channels, Reply, is_unimplemented
+from tallymq._transport.leaders import Leaders
 from tallymq._transport.routes import BeforeLookup, Routes
-from tallymq.exceptions import Refused, TallyError, Unavailable, refusal_error
+from tallymq.exceptions import OutcomeUnknown, Refused, TallyError, Unavailable, refusal_error
 from tallymq.proto.refusals import Error
 
-RETRY_S_MIN = 0.02
-RETRY_S_MAX = 1.0
 ANSWER_S_MIN = 0.1
 LEADER_ANSWER_S = 5.0
 """How long the leader of a shard may take, before it is looked up again."""
@@ -43,6 +41,7 @@ class ClusterAccess:
             else settings.transport.channels()
         )
         self.routes = Routes(settings.addresses, self.channels, settings.forwarding, before_lookup, warns=True)
+        self.leaders = Leaders(self.routes, self.channels, polls=settings.transport.has_nodes)
         self.closed = False
 
     async def call(
@@ -62,13 +61,13 @@ class ClusterAccess:
         began = self.loop.time()
         deadline = began + timeout_s
         attempt, attempts = 0, Attempts()
-        address = leader = ""
+        shard, leader = at.shard if at else None, ""
         while True:
-            attempt_time = self.loop.time()
+            address, attempt_time = "", self.loop.time()
             try:
                 address = self._leader(at.shard) if at else await self._any_node(leader, attempt, deadline)
                 answer_s = LEADER_ANSWER_S if at else max(ANSWER_S_MIN, deadline - self.loop.time())
-                return await self.channels.of(address).unary(path, request, reply_type, answer_s)
+                return await self.attempt(address, path, request, reply_type, answer_s, shard)
             except TallyError as error:
                 if is_unimplemented(error):
                     message = f"{address} does not support {path.rpartition('/')[2]}."
@@ -82,12 +81,38 @@ class ClusterAccess:
                         raise attempts.final(Unavailable(message)) from error
                     raise attempts.final(error) from error.__cause__
                 attempts.failed(error)
+                if at and leader:
+                    self.routes.learn_leader(at.shard, leader)
+                elif at and self.routes.leaders.get(at.shard) == address:
+                    del self.routes.leaders[at.shard]
+                again = asyncio.Event()
+                followed = None if leader and attempt else shard
+                self.leaders.retry(followed, address, error, attempt, again.set, [at.topic] if at else ())
             finally:
                 if at:
                     at.on_attempt(self.loop.time() - began)
-            self._learn(at, leader)
-            await asyncio.sleep(backoff_s(attempt, RETRY_S_MIN, RETRY_S_MAX))
+            await again.wait()
             attempt += 1
+
+    async def attempt(
+        self,
+        address: str,
+        path: str,
+        request: Protobuf,
+        reply_type: type[Reply],
+        timeout_s: float,
+        shard: int | None = None,
+    ) -> Reply:
+        """Call one node, and stop waiting for it once another has taken its place. Raises TallyError."""
+        try:
+            async with asyncio.timeout(None) as patience:
+                wait = self.leaders.watch(shard, address, self.loop.time(), lambda: patience.reschedule(0))
+                try:
+                    return await self.channels.of(address).unary(path, request, reply_type, timeout_s)
+                finally:
+                    self.leaders.cancel(wait)
+        except TimeoutError:
+            raise OutcomeUnknown(f"{address} does not answer.") from None
 
     def _leader(self, shard: int) -> str:
         if (address := self.routes.leaders.get(shard)) is None:
@@ -100,21 +125,13 @@ class ClusterAccess:
             # The reply also shows whether to forward.
             await self.routes.refresh_by(deadline)
         known = [*self.routes.node_addresses(), *self.settings.addresses]
+        known = [address for address in known if not self.channels.is_silent(address)] or known
         return self.routes.reachable(leader) if leader else known[attempt % len(known)]
-
-    def _learn(self, at: LeaderOf | None, leader: str) -> None:
-        if at is None:
-            # The leader may be hidden, or the forwarder dead.
-            self.routes.refresh_soon()
-        elif leader:
-            self.routes.learn_leader(at.shard, leader)
-        else:
-            self.routes.leaders.pop(at.shard, None)
-            self.routes.refresh_soon([at.topic])
 
     async def close(self) -> None:
         """Close all connections."""
         self.closed = True
+        self.leaders.close()
         await self.routes.close()
         self.channels.close()
         await self.channels.wait_closed()

@@ -38,7 +38,7 @@ from tallymq._base.credential import CredentialSource, local_only
 from tallymq._transport.attempts import Attempts
 from tallymq._transport.bearer import Bearer
 from tallymq._transport.dial import ADVERTISE_HINT, Resolver, connect_first, split_address
-from tallymq._transport.keepalive import Keepalive
+from tallymq._transport.keepalive import SILENT_PROBES, Keepalive
 from tallymq._transport.tls import Credentials
 from tallymq.exceptions import (
     OVERSIZE,
@@ -243,6 +243,18 @@ class _Http2(H2Protocol):
                 http2.send_data(stream, bytes(5), end_stream=True)
         self.connection.flush()
 
+    def probe(self) -> None:
+        """Ask a quiet peer for a sign of life, which its HTTP/2 library gives however busy the node is.
+
+        The probe is an empty SETTINGS frame, which a peer must acknowledge. gRPC servers limit the rate of pings.
+        """
+        self._keepalive.probe(self._send_probe)
+
+    def _send_probe(self) -> None:
+        with contextlib.suppress(Http2Error):
+            self.connection._connection.update_settings({})
+        self.connection.flush()
+
     def abandon(self) -> None:
         """In a forked child: drop this process's copy of the socket, if the descriptor still refers to it.
 
@@ -316,6 +328,37 @@ class _Connection(Channel):
             self.connect_error = self._describe(str(error) or "no answer")
             number = None if isinstance(error, ssl.SSLError) else error.errno
             self.connect_reason = os.strerror(number).lower() if number else str(error) or "no answer"
+
+    @property
+    def current(self) -> _Http2 | None:
+        """The connection on which calls begin, if it is open."""
+        return cast("_Http2", self._protocol) if self._connected else None
+
+    @property
+    def ignored_probes(self) -> int:
+        return 0 if (current := self.current) is None else current._keepalive.ignored_probes
+
+    async def close_if_cut_off(self, timeout_s: float) -> bool:
+        """Close a quiet connection if, for `timeout_s`, it ignores a probe and no second one can be opened either."""
+        if (current := self.current) is not None:
+            current.probe()
+        if current is None or not self.ignored_probes:
+            return False
+        deadline = self._loop.time() + timeout_s
+        try:
+            async with asyncio.timeout_at(deadline):
+                ips = await self._resolver.resolve()
+                second = await connect_first(
+                    local_only(ips) if self._is_local_only else ips, self._connect_to, _Http2.abort
+                )
+            second.abort()
+        except OSError:
+            await asyncio.sleep(deadline - self._loop.time())
+            if self.current is current and self.ignored_probes:
+                self.connect_error, self.connect_reason = self._describe("no answer"), "no answer"
+                current.abort("no answer")
+                return True
+        return False
 
     async def _connect_to(self, ip: str) -> _Http2:
         context = None if self._credentials is None else self._credentials.context()
@@ -485,6 +528,10 @@ class NodeChannel:
             return self._channel.connect_reason or "no answer"
         return ""
 
+    async def close_if_cut_off(self, timeout_s: float) -> bool:
+        """If the address has stopped answering, close the connection, record a connection error, and return True."""
+        return await self._channel.close_if_cut_off(timeout_s)
+
     async def unary(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
         """Make one call. Raises TallyError: Unavailable if it was not sent, OutcomeUnknown if it was not answered."""
         was_connected, bearer, attempts = False, self._channels.bearer, Attempts()
@@ -620,6 +667,25 @@ class Channels:
     def connect_errors(self) -> dict[str, str]:
         """Return, by address, why the latest connection attempt has not succeeded."""
         return {each.address: each.connect_error for each in self._connections if each.connect_error}
+
+    def probe(self, addresses: Collection[str]) -> None:
+        """Probe the open connections to these addresses that are quiet. Call it at a steady pace."""
+        for each in self._connections:
+            if (each.address in addresses or each.address + FORWARDING in addresses) and each.current is not None:
+                each.current.probe()
+
+    def ignored_probes(self, address: str) -> int:
+        """Return how many probes in a row the open connection to this address has ignored."""
+        address = address.removesuffix(FORWARDING)
+        return max((each.ignored_probes for each in self._connections if each.address == address), default=0)
+
+    def is_silent(self, address: str) -> bool:
+        """Return whether the node is frozen or cut off, as far as probes have shown."""
+        return self.ignored_probes(address) >= SILENT_PROBES
+
+    def is_failing(self, address: str) -> bool:
+        """Return whether the node is silent, or the latest attempt to connect to it has not succeeded."""
+        return self.is_silent(address) or address.removesuffix(FORWARDING) in self.connect_errors()
 
     def cancel_connecting(self) -> None:
         """Fail the calls that wait for a connection, so that their callers choose an address again."""

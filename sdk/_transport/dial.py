@@ -140,22 +140,32 @@ async def connect_first(
     connect: Callable[[str], Coroutine[Any, Any, Connected]],
     discard: Callable[[Connected], object],
 ) -> Connected:
-    """Run `connect` for each address, staggered, and return the first success. Later successes go to `discard`.
-
-    Raises the error of the last attempt to fail.
-    """
+    """Race the IP addresses of one host, each for at most CONNECT_TIMEOUT_S."""
 
     async def attempt(ip: str) -> Connected:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             return await connect(ip)
 
-    untried = deque(ips)
+    return await race(ips, attempt, HEAD_START_S, discard)
+
+
+async def race(
+    addresses: Sequence[str],
+    attempt: Callable[[str], Coroutine[Any, Any, Connected]],
+    head_start_s: float,
+    discard: Callable[[Connected], object] = lambda _: None,
+) -> Connected:
+    """Run `attempt` for each address, staggered, and return the first success. Later successes go to `discard`.
+
+    Raises the error of the last attempt to fail.
+    """
+    untried = deque(addresses)
     running: set[asyncio.Task[Connected]] = set()
     try:
         while True:
             if untried:
                 running.add(asyncio.create_task(attempt(untried.popleft())))
-            timeout_s = HEAD_START_S if untried else None
+            timeout_s = head_start_s if untried else None
             done, _ = await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 running.remove(task)

@@ -26,8 +26,10 @@ log = logging.getLogger("tallymq")
 PROBE_TIMEOUT_S = 2.0
 GRACE_S = 0.25
 """How long a connection attempt may still take after the node has answered a forwarded call."""
+ROUND_TRIPS = 4
+"""A new connection may take this many times as long as a forwarded call, so that a slow link hides no node."""
 VERIFIED_S = 10.0
-"""A node that answered at its address is not probed again for this long, unless connecting to it fails."""
+"""A node that answered at its address is not probed again for this long, unless it is silent or refuses."""
 PAUSE_S = 1.0
 """The least time between two rounds of probes."""
 RECHECK_S_MIN, RECHECK_S_MAX = 2.0, 30.0
@@ -87,17 +89,16 @@ class Fallback:
             is_repeated = bool(hidden)
             self._is_due |= is_repeated
             self._decided.set()
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(PAUSE_S if suspects else 0)
 
     def _suspects(self) -> list[tuple[str, str]]:
         """Return the name and address of each leader, or without leaders of each node, that may be hidden."""
-        failing = self._channels.connect_errors()
         since = asyncio.get_running_loop().time() - VERIFIED_S
         return [
             (node, address)
             for node, address in self._nodes.items()
             if (node in self._leaders or not self._leaders)
-            and (address in failing or self._verified.get((node, address), since) <= since)
+            and (self._channels.is_failing(address) or self._verified.get((node, address), since) <= since)
         ]
 
     async def _forward(self, reason: str) -> None:
@@ -117,14 +118,22 @@ class Fallback:
 
     async def _why_hidden(self, node: str, address: str) -> str:
         """Return why the node is hidden, or "" if it is reachable or dead."""
+        loop, channel = asyncio.get_running_loop(), self._channels.of(address)
         direct = asyncio.create_task(self._why_unreachable(node, address))
         try:
-            await asyncio.wait([direct], timeout=FORWARD_AFTER_S - GRACE_S)
+            await asyncio.wait([direct], timeout=0 if self._channels.is_silent(address) else FORWARD_AFTER_S - GRACE_S)
+            began = loop.time()
             if (direct.done() and not direct.result()) or not await self._ask_forwarded(node):
                 return ""
+            connect_s = max(FORWARD_AFTER_S, ROUND_TRIPS * (loop.time() - began))
             await asyncio.wait([direct], timeout=GRACE_S)
-            # A slow answer on an open connection is load, not a network that hides the node.
-            return direct.result() if direct.done() else self._connect_error(address)
+            if direct.done():
+                return direct.result()
+            # A slow answer on an open connection may be load, so a new connection decides.
+            if await channel.close_if_cut_off(connect_s):
+                # This takes longer than a node takes to stop, so it needs no second round.
+                self._verified.pop((node, address), None)
+            return self._connect_error(address)
         finally:
             await end_tasks([direct])
 

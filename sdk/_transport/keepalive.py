@@ -11,6 +11,10 @@ PING_TIMEOUT_S = 10.0
 PING_TIMEOUT_STEPS = 10
 """The timeout is counted in steps, between which the loop reads its sockets. However long the loop is blocked or the
 process is paused, that costs one step, so an answer that waits in the socket is not mistaken for silence."""
+PROBE_AFTER_S = 1.0
+"""Probe a connection that the client depends on once nothing has arrived for this long."""
+SILENT_PROBES = 3
+"""A node is silent once it has ignored this many probes. Like the steps of a ping, they are counted and not timed."""
 
 
 class Keepalive:
@@ -23,12 +27,21 @@ class Keepalive:
         self._expire = expire
         self._received_time = self._loop.time()
         self._awaits_answer = False
+        self.ignored_probes = 0
         self._timer = self._loop.call_later(PING_AFTER_S, self._ping_if_quiet)
 
     def received(self) -> None:
         """Note that bytes arrived. Any bytes count: the answer to a ping may be queued behind a large reply."""
         self._received_time = self._loop.time()
         self._awaits_answer = False
+        self.ignored_probes = 0
+
+    def probe(self, send: Callable[[], None]) -> None:
+        """Count a probe if the connection is quiet. Only the first of a series is sent. It closes nothing."""
+        if self._loop.time() - self._received_time >= PROBE_AFTER_S:
+            self.ignored_probes += 1
+            if self.ignored_probes == 1:
+                send()
 
     def stop(self) -> None:
         """Cancel the timers."""

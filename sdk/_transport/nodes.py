@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from tallymq._base.backoff import at_least_s, backoff_s
 from tallymq._base.tasks import stop_tasks
 from tallymq._transport.channel import BROKEN, DENIED, CredentialReplaced, Unreachable
-from tallymq._transport.routes import FRESH_S, Routes
+from tallymq._transport.leaders import Leaders
 from tallymq.exceptions import Refused, TallyError
 from tallymq.proto.refusals import Error
 from tallymq.types import jitter
@@ -33,7 +33,7 @@ class PerNode:
 
     def __init__(
         self,
-        routes: Routes,
+        leaders: Leaders,
         serve: Callable[[str, Callable[[], None]], Awaitable[None]],
         what: str,
         drain: Callable[[str], Awaitable[None]] | None = None,
@@ -42,7 +42,7 @@ class PerNode:
         self._drain = drain
         self._on_rejected = on_rejected
         self._rejected_warn_time = 0.0
-        self._routes = routes
+        self._leaders, self._routes = leaders, leaders.routes
         self._serve = serve
         self._what = what
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -53,10 +53,10 @@ class PerNode:
         self._watcher = asyncio.create_task(self._watch())
 
     def restart(self) -> None:
-        """Cancel the running tasks. The watcher starts new ones."""
-        for task in self._tasks.values():
+        """Replace the running tasks."""
+        for address, task in self._tasks.items():
             task.cancel()
-        self._tasks.clear()
+            self._tasks[address] = asyncio.create_task(self._keep_connected(address))
 
     async def close(self) -> None:
         """Stop all tasks."""
@@ -65,25 +65,23 @@ class PerNode:
         await stop_tasks(tasks)
 
     async def _watch(self) -> None:
-        loop = asyncio.get_running_loop()
-        fresh_until = 0.0
-        while True:
-            wanted = self._routes.node_addresses()
-            if not wanted or loop.time() >= fresh_until:
-                try:
-                    await self._routes.refresh()
-                    fresh_until = loop.time() + FRESH_S
-                except TallyError as error:
-                    log.info("The list of the cluster's nodes could not be fetched: %s", error)
-                    self._check_rejected(error)
+        while not self._routes.node_addresses():
+            try:
+                await self._routes.refresh()
+            except TallyError as error:
+                log.info("The list of the cluster's nodes could not be fetched: %s", error)
+                self._check_rejected(error)
+            await self._leaders.until(lambda: bool(self._routes.node_addresses()), jitter(UNKNOWN_PAUSE_S))
+        with self._leaders.listening():
+            while True:
                 wanted = self._routes.node_addresses()
-            for address in wanted - self._tasks.keys():
-                self._tasks[address] = asyncio.create_task(self._keep_connected(address))
-            for address in self._tasks.keys() - wanted:
-                if self._drain is not None:
-                    await self._drain(address)
-                self._tasks.pop(address).cancel()
-            await asyncio.sleep(jitter(UNKNOWN_PAUSE_S))
+                for address in wanted - self._tasks.keys():
+                    self._tasks[address] = asyncio.create_task(self._keep_connected(address))
+                for address in self._tasks.keys() - wanted:
+                    if self._drain is not None:
+                        await self._drain(address)
+                    self._tasks.pop(address).cancel()
+                await self._leaders.until(lambda: self._routes.node_addresses() != self._tasks.keys())
 
     async def _keep_connected(self, address: str) -> None:
         loop = asyncio.get_running_loop()
@@ -96,14 +94,14 @@ class PerNode:
 
         while True:
             began, next_warning, warn_time = loop.time(), warn_time, None
-            pause_s = backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX)
+            pause_s, is_down = backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX), False
             try:
                 await self._serve(address, opened)
                 problem = "ended"
             except CredentialReplaced:
                 problem, pause_s, retry = "the credential was replaced", 0.0, 0
             except Unreachable as error:
-                problem = str(error)
+                problem, is_down = str(error), True
                 warn_time = self._unreachable(error, next_warning or began + WARN_AFTER_S)
             except (TallyError, *BROKEN) as error:
                 problem = str(error) or type(error).__name__
@@ -118,8 +116,17 @@ class PerNode:
                 # It was cancelled, and grpclib raised the stream's failure instead.
                 return
             log.info("%s at %s: %s; reconnecting", self._what, address, problem)
-            await asyncio.sleep(pause_s)
+            await (self._wait_for_election(address, pause_s) if is_down else asyncio.sleep(pause_s))
             retry += 1
+
+    async def _wait_for_election(self, address: str, timeout_s: float) -> None:
+        """Return early if the node gains a shard, which shows that it is back."""
+
+        def led() -> set[int]:
+            return {shard for shard, leader in self._routes.leaders.items() if leader == address}
+
+        before = led()
+        await self._leaders.until(lambda: not led() <= before, timeout_s)
 
     def _check_rejected(self, error: BaseException) -> None:
         """Report a rejected credential, a missing grant or a group in other use. Each may pass, so retries continue."""

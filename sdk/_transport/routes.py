@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.settings import Forwarding
@@ -13,7 +13,7 @@ from tallymq._base.tasks import stop_tasks
 from tallymq._transport.attempts import copy_of
 from tallymq._transport.channel import FORWARDING, MESSAGING, PERMISSION_DENIED, UNAUTHENTICATED, Channels
 from tallymq._transport.clock import ServiceClock
-from tallymq._transport.dial import without_wildcard
+from tallymq._transport.dial import race, without_wildcard
 from tallymq._transport.fallback import Fallback
 from tallymq.exceptions import ClosedError, ConfigurationError, Refused, TallyError, Unavailable, refusal_error
 from tallymq.proto import messaging_pb2
@@ -23,7 +23,8 @@ log = logging.getLogger("tallymq")
 
 TOPICS_MAX = 256
 ASK_TIMEOUT_S = 2.0
-FRESH_S = 30.0
+HEAD_START_S = 0.25
+"""How long a node has to answer a route request before the next one is asked too."""
 PAUSE_S_MIN = 0.05
 PAUSE_S_MAX = 1.0
 LEADERLESS_GAP_S_MAX = 5.0
@@ -37,6 +38,10 @@ NO_SERVER_S = 1.0
 
 BeforeLookup = Callable[[str, float], Awaitable[None]]
 """Gets a topic without a route and a deadline (loop time), and may create the topic."""
+
+
+class _CannotForward(Unavailable):
+    """The node that was asked to forward is of a release that cannot."""
 
 
 class Leaderless:
@@ -87,6 +92,12 @@ class Routes:
         """Requested topics that the last reply did not contain."""
         self._forbidden: dict[str, TallyError] = {}
         """Topics for which the last refresh found that the client has no grant."""
+        self.on_change: Callable[[], object] = lambda: None
+        """Called when the leaders or the nodes may have changed."""
+        self.slow: Collection[str] = ()
+        """Nodes that leave requests unanswered. A former leader among them would still name itself."""
+        self.asked_time = 0.0
+        """When the last refresh began, in loop time."""
         self.addresses: dict[str, str] = {}
         """Where this client reaches each node, by name."""
         self._replaced: dict[str, str] = {}
@@ -105,6 +116,11 @@ class Routes:
     def node_addresses(self) -> frozenset[str]:
         """Return the client addresses of all known nodes. Empty before the first reply."""
         return frozenset(self.addresses.values())
+
+    @property
+    def is_single(self) -> bool:
+        """Whether the client depends on the only node of its cluster to learn of further ones."""
+        return len(self._advertised) == 1 and not self._is_forced
 
     def cleared(self) -> Routes:
         """Return a new table with the same node addresses but no leaders or topics."""
@@ -138,6 +154,7 @@ class Routes:
         self.addresses = {node: at for node, reported in self._advertised.items() if (at := self.reachable(reported))}
         self.leaders = dict.fromkeys(self.leaders, self._forwarder) if address else {}
         self._channels.cancel_connecting()
+        self.on_change()
 
     def _direct(self, advertised: str) -> str:
         return self._replaced.get(advertised) or without_wildcard(advertised, self._last_good or self._seeds[0])
@@ -146,6 +163,7 @@ class Routes:
         """Record the leader named in a NOT_LEADER error. An empty address means that it is unknown."""
         if address:
             self._set_leader(shard, self.reachable(address))
+            self.on_change()
         else:
             self.leaders.pop(shard, None)
             self._set_leaderless(shard, asks=0)
@@ -226,7 +244,7 @@ class Routes:
             raise Unavailable(f"No node answered in time, of {', '.join(self.known())}.{self.connect_error}") from None
 
     async def refresh(self) -> None:
-        """Ask the nodes in turn until one answers. Concurrent callers share one request.
+        """Ask the nodes, staggered, until one answers. Concurrent callers share one request.
 
         Raises TallyError, including ClosedError if close() interrupts it.
         """
@@ -246,7 +264,7 @@ class Routes:
         """Start a background refresh unless one is running, and return its task. `topics` are requested first."""
         self._wanted.update(dict.fromkeys(topics))
         if self._refresh_task is None or self._refresh_task.done():
-            self._forbidden = {}
+            self._forbidden, self.asked_time = {}, asyncio.get_running_loop().time()
             self._refresh_task = asyncio.create_task(self._refresh())
             # Retrieve the exception, so that asyncio does not log it when no waiter is left.
             self._refresh_task.add_done_callback(lambda task: task.cancelled() or task.exception())
@@ -262,55 +280,63 @@ class Routes:
 
     async def _refresh(self) -> None:
         names = list(dict.fromkeys([*self._wanted, *self.topics]))[:TOPICS_MAX]
-        found_others, forwarder = False, self._forwarder
-        cannot_forward = []
-        loop = asyncio.get_running_loop()
-        began = loop.time()
-        for address in self._candidates():
+        forwarder, began = self._forwarder, asyncio.get_running_loop().time()
+        errors: list[TallyError] = []
+
+        async def ask(address: str) -> tuple[str, messaging_pb2.RouteReply | TallyError]:
+            """Return a reply, or an error that another node would give too. Raise any other error."""
             if self._forwarder != forwarder:
-                # The remaining candidates are those of the other mode.
-                await self._refresh()
-                return
-            self._note_asked(address)
+                raise Unavailable("This is a candidate of the other mode.")
             try:
-                reply = await self._channels.of(address).unary(
-                    MESSAGING + "Route",
-                    messaging_pb2.RouteRequest(topics=names),
-                    messaging_pb2.RouteReply,
-                    ASK_TIMEOUT_S,
-                )
-                self._channels.pin_cluster(reply.cluster)
+                return address, await self._ask(address, names)
             except TallyError as error:
-                if error.name == PERMISSION_DENIED and await self._drop_forbidden(address, names):
-                    await self._refresh()
-                    return
                 if not error.retryable:
-                    raise
+                    return address, error
                 is_rejection = isinstance(error, Refused)
                 self._problems[address] = f"{address}: {error.message} {error.hint}" if is_rejection else error.message
-                found_others |= error.name == Error.OTHER_CLUSTER
-                continue
-            if forwarder and not reply.forwards:
-                self._problems[address] = f"{address.removesuffix(FORWARDING)} runs a version that cannot forward."
-                cannot_forward.append(self._problems[address])
-                # A load balancer may pick an upgraded node next time.
-                self._channels.of(address).close()
-                continue
+                errors.append(error)
+                raise
+
+        try:
+            address, reply = await race(self._candidates(), ask, HEAD_START_S)
+        except TallyError:
+            if self._forwarder == forwarder:
+                raise self._no_answer(errors, began) from None
+            await self._refresh()
+            return
+        if not isinstance(reply, TallyError):
             await self._choose_path(address, reply)
             self._take(address.removesuffix(FORWARDING), reply, names)
-            return
-        if cannot_forward and self._is_forced:
-            raise ConfigurationError(" ".join(cannot_forward), hint='Upgrade the nodes, or set forwarding to "auto".')
+        elif reply.name == PERMISSION_DENIED and await self._drop_forbidden(address, names):
+            await self._refresh()
+        else:
+            raise reply
+
+    async def _ask(self, address: str, names: list[str]) -> messaging_pb2.RouteReply:
+        self._note_asked(address)
+        channel, request = self._channels.of(address), messaging_pb2.RouteRequest(topics=names)
+        reply = await channel.unary(MESSAGING + "Route", request, messaging_pb2.RouteReply, ASK_TIMEOUT_S)
+        self._channels.pin_cluster(reply.cluster)
+        if address.endswith(FORWARDING) and not reply.forwards:
+            # A load balancer may pick an upgraded node next time.
+            channel.close()
+            raise _CannotForward(f"{address.removesuffix(FORWARDING)} runs a version that cannot forward.")
+        return reply
+
+    def _no_answer(self, errors: list[TallyError], began: float) -> TallyError:
+        """Return the error of a refresh that got these errors from all nodes, and warn where no caller would see it."""
+        if self._is_forced and (outdated := [each.message for each in errors if isinstance(each, _CannotForward)]):
+            return ConfigurationError(" ".join(outdated), hint='Upgrade the nodes, or set forwarding to "auto".')
         # A route request has no side effects, so every failure counts as Unavailable.
         problem = Unavailable(f"No node of the cluster answered.{self.connect_error}")
-        if found_others and not self._has_warned:
+        if not self._has_warned and any(error.name == Error.OTHER_CLUSTER for error in errors):
             # An idle consumer sees no error, and this condition may persist.
             self._has_warned = True
             log.warning("%s", problem.message)
         if self._warns:
             self._warns = False
-            loop.call_at(began + NO_SERVER_S, self._warn_of_no_server)
-        raise problem
+            asyncio.get_running_loop().call_at(began + NO_SERVER_S, self._warn_of_no_server)
+        return problem
 
     def _warn_of_no_server(self) -> None:
         errors = self._channels.connect_errors()
@@ -347,12 +373,16 @@ class Routes:
         leaders = {shard.leader for shard in reply.shards}
         if answered == self._forwarder:
             self._check_isolation(has_leader=any(leaders))
-        elif self._forwarder and (self._forwarder in self._problems or (self.leaderless and all(leaders))):
+        elif self._forwarder and (self._has_forwarder_failed or (self.leaderless and all(leaders))):
             self._switch(self._last_good)
         # A single node is used at the address that answered, so it needs no forwarding.
         if self._fallback is not None and reply.forwards and len(reply.nodes) > 1:
             nodes = {node.node: without_wildcard(node.client_address, self._last_good) for node in reply.nodes}
             await self._fallback.observe(self._last_good, {n: at for n, at in nodes.items() if at}, leaders - {""})
+
+    @property
+    def _has_forwarder_failed(self) -> bool:
+        return self._forwarder in self._problems or self._channels.is_failing(self._forwarder)
 
     def _check_isolation(self, *, has_leader: bool) -> None:
         now = asyncio.get_running_loop().time()
@@ -371,11 +401,13 @@ class Routes:
         known = self.known()
         random.shuffle(known)
         if self._forwarder and not self.leaderless:
-            return list(dict.fromkeys([self._forwarder, *known]))
-        if self.leaderless or not self.leaders:
+            known = list(dict.fromkeys([self._forwarder, *known]))
+        elif self.leaderless or not self.leaders or self.slow:
             # The last node to answer may be the one that lacks the leader. Ask the least recently asked first.
-            return sorted(known, key=lambda address: self._asked.get(address, 0))
-        return list(dict.fromkeys([self._last_good, *known] if self._last_good else known))
+            known.sort(key=lambda address: (address in self.slow, self._asked.get(address, 0)))
+        elif self._last_good:
+            known = list(dict.fromkeys([self._last_good, *known]))
+        return sorted(known, key=self._channels.is_failing)
 
     def _take_nodes(self, answered: str, advertised: dict[str, str]) -> None:
         # A single node is the one that just answered, perhaps through a port mapping that it does not know of.
@@ -413,3 +445,4 @@ class Routes:
                 self.topics[name] = found[name]
             else:
                 self.first_counts.pop(name, None)
+        self.on_change()

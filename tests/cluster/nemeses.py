@@ -14,7 +14,7 @@ from tests.cluster.nemesis import (
     SlowDisk,
 )
 from tests.cluster.nemesis_members import Member
-from tests.cluster.nemesis_network import Bridge, Half, Loss, OneWay, Ring, SlowLink
+from tests.cluster.nemesis_network import Bridge, Half, Hidden, Loss, OneWay, Ring, SlowLink
 from tests.cluster.nemesis_servers import CutOffGateway, KillGateway, KillSecondSite, PauseGateway
 
 ALL: tuple[type[Nemesis], ...] = (
@@ -27,6 +27,7 @@ ALL: tuple[type[Nemesis], ...] = (
     OneWay,
     Bridge,
     Ring,
+    Hidden,
     Loss,
     SlowLink,
     SlowDisk,

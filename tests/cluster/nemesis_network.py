@@ -1,4 +1,4 @@
-"""Network faults between nodes. Clients can always reach every node, including isolated ones."""
+"""Network faults. Except under `Hidden`, clients reach every node, including isolated ones."""
 
 from abc import abstractmethod
 
@@ -82,6 +82,22 @@ class Ring(Partition):
         count = len(names)
         steps = (-1, 1) if count > 3 else (-1,)
         return {name: {names[(place + step) % count] for step in steps} for place, name in enumerate(names)}
+
+
+class Hidden(Nemesis):
+    """Drops the clients' packets to one healthy node. It keeps its shards, so clients have to forward."""
+
+    name = "hidden"
+
+    def start(self) -> str:
+        """Block the victim's client port."""
+        for name in self.pick():
+            self.field.network.hide(name, self.field.cluster.node(name).client_port)
+        return ", ".join(self.victims)
+
+    def heal(self) -> None:
+        """Open the port again."""
+        self.field.network.heal()
 
 
 class Loss(Nemesis):

@@ -13,10 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from tallymq import Tally
+from tallymq.cli.authority import Authority
 from tallymq.cli.program import main
 from tests.compatibility.releases import export, python_environment
 from tests.conftest import FIRST_RELEASE
 from tests.support.gateways import running_gateways
+from tests.support.nodes import Cluster, configuration
 from tests.support.operating import END_S, TOPIC, Joining, Operated, operating
 from tests.support.waiting import wait_for
 
@@ -126,6 +129,28 @@ def load(url, group, code=None):
         finally:
             client.kill()
     assert report["received"] == report["committed"]
+
+
+@pytest.mark.soak
+def test_an_idle_producer_from_before_a_growth_survives_the_first_node(tmp_path):
+    certs, cluster = tmp_path / "certs", Cluster.create(tmp_path, 1)
+    (first,) = cluster.nodes
+    Authority.open(certs).issue(first.name, [first.host], days=365)
+    files = {"peer_certificate": "node-1", "peer_key": "node-1-key", "peer_ca": "ca", "peer_ca_key": "ca-key"}
+    settings = {name: str(certs / f"{file}.pem") for name, file in files.items()}
+    settings["members"] = f"{first.name}={first.peer_address}/{first.client_address}"
+    (first.folder / "node.toml").write_text(configuration(first, [first], settings, None), encoding="utf-8")
+    operated = Operated(tmp_path, cluster)
+    with cluster, Tally(cluster.url) as tally:
+        cluster.start()
+        cluster.create_topic(TOPIC)
+        tally.publish(TOPIC, "before")
+        for name in ("node-2", "node-3"):
+            join(operated, name, *operated.begin("add", name))
+        operated.wait_voters("node-1", "node-2", "node-3")
+        wait_for("the client to learn of a new node", lambda: len(tally._host._runtime.cluster.routes.addresses) > 1)
+        first.kill()
+        tally.publish(TOPIC, "after", timeout_s=END_S)
 
 
 @pytest.mark.soak

@@ -27,16 +27,20 @@ class Hidden:
         return f"tally://{self.proxy.address}"
 
     @contextmanager
-    def advertising(self, what: str, target: str = "") -> Iterator[None]:
-        """Make the advertised addresses "refusing", "silent", lead to their "own" nodes, or to the "other" `target`."""
+    def advertising(self, what: str, target: str = "") -> Iterator[dict[str, TcpProxy]]:
+        """Make the advertised addresses "refusing", "silent", lead to their "own" nodes, or to the "other" `target`.
+
+        Yields the proxies at those addresses, by node.
+        """
+        proxies = {}
         with ExitStack() as stack:
             for name, port in self.ports.items():
                 if what == "silent":
                     stack.enter_context(socket.create_server(("127.0.0.1", port)))
                 elif what != "refusing":
                     own = self.cluster.node(name).client_address
-                    stack.enter_context(TcpProxy(own if what == "own" else target, port=port))
-            yield
+                    proxies[name] = stack.enter_context(TcpProxy(own if what == "own" else target, port=port))
+            yield proxies
 
     def follower(self) -> Node:
         """Return a node that does not lead shard 0."""

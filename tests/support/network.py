@@ -71,6 +71,10 @@ class Network:
         for source in sources:
             self._inside(name, "nft", f"add rule inet faults input ip saddr {self.addresses[source]} drop")
 
+    def hide(self, name: str, port: int) -> None:
+        """Drop all packets from outside the machines to one port of `name`."""
+        self._inside(name, "nft", f"add rule inet faults input ip saddr {OUTSIDE} tcp dport {port} drop")
+
     def lose(self, name: str, percent: int) -> None:
         """Drop `percent` of the packets from other machines to `name`."""
         others = ", ".join(address for other, address in self.addresses.items() if other != name)

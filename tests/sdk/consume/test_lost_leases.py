@@ -7,7 +7,7 @@ import pytest
 
 from tallymq import AsyncTally
 from tallymq._consume import lost_leases
-from tallymq._transport.access import ClusterAccess
+from tallymq._transport.leaders import Leaders
 from tallymq.memory import Broker
 from tests.support.nodes import Cluster
 from tests.support.waiting import until
@@ -68,10 +68,10 @@ async def test_an_unreachable_leader_is_named_once(place: Broker, caplog, monkey
 
     def note_failure(*arguments):
         failures.append(asyncio.get_running_loop().time())
-        learn(*arguments)
+        return retry(*arguments)
 
-    failures, learn = [], ClusterAccess._learn
-    monkeypatch.setattr(ClusterAccess, "_learn", note_failure)
+    failures, retry = [], Leaders.retry
+    monkeypatch.setattr(Leaders, "retry", note_failure)
     monkeypatch.setattr(lost_leases.LostLeases, "watch_loop", ignore_load)
     warnings = await warnings_after(place.url, "t", cut_off, caplog, lease_s=1)
     assert sum(lost_leases.UNREACHABLE in warning for warning in warnings) == 1

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from tallymq import AsyncTally, Unavailable
-from tallymq._produce import batcher, dispatch, engine
+from tallymq._produce import batcher, engine
 from tallymq._produce.connection import ProduceLink
-from tallymq._transport import routes
+from tallymq._transport import leaders, routes
 from tallymq._transport.channel import StreamCut
 from tallymq.exceptions import refusal_error
 from tests.sdk.produce.test_rejected_topics import PATIENCE_S, Refusing, broker  # noqa: F401 - a fixture
@@ -44,7 +44,7 @@ async def test_the_parts_of_a_split_frame_keep_their_order(broker, monkeypatch):
 
     pauses = [0.1]
     monkeypatch.setattr(ProduceLink, "_write", through_proxy)
-    monkeypatch.setattr(dispatch, "backoff_s", lambda *_limits: pauses.pop() if pauses else 0)
+    monkeypatch.setattr(leaders, "backoff_s", lambda *_limits: pauses.pop() if pauses else 0)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally._runtime.engine.routes.queue_shards("a", asyncio.get_running_loop().time() + PATIENCE_S)
         assert await offsets(start(tally, range(5))) == [0, 1, 2, 3, 4]

@@ -25,7 +25,6 @@ from tallymq import (
     TallyError,
     Unavailable,
 )
-from tallymq._produce import dispatch as _dispatch
 from tallymq._produce.batcher import Frame
 from tallymq._produce.dispatch import Dispatcher
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2
@@ -194,12 +193,12 @@ def test_closing_sends_the_decisions_that_wait(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = bank("lilei")
-    monkeypatch.setattr(_dispatch, "RETRY_S_MIN", 1.0)
+    monkeypatch.setattr("tallymq._transport.leaders.RETRY_S_MIN", 1.0)
 
     class LeaderForgotten(sqlite3.Connection):
         def execute(self, sql: str, *parameters: object) -> sqlite3.Cursor:
             if sql == "COMMIT":
-                # Without a known leader, the decision waits for at least half a second.
+                # Without a known leader, the decision waits for a route reply.
                 dispatcher_of(tally)._routes.leaders.clear()
             return super().execute(sql, *parameters)
 

@@ -11,6 +11,7 @@ from grpclib.utils import Wrapper
 from tallymq._base import tasks
 from tallymq._outbox.relay import Relay
 from tallymq._transactions.markers import MarkerCleaner
+from tallymq._transport.leaders import Leaders
 from tallymq._transport.nodes import PerNode
 from tests.support.waiting import DEADLINE_S
 
@@ -24,8 +25,8 @@ async def test_a_stream_that_fails_while_it_is_closed_is_not_opened_again():
             streams.put_nowait(stream)
             await asyncio.Event().wait()
 
-    routes = SimpleNamespace(node_addresses=lambda: {"node:1"}, refresh=lambda: asyncio.sleep(0))
-    per_node = PerNode(routes, serve, "Session")
+    routes = SimpleNamespace(node_addresses=lambda: {"node:1"})
+    per_node = PerNode(Leaders(routes, None, polls=False), serve, "Session")
     per_node.start()
     async with asyncio.timeout(DEADLINE_S):
         (await streams.get()).cancel(StreamTerminatedError())

@@ -7,8 +7,7 @@ import grpc
 import pytest
 
 from tallymq import AsyncTally, Decision
-from tallymq._produce import dispatch
-from tallymq._transport import nodes
+from tallymq._transport import leaders, nodes
 from tallymq._transport.channel import MESSAGING, Channels
 from tallymq.exceptions import Unauthenticated
 from tallymq.proto import messaging_pb2
@@ -50,7 +49,7 @@ async def test_replies_that_arrive_together_with_the_end_of_their_stream_are_rea
 @pytest.mark.parametrize("forwarding", ["never", "always"])
 async def test_streams_are_replaced_without_a_pause(tmp_path, monkeypatch, forwarding):
     """Any backoff, and any lease that is left to expire, would outlast the test."""
-    for module in (nodes, dispatch):
+    for module in (nodes, leaders):
         monkeypatch.setattr(module, "backoff_s", lambda *_: 10 * SECONDS)
     monkeypatch.setattr(access, "CHECK_S", 0.01)
     issuer, received, sent = Issuer(), set(), 0

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Decision, DeliveryPath, Tally, Unavailable
-from tallymq._transport import dial, fallback, routes
+from tallymq._transport import dial, fallback, keepalive, routes
 from tallymq._transport.channel import FORWARDING, Channels
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.transport.test_networks import Advertising
@@ -180,6 +180,26 @@ def test_one_hidden_leader_is_enough_to_fall_back(hidden: Hidden, topic: str, ca
             tally.publish(topic, key, key=key)
         collector.expect(KEYS)
     assert len(fallbacks(caplog)) == 1
+
+
+def test_connected_clients_fall_back_when_a_leader_becomes_hidden(
+    hidden: Hidden, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The consumer is idle at that moment. Keepalive, which would close the connections in the end, is off."""
+    monkeypatch.setattr(keepalive, "PING_AFTER_S", 600.0)
+    topic = hidden.cluster.create_topic("becomes-hidden", 1)
+    leader = hidden.cluster.wait_leaders()[topic.queue_shards[0]]
+    url = "tally://" + ",".join(f"127.0.0.1:{port}" for port in hidden.ports.values())
+    with hidden.advertising("own") as links, Tally(url, timeout_s=PATIENCE_S) as producer, Tally(url) as consumer:
+        collector = Collector(consumer, topic.name, lease_s=3)
+        consumer.start()
+        producer.publish(topic.name, "before")
+        collector.expect(["before"])
+        links[leader].forget()
+        links[leader].mute()
+        producer.publish(topic.name, "after")
+        collector.expect(["before", "after"])
+    assert len(fallbacks(caplog)) == 2
 
 
 class Forwarding(Knowing):

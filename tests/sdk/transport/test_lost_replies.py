@@ -95,9 +95,10 @@ async def test_an_acknowledgement_is_definitely_rejected_only_if_no_attempt_may_
     async def unary(*_):
         raise errors.pop()
 
-    routes = SimpleNamespace(leaders={0: "node"}, refresh_soon=lambda _: routes.leaders.update({0: "node"}))
     access = ClusterAccess(AsyncTally().settings)
-    access.routes, access.channels = routes, SimpleNamespace(of=lambda _: SimpleNamespace(unary=unary))
+    access.routes.leaders[0] = "node"
+    access.routes.refresh_soon = lambda _: access.routes.leaders.update({0: "node"})
+    access.channels = SimpleNamespace(of=lambda _: SimpleNamespace(unary=unary))
     at = LeaderOf(0, "t", lambda _: None)
     with pytest.raises(UnknownGroup) as failed:
         await access.call("Acknowledge", messaging_pb2.AcknowledgeRequest(), messaging_pb2.LeaseReply, SECONDS, at=at)

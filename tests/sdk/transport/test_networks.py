@@ -238,7 +238,9 @@ async def test_a_call_to_any_node_tries_another_after_a_silent_one_has_used_up_i
         with socket.create_server(("127.0.0.1", 0)) as silent:
             monkeypatch.setattr(cluster.routes, "node_addresses", lambda: [f"127.0.0.1:{silent.getsockname()[1]}"])
             # Only after the first attempt, so that a busy machine cannot fail the second.
-            monkeypatch.setattr(cluster.routes, "refresh_soon", lambda: monkeypatch.setattr(access, "ANSWER_S_MIN", 60))
+            monkeypatch.setattr(
+                cluster.routes, "refresh_soon", lambda *_: monkeypatch.setattr(access, "ANSWER_S_MIN", 60)
+            )
             reply = await cluster.call(MESSAGING + "Route", messaging_pb2.RouteRequest(), messaging_pb2.RouteReply, 0.3)
         await cluster.close()
     assert reply.cluster == "ours"

@@ -78,7 +78,7 @@ async def test_without_a_quorum_callers_soon_learn_that_there_is_no_leader(three
 async def test_without_a_majority_transactions_wait_once_and_go_on_by_the_outbox(
     three: Cluster, survivor: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallymq._transport.nodes.FRESH_S", 0.5)  # The test waits for ten route refreshes.
+    monkeypatch.setattr("tallymq._transport.leaders.FRESH_S", 0.5)  # The test waits for ten route refreshes.
     path = bank("lilei")
     led = await asyncio.to_thread(leader, three)
     left = led if survivor == "leader" else next(node for node in three.nodes if node is not led)

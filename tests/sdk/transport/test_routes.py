@@ -15,9 +15,10 @@ from tallymq import AsyncTally, TallyError, Unavailable
 from tallymq._produce import connection
 from tallymq._produce.batcher import BatchAccumulator, Frame, Item
 from tallymq._produce.claims import Claim
-from tallymq._produce.dispatch import STUCK_S, Dispatcher
+from tallymq._produce.dispatch import Dispatcher
 from tallymq._transport import routes as _routes
 from tallymq._transport.channel import ADMIN, MESSAGING, Channels, NodeChannel
+from tallymq._transport.leaders import Leaders
 from tallymq._transport.routes import UNKNOWN_TOPIC_LOOKUPS, Routes
 from tallymq.memory import Broker
 from tallymq.proto import admin_pb2, messaging_pb2, messaging_pb2_grpc
@@ -172,6 +173,7 @@ async def test_a_client_without_a_cluster_name_learns_it_before_other_calls(
     """At startup a relay asks for the outcome of shipped rows, and deletes those that the cluster does not know."""
     # The first node to answer determines the cluster, so the right one must not time out on a busy machine.
     monkeypatch.setattr("tallymq._transport.routes.ASK_TIMEOUT_S", 60.0)
+    monkeypatch.setattr("tallymq._transport.routes.HEAD_START_S", 60.0)
     address = str(others.node.address)
     async with AsyncTally(f"tally://{address},{cluster.addresses}") as tally:
         engine = (await tally._opened()).engine
@@ -272,7 +274,7 @@ async def test_a_lost_stream_clears_only_the_routes_that_its_node_still_leads() 
         serving(Leaving(lambda: routes.learn_leader(0, heir))) as address,
     ):
         routes = Routes((address,), channels)
-        dispatcher = Dispatcher(loop, routes, channels, lambda *_placed_anew: None)
+        dispatcher = Dispatcher(Leaders(routes, channels, polls=False), lambda *_placed_anew: None)
         routes.leaders = {0: address, 1: address}
         frame = Frame(BatchAccumulator(0, "decide", loop, dispatcher.send), [Item(loop.create_future(), deadline=1e9)])
         frame.correlation, frame.data = 1, messaging_pb2.ProduceRequest(correlation=1).SerializeToString()
@@ -287,10 +289,11 @@ async def test_a_lost_stream_clears_only_the_routes_that_its_node_still_leads() 
 async def test_a_message_after_a_long_pause_needs_no_route_lookup(
     cluster: Cluster, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A route query may go to a dead machine first, which costs two seconds."""
+    """A route query may go to a dead machine first."""
     monkeypatch.setattr(connection, "IDLE_S", 0.01)
     # A slow frame on a busy machine also triggers a route query, which is not what this test is about.
     monkeypatch.setattr("tallymq._produce.dispatch.STUCK_S", 60.0)
+    monkeypatch.setattr("tallymq._transport.leaders.SINGLE_FRESH_S", 600.0)
     async with AsyncTally(cluster.url, timeout_s=60) as tally:
         await tally.publish(topic, b"")
         engine = (await tally._opened()).engine
@@ -367,19 +370,3 @@ async def test_a_client_forgets_deleted_topics(monkeypatch: pytest.MonkeyPatch, 
                 assert await (tally if by_itself else other).admin.delete_topic(name)
         engine = (await tally._opened()).engine
         assert max(len(engine.routes.topics), len(engine.routes.first_counts), len(engine._sticky)) < 20
-
-
-async def test_routes_for_a_hanging_leader_are_refreshed_once_a_second() -> None:
-    loop = asyncio.get_running_loop()
-    channels = Channels(None)
-    routes = Routes(("127.0.0.1:9",), channels)
-    dispatcher = Dispatcher(loop, routes, channels, lambda *_placed_anew: None)
-    asked: list[float] = []
-    frame = Frame(BatchAccumulator(0, "decide", loop, dispatcher.send), [Item(loop.create_future(), deadline=1e9)])
-    frame.address = routes.leaders[0] = "127.0.0.1:9"
-    for tick in range(100):
-        now = STUCK_S + 1 + tick * 0.05
-        routes.refresh_soon = lambda now=now: asked.append(now)
-        dispatcher.check_timeouts(frame, now)
-    channels.close()
-    assert 5 <= len(asked) <= 12
