@@ -15,6 +15,8 @@ WAIT_S_MAX = 30.0
 POLL_S = 0.02
 APPLY_S_MAX = 0.25
 """How long to wait for a follower to apply: several times the delay with which it learns a new commit index."""
+CATCH_UP_S_MAX = 1.0
+"""How long to wait for a follower that is known to be behind its leader. The wait may include a sync."""
 LEADER_REPLY_S_MAX = 1.0
 """How long to wait for the leader's reply. After such a silence the followers start an election."""
 
@@ -23,8 +25,7 @@ async def catch_up_with_leader(cluster: Cluster, shard: Shard) -> bool:
     """Wait until the local follower has reached its leader's applied index; return whether it is known to have.
 
     A follower learns the commit index late, and a deferred follower also gets entries late; the query ends both delays.
-    If the leader does not reply, wait for the entries that the follower already has. `LEADER_REPLY_S_MAX` and
-    `APPLY_S_MAX` bound the wait.
+    If the leader does not reply, wait for the entries that the follower already has. Every wait is bounded.
     """
     try:
         async with asyncio.timeout(LEADER_REPLY_S_MAX):
@@ -34,12 +35,20 @@ async def catch_up_with_leader(cluster: Cluster, shard: Shard) -> bool:
         # Entries that are truncated meanwhile will never be applied.
         await poll_until(lambda: shard.applied_index >= min(held_index, shard.last_index), APPLY_S_MAX)
         return False
-    return await poll_until(lambda: shard.applied_index >= leader_index, APPLY_S_MAX)
+    return await poll_until(lambda: shard.applied_index >= leader_index, CATCH_UP_S_MAX)
 
 
 async def catch_up_followers(cluster: Cluster, shards: Iterable[Shard]) -> None:
     """Bring the local followers of these shards up to date, so that a report shows what its caller has just done."""
-    await asyncio.gather(*(catch_up_with_leader(cluster, shard) for shard in shards if shard.is_following))
+    await asyncio.gather(*(catch_up_with_leader(cluster, shard) for shard in shards if has_follower(cluster, shard)))
+
+
+def has_follower(cluster: Cluster, shard: Shard) -> bool:
+    """Return whether this node has a replica of a shard that another node leads.
+
+    Unlike `Shard.is_following`, this also holds while the replica has committed entries left to apply.
+    """
+    return cluster.holds(shard) and shard.leader not in ("", cluster.node)
 
 
 async def wait_until(condition: Callable[[], bool | Awaitable[bool]]) -> None:

@@ -45,7 +45,8 @@ def expect_all_commands_to_work(run: Tallymq, monkeypatch: pytest.MonkeyPatch) -
     assert [run("message", "get", each).data["body"] for each in ids] == list("abcdef")
     assert len(run("message", "tail", topic).out.splitlines()) == 8
     assert len(run("message", "consume", topic, "--group", topic, "-n", "8").out.splitlines()) == 8
-    assert [each["lag"] for each in run("group", "show", topic).data["queues"]] == [0] * 4
+    # During a leadership transfer, the counts may be a moment old.
+    wait_for("no lag", lambda: [each["lag"] for each in run("group", "show", topic).data["queues"]] == [0] * 4)
     assert {each["node"] for each in run("node", "list").data if each["answers"]} >= {"node-1", "node-2", "node-3"}
     for line in (
         *("cluster health", "cluster status", "shard list", "shard show 1", "node show node-2", "transaction list"),

@@ -46,6 +46,7 @@ class InstantShard:
         )
         self.is_configuration_applied = True
         self.caught_up: set[str] = set()
+        self.has_unapplied_entries = False
         self.changes: list[Change] = []
         self.leader_hint = LeaderHint()
 
@@ -85,7 +86,7 @@ class InstantShard:
 
     @property
     def is_following(self) -> bool:
-        return bool(self.leader) and not self.is_leader
+        return bool(self.leader) and not self.is_leader and not self.has_unapplied_entries
 
     @property
     def clock_ms(self) -> int:
@@ -261,6 +262,8 @@ class InstantHost:
         self.shards[shard].term += 1
         if self.listener is not None and self.shards[shard].is_leader != was_leader:
             self.listener.leadership(shard, not was_leader)
+        if self.listener is not None and leader:
+            self.listener.leader_changed(shard)
 
     def digest(self) -> tuple[str, ...]:
         """Return a hash of the state of each shard."""

@@ -38,7 +38,7 @@ async def commit_comes_late(node: Running, other: OtherNode, half: messaging_pb2
 @pytest.fixture
 def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watching, "LEADER_REPLY_S_MAX", SECONDS)
-    monkeypatch.setattr(watching, "APPLY_S_MAX", SECONDS)
+    monkeypatch.setattr(watching, "CATCH_UP_S_MAX", SECONDS)
 
 
 async def test_a_leader_reports_its_applied_index(instant: Running) -> None:
@@ -80,9 +80,13 @@ async def test_a_follower_does_not_report_a_decided_transaction_as_in_doubt(inst
     ],
     ids=["topic", "group", "dead letters"],
 )
-async def test_a_follower_catches_up_before_reporting_on_queues(instant: Running, method, message) -> None:
+@pytest.mark.parametrize("has_unapplied", [False, True], ids=["level", "applying"])
+async def test_a_follower_catches_up_before_reporting_on_queues(
+    instant: Running, method, message, has_unapplied
+) -> None:
     await instant.admin.PutGroup(admin_pb2.PutGroupRequest(name="bank-b"))
     other, half = OtherNode(instant), await followed(instant)
+    instant.host.shards[half.shard].has_unapplied_entries = has_unapplied
     reporting = asyncio.ensure_future(getattr(instant.admin, method)(message))
     await commit_comes_late(instant, other, half)
     await reporting

@@ -37,7 +37,7 @@ from tallymq.service.core.replica_queries import deletion_progress, has_all_queu
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.topic_groups import groups_of, holders_of_retention
 from tallymq.service.core.upgrade import require_version
-from tallymq.service.core.watching import catch_up_followers, catch_up_with_leader, poll_until, wait_until
+from tallymq.service.core.watching import catch_up_followers, catch_up_with_leader, has_follower, poll_until, wait_until
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.metadata.topic import updated
 from tallymq.txn.model.answers import QueueInfo, TopicInfo
@@ -268,7 +268,7 @@ class TopicAdmin:
     async def _has_nothing_in_doubt(self, topic: TopicInfo) -> bool:
         for shard in shards_of(self._cluster, topic):
             is_in_doubt = (await self._cluster.query(deletion_progress, shard, topic)).in_doubt
-            if is_in_doubt and shard.is_following and await catch_up_with_leader(self._cluster, shard):
+            if is_in_doubt and has_follower(self._cluster, shard) and await catch_up_with_leader(self._cluster, shard):
                 is_in_doubt = (await self._cluster.query(deletion_progress, shard, topic)).in_doubt
             if is_in_doubt:
                 return False
