@@ -490,7 +490,7 @@ class SubscribeRequest(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., start: _Optional[_Union[SubscribeStart, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., acknowledge: _Optional[_Union[AcknowledgeRequest, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledgeRequest, _Mapping]] = ..., extend: _Optional[_Union[ExtendRequest, _Mapping]] = ..., release: _Optional[_Union[ReleaseRequest, _Mapping]] = ...) -> None: ...
 
 class SubscribeStart(_message.Message):
-    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where", "accepts_more_deliveries")
+    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where", "accepts_more_deliveries", "accepts_open_leases")
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
@@ -503,6 +503,7 @@ class SubscribeStart(_message.Message):
     TAGS_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
     ACCEPTS_MORE_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTS_OPEN_LEASES_FIELD_NUMBER: _ClassVar[int]
     consumer_group: str
     topic: str
     consumer: int
@@ -515,7 +516,8 @@ class SubscribeStart(_message.Message):
     tags: str
     where: str
     accepts_more_deliveries: bool
-    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., accepts_more_deliveries: bool = ...) -> None: ...
+    accepts_open_leases: bool
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., accepts_more_deliveries: bool = ..., accepts_open_leases: bool = ...) -> None: ...
 
 class Credit(_message.Message):
     __slots__ = ("records", "record_bytes")
@@ -526,18 +528,20 @@ class Credit(_message.Message):
     def __init__(self, records: _Optional[int] = ..., record_bytes: _Optional[int] = ...) -> None: ...
 
 class SubscribeReply(_message.Message):
-    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries")
+    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases")
     CORRELATION_FIELD_NUMBER: _ClassVar[int]
     DELIVERY_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     MORE_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
+    OPEN_LEASES_FIELD_NUMBER: _ClassVar[int]
     correlation: int
     delivery: Delivery
     lease: LeaseReply
     refusal: Refusal
     more_deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
-    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ...) -> None: ...
+    open_leases: _containers.RepeatedCompositeFieldContainer[LeasedRange]
+    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ...) -> None: ...
 
 class Delivery(_message.Message):
     __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "origin")

@@ -120,6 +120,8 @@ class ConsumerOptions(Struct, frozen=True):
     """Whether messages are due again as soon as their lease expires."""
     drops_unknown_queues: bool = False
     """Whether the consumer may discard deliveries from a queue that is not in its route yet."""
+    accepts_open_leases: bool = False
+    """Whether a subscription is told of the leases that are open under `consumer`, to release those that it lacks."""
 
 
 class Delivered(Struct, frozen=True):

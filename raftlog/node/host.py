@@ -61,6 +61,9 @@ class HostListener(Protocol):
     def leadership(self, shard: int, is_leader: bool) -> None:
         """This node lost leadership, or gained it and has applied every acknowledged entry."""
 
+    def leader_changed(self, shard: int) -> None:
+        """This node has begun to follow a leader, or has become ready to lead."""
+
     def membership_changed(self, shard: int) -> None:
         """The shard's members changed, or this node learned that it was removed from the shard."""
 
@@ -368,6 +371,12 @@ class Host:
         )
         self._membership.wake(shard)
         notify(self._listener.leadership, shard, is_leader)
+        if is_leader:
+            self.leader_changed(shard)
+
+    def leader_changed(self, shard: int) -> None:
+        """Tell the listener that a shard has a new leader."""
+        notify(self._listener.leader_changed, shard)
 
     def _bind(self, shards: Sequence[int]) -> None:
         """In those of `shards` that this node leads, bind unbound members to their data directories."""

@@ -65,6 +65,9 @@ class ShardHost(ShardOwner, Protocol):
     def role(self, shard: int, is_leader: bool) -> None:
         """Report that leadership began or ended."""
 
+    def leader_changed(self, shard: int) -> None:
+        """Report that this node has begun to follow a leader."""
+
     def behind(self, shard: int, peer: str) -> None:
         """Report that a follower needs a snapshot."""
 
@@ -136,6 +139,7 @@ def make_shard(
         settings=_consensus_settings(settings, number, shard_count),
         applied_index=replica.applied_index,
         on_role=lead_or_follow,
+        on_follow=partial(host.leader_changed, number),
         may_apply=replica.may_apply,
         # Entries accepted while the log is full would grow the open batch, which must fit on disk all at once.
         may_append=lambda: not opened.log.is_full and opened.log.tail_bytes < tail_bytes_max,

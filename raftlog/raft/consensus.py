@@ -40,6 +40,7 @@ class Consensus:
         applied_index: The index up to which the state already reflects the log.
         on_role: Called with True once this node leads and has applied all entries of earlier terms, so that its state
             is safe to read and to propose from. Called with False when that ends.
+        on_follow: Called when this node begins to follow a leader.
         may_apply: While it returns False, applying pauses. Nothing is lost.
         may_append: While it returns False, a follower appends nothing. The leader resends the entries.
         may_bootstrap: While it returns False, the node neither campaigns with an empty log nor votes for an empty log.
@@ -78,6 +79,7 @@ class Consensus:
         settings: ConsensusSettings,
         applied_index: int,
         on_role: Callable[[bool], None],
+        on_follow: Callable[[], None] = lambda: None,
         may_apply: Callable[[], bool] = lambda: True,
         may_append: Callable[[], bool] = lambda: True,
         may_bootstrap: Callable[[], bool] = lambda: True,
@@ -107,6 +109,7 @@ class Consensus:
             may_copy=may_copy,
             on_copied=on_copied,
             on_role=on_role,
+            on_follow=on_follow,
             on_behind=on_behind,
             on_damaged=on_damaged,
             on_configuration=on_configuration,

@@ -319,7 +319,7 @@ class Raft(SyncObjAdapter):
 
     def become_follower(self, leader: str) -> None:
         """Follow `leader` ("" if unknown), and end everything that depended on leading."""
-        was_leader = self.role == LEADER
+        was_leader, is_new_leader = self.role == LEADER, leader != self.leader
         self.deferral.reset()
         self.set_role(FOLLOWER)
         self.set_leader(leader)
@@ -336,6 +336,8 @@ class Raft(SyncObjAdapter):
         self.reads.abandon()
         if leader:
             self._leader_contact_term = self.term
+            if is_new_leader:
+                self.callbacks.on_follow()
 
     def _become_leader(self) -> None:
         self.set_role(LEADER)

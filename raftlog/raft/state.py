@@ -94,6 +94,7 @@ class Callbacks:
     may_copy: Callable[[], bool]
     on_copied: Callable[[int], None]
     on_role: Callable[[bool], None]
+    on_follow: Callable[[], None]
     on_behind: Callable[[str], None]
     on_damaged: Callable[[int], None]
     on_configuration: Callable[[Configuration], None]

@@ -60,6 +60,8 @@ class Buffer:
         self._calls = LeaseCalls(spec.group, spec.topic, cluster, self._lost)
         self._batchers: dict[int, OutcomeBatcher] = {}
         self._failures: dict[int, FailedKeys] = {}
+        self._abandoned: dict[tuple[int, int], float] = {}
+        """When `release_missing` gave back a part of a lease, by queue and token. Its late deliveries must not run."""
         self._received = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._watcher: asyncio.Task[None] | None = None
@@ -97,11 +99,9 @@ class Buffer:
 
     def receive(self, delivery: messaging_pb2.Delivery, shard: int, credit: Credit) -> None:
         """Queue the messages of a delivery for the workers."""
-        if shard not in self._batchers:
-            self._batchers[shard] = OutcomeBatcher(shard, self._calls)
-            self._failures[shard] = FailedKeys()
-            self._tasks.append(asyncio.create_task(self._keep_leases(shard)))
+        self._add_shard(shard)
         now = self._cluster.loop.time()
+        is_abandoned = (delivery.queue, delivery.lease) in self._abandoned
         for number, record in enumerate(delivery.records.records):
             message = message_of(delivery, number, record)
             leased = Leased(delivery.queue, delivery.lease, message.offset)
@@ -111,10 +111,31 @@ class Buffer:
                 work.compressed = record
             credit.received(work.size)
             self.held[leased] = work
-            self.work_queue.put(work)
+            if is_abandoned:
+                self.release([work])
+            else:
+                self.work_queue.put(work)
         self._stalled = False
         self._received.set()
         self.subscription.update()
+
+    def release_missing(self, leased: messaging_pb2.LeasedRange, shard: int) -> None:
+        """Give back those of these messages that the consumer does not hold, although they are leased to it.
+
+        Such a message was lost on its way, is still on its way, or is settled already. In the last case the release
+        changes nothing, because a batcher sends its releases after all outcomes that it was given before.
+        """
+        self._add_shard(shard)
+        for offset in range(leased.first_offset, leased.first_offset + leased.count):
+            if (missing := Leased(leased.queue, leased.lease, offset)) not in self.held:
+                self._batchers[shard].release(missing, refundable=True)
+                self._abandoned[leased.queue, leased.lease] = self._cluster.loop.time()
+
+    def _add_shard(self, shard: int) -> None:
+        if shard not in self._batchers:
+            self._batchers[shard] = OutcomeBatcher(shard, self._calls)
+            self._failures[shard] = FailedKeys()
+            self._tasks.append(asyncio.create_task(self._keep_leases(shard)))
 
     def topic_deleted(self, credit: Credit) -> None:
         """Forget the messages that count against `credit`."""
@@ -215,6 +236,7 @@ class Buffer:
             old = [work for work in self.held.values() if work.shard == shard and now - work.extended_time >= half_s]
             await self.extend(shard, old)
             self._failures[shard].forget(now - 4 * half_s)
+            self._abandoned = {lease: since for lease, since in self._abandoned.items() if since > now - 4 * half_s}
             for work in old:
                 work.extended_time = now
 

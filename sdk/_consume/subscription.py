@@ -35,6 +35,9 @@ class Receiver(Protocol):
     def receive(self, delivery: messaging_pb2.Delivery, shard: int, credit: Credit) -> None:
         """Take a delivery, which counts against `credit`."""
 
+    def release_missing(self, leased: messaging_pb2.LeasedRange, shard: int) -> None:
+        """Give back those of these messages that the consumer does not hold, although they are leased to it."""
+
     def topic_deleted(self, credit: Credit) -> None:
         """Forget the messages that count against `credit`: their topic is gone."""
 
@@ -59,6 +62,7 @@ class Subscription:
             tags=spec.tags,
             where=spec.where,
             accepts_more_deliveries=True,
+            accepts_open_leases=True,
         )
         self._credits: dict[str, Credit] = {}
         self._streams: dict[Credit, asyncio.Timeout] = {}
@@ -201,6 +205,8 @@ class Subscription:
                     self._receiver.receive(delivery, await self._shard_of(delivery.queue), credit)
             elif reply.HasField("refusal"):
                 log.warning("%s refused: %s", self._topic, reply.refusal.message)
+            for leased in reply.open_leases:
+                self._receiver.release_missing(leased, await self._shard_of(leased.queue))
 
     async def _shard_of(self, queue: int) -> int:
         shards = self._cluster.routes.topics.get(self._topic, ())

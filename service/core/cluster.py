@@ -16,6 +16,7 @@ from tallymq.service.auth.revocation import Revocations
 from tallymq.service.core import current_change, leaderless
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.host import Host, Shard
+from tallymq.service.core.signals import Signal
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.time_slices import SharedTimeSlice, answer_of
 from tallymq.txn.model import outcomes
@@ -96,6 +97,10 @@ class Cluster:
         self.set_nodes(nodes)
         self._topics: dict[str, TopicInfo] = {}
         self._metadata_changed = asyncio.Event()
+        self._route_changed = asyncio.Event()
+        self.leader_changed = Signal[[int]]()
+        """Announces a shard once this node has learned of its new leader, or is ready to lead it."""
+        self.leader_changed.subscribe(lambda _: self._wake_route_waiters())
         # Weak, so that an event goes with its last waiter: its queue may never grow again.
         self._growth = WeakValueDictionary[tuple[str, int], asyncio.Event]()
         self._reported_versions: dict[str, int] = {}
@@ -377,10 +382,15 @@ class Cluster:
             self._topics.pop(name, None)
         self._metadata_changed.set()
         self._metadata_changed = asyncio.Event()
+        self._wake_route_waiters()
 
-    async def wait_for_metadata_change(self) -> None:
-        """Return after the next change of the metadata shard's local replica."""
-        await self._metadata_changed.wait()
+    def _wake_route_waiters(self) -> None:
+        self._route_changed.set()
+        self._route_changed = asyncio.Event()
+
+    async def wait_for_route_change(self) -> None:
+        """Return after the next change of the metadata, or once any shard has a new leader."""
+        await self._route_changed.wait()
 
     def queue_grew(self, topic: str, queue: int) -> None:
         """Wake the callers of `wait_for_growth`."""

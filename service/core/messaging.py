@@ -14,6 +14,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_fetch
 from tallymq.service.core.consume.filter_holds import FilterHolds
 from tallymq.service.core.consume.presence import Usage
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.metadata_wait import MetadataWait
 from tallymq.service.core.routing import find_route
@@ -21,7 +22,7 @@ from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.time_slices import Pace
 from tallymq.service.core.transactions.halves import Half, read_halves
 from tallymq.txn.metadata.tenant import tenant_subject
-from tallymq.txn.model.commands import Decision
+from tallymq.txn.model.commands import Decision, LeasedRange
 from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
 from tallymq.txn.model.types import Request
 from tallymq.txn.queries import quotas
@@ -111,6 +112,17 @@ class Messaging:
     async def watch(self, principal: Principal, group: str, topic: str, shards: Sequence[int], wait_ms: int) -> None:
         """Return once a fetch may find new messages on these shards, which this node must lead, or after `wait_ms`."""
         await self._consumers.watches.wait(group, topic, shards, wait_ms)
+
+    async def open_leases(
+        self, principal: Principal, group: str, topic: str, shard: int, consumer: int, *, ends_stream: bool = False
+    ) -> list[LeasedRange]:
+        """Return a consumer's open leases on a shard led here. With `ends_stream`, first end its stream here."""
+        if (found := self._cluster.shards.get(shard)) is None:
+            raise Refused(Error.METADATA_BEHIND, f"there is no shard {shard} yet")
+        if ends_stream and found.is_leader:
+            self._consumers.open_leases.end_stream((group, topic, consumer))
+        await self._cluster.catch_up(found)
+        return (await self._consumers.open_leases.find(found, group, topic, {consumer})).get(consumer, [])
 
     async def check_consumer(self, principal: Principal, group: str, topic: str) -> None:
         """Raise Refused unless the caller may still consume. An idle stream on another server calls this."""

@@ -24,7 +24,7 @@ from tallymq.txn.model.draft import encode
 
 METHOD = "gateway.poll_route"
 POLL_S = 1.0
-"""A node answers a poll after this long, or earlier if the metadata changes."""
+"""A node answers a poll after this long, or earlier if the metadata or a leader changes."""
 ANSWER_S = 3.0
 PAUSE_S = 0.02
 """Between polls, so that a burst of changes shares one."""
@@ -52,7 +52,7 @@ class RouteSource:
         if len(versions) > TOPICS_MAX:
             raise Refused(Error.OUT_OF_RANGE, f"{len(versions)} topics, at most {TOPICS_MAX} are allowed")
         if wait and not self._stale(versions):
-            await wait_up_to(POLL_S, self._cluster.wait_for_metadata_change())
+            await wait_up_to(POLL_S, self._cluster.wait_for_route_change())
         return RouteUpdate(await find_route(self._cluster, ()), self._stale(versions), self._cluster.revocations)
 
     def _stale(self, versions: Mapping[str, int]) -> list[str]:
@@ -73,6 +73,7 @@ class GatewayDirectory:
 
     def __init__(self, rpc: Rpc, on_nodes: Callable[[Mapping[str, str]], None]) -> None:
         self.revoked = Signal[[Revocations]]()
+        self.leader_changed = Signal[[int]]()
         self.nodes: dict[str, str] = {}
         self.leaders: dict[int, str] = {}
         """The leader of each shard as the nodes report it, linked or not; "" if there is none."""
@@ -97,6 +98,10 @@ class GatewayDirectory:
         leader = self._redirects.get(shard, self.leaders.get(shard, ""))
         return leader if leader in self._rpc.peers() else ""
 
+    def is_enough(self, peer_count: int) -> bool:
+        """Return whether there is any node to ask."""
+        return peer_count > 0
+
     def topic(self, name: str) -> TopicInfo | None:
         """Return a cached topic."""
         return self._topics.get(name)
@@ -120,8 +125,11 @@ class GatewayDirectory:
             # The sender may be cut off from a healthy majority, so leaders that can speak for themselves are kept.
             kept = {shard: last for shard, last in self.leaders.items() if last != node and last not in self._failed}
             leaders |= {shard: last for shard, last in kept.items() if not leaders.get(shard)}
+        changed = [shard for shard, leader in leaders.items() if leader and leader != self.leaders.get(shard)]
         self.leaders = leaders
         self._redirects.clear()
+        for shard in changed:
+            self.leader_changed(shard)
         self._epoch = max(self._epoch, route.epoch)
         self._clock_offset_ms = route.time_ms - time.monotonic() * 1_000
         self._topics.update({topic.name: topic for topic in route.topics})

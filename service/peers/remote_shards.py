@@ -183,6 +183,7 @@ class RemoteShards:
                     self._early.setdefault(node, {})[led.shard] = led.term
             elif led.term:
                 shard.leader_hint.leads(node, led.term)
+                self._cluster.leader_changed(led.shard)
             else:
                 shard.leader_hint.gone(node)
 

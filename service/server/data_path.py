@@ -76,6 +76,7 @@ class DataPath:
         self.consumers.watches.end_all()
         if is_leader:
             self.delivery.wake_shard(shard)
+            self.consumers.open_leases.began_to_lead(shard)
             self.checks.began_to_lead(shard)
 
     def _resume_reads(self, position: Position) -> None:

@@ -15,6 +15,7 @@ class Events:
     def __init__(self) -> None:
         self.applied = Signal[[int, Sequence[Effect]]]()
         self.leadership = Signal[[int, bool]]()
+        self.leader_changed = Signal[[int]]()
         self.membership_changed = Signal[[int]]()
         self.peer_connected = Signal[[str]]()
         self.peer_disconnected = Signal[[str]]()

@@ -85,6 +85,7 @@ class Parts:
         self.remote_shards = remote = cluster.remote_shards = RemoteShards(cluster, QUERIES, random)
         resolution = ResolutionRpc(cluster, random, metrics)
         events.leadership.subscribe(lambda shard, _: remote.leadership_changed(shard))
+        events.leader_changed.subscribe(cluster.leader_changed)
         events.shard_added.subscribe(remote.add_shard)
         events.membership_changed.subscribe(lambda _: cluster.membership_changed())
         events.peer_connected.subscribe(lambda _: access.authorizer.peer_connected())

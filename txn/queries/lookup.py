@@ -223,7 +223,8 @@ def _queue_info(topic: str, queue: int, state: QueueState) -> QueueInfo:
     )
 
 
-def _cursor_id(draft: Draft, group: str, topic: str, queue: int) -> bytes | None:
+def cursor_id_of(draft: Draft, group: str, topic: str, queue: int) -> bytes | None:
+    """Return the id of a group's cursor on a queue, or None if the group or the queue does not exist."""
     group_state = draft.get(keys.group_key(group), GroupState)
     queue_state = draft.get(keys.queue_key(topic, queue), QueueState)
     if group_state is None or queue_state is None:
@@ -234,7 +235,7 @@ def _cursor_id(draft: Draft, group: str, topic: str, queue: int) -> bytes | None
 def group_queue(view: View, group: str, topic: str, queue: int) -> GroupQueueInfo | None:
     """Return a group's position on a queue, or None if it has none yet."""
     draft = reading(view)
-    cursor_id = _cursor_id(draft, group, topic, queue)
+    cursor_id = cursor_id_of(draft, group, topic, queue)
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState) if cursor_id is not None else None
     if cursor_id is None or cursor is None:
         return None
@@ -254,7 +255,7 @@ def group_queue(view: View, group: str, topic: str, queue: int) -> GroupQueueInf
 def is_leased(view: View, group: str, leased: LeasedRange) -> bool:
     """Return whether a lease still holds any message of a range."""
     draft = reading(view)
-    cursor_id = _cursor_id(draft, group, leased.topic, leased.queue)
+    cursor_id = cursor_id_of(draft, group, leased.topic, leased.queue)
     start, end = leased.first_offset, leased.first_offset + leased.count
     found = () if cursor_id is None else overlapping(draft, cursor_id, start, end)
     return any(each.lease == leased.lease and within(each, start, end) for _, each in found)
@@ -340,7 +341,7 @@ def leasable_max(view: View, group: str, topic: str, queue: int, now_ms: int) ->
     info = draft.get(keys.queue_key(topic, queue), QueueState)
     if info is None:
         return 0
-    cursor_id = _cursor_id(draft, group, topic, queue)
+    cursor_id = cursor_id_of(draft, group, topic, queue)
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState) if cursor_id is not None else None
     if cursor_id is None or cursor is None:
         return UNCOUNTED
@@ -357,7 +358,7 @@ def leasable_max(view: View, group: str, topic: str, queue: int, now_ms: int) ->
 def dead_letters(view: View, group: str, topic: str, queue: int, after_offset: int, limit: int) -> list[DeadLetterInfo]:
     """Return at most `limit` dead letters with offsets above `after_offset` (-1: from the first), in offset order."""
     draft = reading(view)
-    cursor_id = _cursor_id(draft, group, topic, queue)
+    cursor_id = cursor_id_of(draft, group, topic, queue)
     if cursor_id is None:
         return []
     start = keys.dead_key(cursor_id, after_offset + 1)

@@ -27,6 +27,7 @@ from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.groups import admit_group, ensure_in_metadata
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
+from tallymq.service.core.consume.open_leases import OpenLeases
 from tallymq.service.core.consume.positions import join_led_shards, join_shard
 from tallymq.service.core.consume.presence import Presence
 from tallymq.service.core.consume.sink import Sink
@@ -63,6 +64,7 @@ class Consumers:
         self._draining = draining
         self.watches = Watches(cluster, draining)
         self.presence = presence
+        self.open_leases = OpenLeases(cluster)
         self._subscriptions: set[Subscription] = set()
         self._fetches: dict[asyncio.Event, tuple[TopicInfo, Member]] = {}
         self._unsent = Unsent()
@@ -95,6 +97,8 @@ class Consumers:
         self._subscriptions.add(subscription)
         if self._stall_timer is None:
             self._end_stalled()
+        if options.accepts_open_leases:
+            self.open_leases.add(subscription)
         self._delivery.join(member, topic)
         try:
             with (
@@ -107,6 +111,7 @@ class Consumers:
         finally:
             subscription.stop()
             self._subscriptions.discard(subscription)
+            self.open_leases.remove(subscription)
             self._delivery.leave(member)
             await self._undelivered.release(member, topic, sink.unwritten)
 

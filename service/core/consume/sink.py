@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from tallymq.proto.broker_logic.model import Delivered
+from tallymq.txn.model.commands import LeasedRange
 
 
 class Sink(Protocol):
@@ -13,6 +14,9 @@ class Sink(Protocol):
 
     def put(self, deliveries: list[Delivered]) -> None:
         """Queue deliveries without waiting. Call `Subscription.sent` for each once the connection has taken it."""
+
+    def report(self, ranges: Sequence[LeasedRange]) -> None:
+        """Queue a report of the consumer's open leases. Called only if its options accept one."""
 
     def unwritten(self) -> Sequence[Delivered]:
         """Return the deliveries that cannot have reached the client. The core releases them after the end."""

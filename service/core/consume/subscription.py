@@ -60,6 +60,10 @@ class Subscription:
         """Adapt the consumer's window to the result of an acknowledge, negative-acknowledge or release."""
         self.member.answered(ranges, held)
 
+    def report(self, ranges: Sequence[LeasedRange]) -> None:
+        """Tell the consumer of leases that are open in its name."""
+        self._sink.report(ranges)
+
     def stop(self) -> None:
         """Lease nothing more. Leases in flight still reach the sink."""
         self._is_stopped = self.member.is_paused = True

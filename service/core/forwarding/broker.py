@@ -42,6 +42,7 @@ from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.directory import Directory
+from tallymq.service.core.forwarding.lost_fetches import LostFetches
 from tallymq.service.core.forwarding.poller import Poller, Waiter
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.subscription import ForwardedSubscription
@@ -127,6 +128,12 @@ class ForwardingBroker:
         """Principals with their credentials, each with a topic whose route a node has given it."""
         self._pollers: dict[object, Poller] = {}
         self._tasks = Tasks(lambda error: log.error("forwarding task failed", exc_info=error))
+        self.lost_fetches = LostFetches(call, self.release_ranges_soon, self._tasks, random)
+        directory.leader_changed.subscribe(self._leader_changed)
+
+    def _leader_changed(self, shard: int) -> None:
+        for poller in self._pollers.values():
+            poller.leader_changed(shard)
 
     def close(self) -> None:
         """Cancel the background work."""
@@ -304,8 +311,9 @@ class ForwardingBroker:
 
         subscription = ForwardedSubscription(fetch, options.records_max, sink)
         try:
-            with Tasks() as tasks:
-                for shard in set(topic.queue_shards):
+            shards = set(topic.queue_shards)
+            with Tasks() as tasks, self.lost_fetches.reporting(principal, options, shards, sink):
+                for shard in shards:
                     tasks.start(join(shard))
                 tasks.start(keep_group_alive())
                 tasks.start(end_when_revoked())

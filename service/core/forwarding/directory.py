@@ -6,6 +6,7 @@ from typing import Protocol
 
 from tallymq.proto.broker_logic.model import Route
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.signals import Signal
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.queries.epoch import epoch_of
 
@@ -16,8 +17,14 @@ FORWARDING_VERSION = 11
 class Directory(Protocol):
     """A node reads its own replicas. A gateway remembers the routes that nodes have sent."""
 
+    leader_changed: Signal[[int]]
+    """Announces a shard that has a new leader."""
+
     def leader(self, shard: int) -> str:
         """Return the name of a shard's leader, or "" if it is unknown."""
+
+    def is_enough(self, peer_count: int) -> bool:
+        """Return whether a server that reaches this many other nodes can expect to learn of a new leader."""
 
     def topic(self, name: str) -> TopicInfo | None:
         """Return a topic, or None if it is unknown."""
@@ -46,11 +53,16 @@ class NodeDirectory:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self.leader_changed = cluster.leader_changed
 
     def leader(self, shard: int) -> str:
         """Return the leader that the local replica follows, or the one that announced itself."""
         found = self._cluster.shards.get(shard)
         return "" if found is None else found.leader or found.leader_hint.leader
+
+    def is_enough(self, peer_count: int) -> bool:
+        """Return whether this node and that many peers are a majority of the cluster."""
+        return 2 * (peer_count + 1) > len(self._cluster.nodes)
 
     def topic(self, name: str) -> TopicInfo | None:
         """Return a topic from the local replica of the metadata shard."""

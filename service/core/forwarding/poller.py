@@ -23,6 +23,7 @@ from tallymq.proto.slices import Sliced
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Error, Refused, from_exception, shards_text
 from tallymq.service.core.forwarding.directory import Directory
+from tallymq.service.core.forwarding.lost_fetches import LostFetches
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.messaging import Messaging
@@ -36,7 +37,7 @@ RETRY_S = 0.2
 SLOW_S = 1.0
 """A round goes on without a leader that takes longer. Its messages serve a later round, or are released."""
 LEADERS_S = 0.5
-"""Interval at which an idle poller looks whether the leaders have changed."""
+"""Interval at which an idle poller looks whether a leader is gone. A new leader wakes it at once."""
 
 _Led = tuple[str, tuple[int, ...]]
 """A node and the topic's shards that it leads. The node is "" for shards without a known leader."""
@@ -47,6 +48,7 @@ class Services(Protocol):
 
     directory: Directory
     router: Router
+    lost_fetches: LostFetches
     draining: Draining
 
     async def topic(self, principal: Principal, name: str) -> TopicInfo:
@@ -114,6 +116,7 @@ class Poller:
         self._watches: dict[_Led, asyncio.Task[None]] = {}
         self._watching = Tasks()
         self._rounds = 0
+        self._shards: set[int] = set()
 
     def add(self, waiter: Waiter) -> None:
         """Serve a fetch from the next round on."""
@@ -125,6 +128,11 @@ class Poller:
         self._waiters.pop(waiter, None)
         self._services.release_soon(self._principal, self._options.group, waiter.found)
         if not self._waiters:
+            self._changed.set()
+
+    def leader_changed(self, shard: int) -> None:
+        """Start the next round at once if the topic has a queue on a shard that has a new leader."""
+        if shard in self._shards:
             self._changed.set()
 
     async def run(self, tasks: Tasks) -> None:
@@ -141,6 +149,7 @@ class Poller:
     async def _poll(self, tasks: Tasks) -> None:
         self._changed.clear()
         topic = await self._services.topic(self._principal, self._options.topic)
+        self._shards = set(topic.queue_shards)
         leaders = self._leaders(topic)
         # Busy callers are served by the first round and never need a watch. It starts before the round that it follows
         # up, so that it sees every message that the round misses.
@@ -171,7 +180,7 @@ class Poller:
             if not node:
                 errors.append(Refused(Error.NOT_LEADER, f"shard {shards_text(shards)}"))
             elif node not in self._fetches:
-                fetch = self._fetches[node] = tasks.start(self._fetch(node))
+                fetch = self._fetches[node] = tasks.start(self._fetch(node, shards))
                 await asyncio.wait({fetch}, timeout=SLOW_S)
                 if not fetch.done():
                     fetch.add_done_callback(lambda _: self._changed.set())
@@ -181,21 +190,30 @@ class Poller:
                     errors.append(Refused(Error.NOT_LEADER, f"shard {shards_text(shards)}: {error.name}"))
         return errors[0] if len(errors) == len(leaders) else None
 
-    async def _fetch(self, node: str) -> Refused | None:
+    async def _fetch(self, node: str, shards: tuple[int, ...]) -> Refused | None:
+        services, principal = self._services, self._principal
+        options = services.lost_fetches.identified(self._options)
+        found: list[Delivered] = []
+        refused = None
         try:
             if not self._waiters:
                 return None
             records_max = min(sum([waiter.records_left for waiter in self._waiters]), RECORDS_MAX)
             bytes_max = min(sum([waiter.bytes_left for waiter in self._waiters]), FETCH_BYTES_MAX)
-            options = replace(self._options, records_max=records_max)
-            call = self._services.router.at(node)
-            found = await call(Messaging.fetch, self._principal, options, record_bytes_max=bytes_max)
+            call = services.router.at(node, while_leading=shards[0])
+            wanted = replace(options, records_max=records_max)
+            found = await call(Messaging.fetch, principal, wanted, record_bytes_max=bytes_max)
         except Exception as error:  # noqa: BLE001 - the round reports it
-            return from_exception(error)
+            refused = from_exception(error)
         finally:
             del self._fetches[node]
-        self._services.release_soon(self._principal, self._options.group, list(self._distribute(found)))
-        return None
+        if refused is None:
+            # A leader that was deposed during the fetch returns nothing of a lease that its successor may commit.
+            shards = tuple([shard for shard in shards if services.directory.leader(shard) != node])
+        if shards and (refused is None or not refused.row.definite):
+            services.lost_fetches.recover_soon(principal, options, shards, found)
+        services.release_soon(principal, options.group, list(self._distribute(found)))
+        return refused
 
     def _distribute(self, found: list[Delivered]) -> Iterator[Delivered]:
         """Hand deliveries to the waiters, oldest first, and yield what is left."""

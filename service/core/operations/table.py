@@ -78,6 +78,7 @@ OPERATIONS = Table({
         Operation("check_producer", Messaging.check_producer, ANY_NODE, permissions.produce_anything, retry=True),
         Operation("fetch", Messaging.fetch, SHARD, permissions.fetch, long_poll=True),
         Operation("watch", Messaging.watch, SHARD, consume, retry=True, long_poll=True),
+        Operation("open_leases", Messaging.open_leases, SHARD, consume, retry=True),
         Operation("check_consumer", Messaging.check_consumer, ANY_NODE, consume, retry=True),
         Operation("join_group", Messaging.join_group, SHARD, consume, retry=True),
         Operation("group_usage", Messaging.group_usage, ANY_NODE, may(DESCRIBE, "consumer_group"), retry=True),

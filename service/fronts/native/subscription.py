@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Sequence
 from itertools import islice
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.decoding import options_of
 from tallymq.proto.broker_logic.encoding import delivery_message, to_message
 from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.validation import RANGES_MAX
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker, AnySubscription
 from tallymq.service.core.errors import Error, Refused, from_exception
@@ -20,6 +22,7 @@ from tallymq.service.fronts.grpc.calls import Writer, read_first
 from tallymq.service.fronts.grpc.fields import decode
 from tallymq.service.fronts.grpc.intake import END, Context
 from tallymq.service.fronts.native.leases import answer_lease_request
+from tallymq.txn.model.commands import LeasedRange
 
 REQUESTS_MAX = 64
 """Reading pauses while this many requests wait for their reply to be written."""
@@ -56,7 +59,11 @@ class SubscribeStream:
         self._joins_deliveries = request.start.accepts_more_deliveries
         options = options_of(request.start, request.start.delivery_records_max)
         # The first release's SDK is the only one that does not set this flag.
-        options = replace(options, drops_unknown_queues=not request.start.accepts_more_deliveries)
+        options = replace(
+            options,
+            drops_unknown_queues=not request.start.accepts_more_deliveries,
+            accepts_open_leases=request.start.accepts_open_leases,
+        )
         async with self._broker.subscribe(self._principal, options, self) as subscription:
             with Tasks() as tasks, self._requests:
                 reader, writer = tasks.start(self._read(subscription)), tasks.start(self._write(subscription))
@@ -78,6 +85,12 @@ class SubscribeStream:
             self._outbox.extend(deliveries)
             self._flushed.clear()
             self._changed.set()
+
+    def report(self, ranges: Sequence[LeasedRange]) -> None:
+        """Queue a report of the consumer's open leases for the writer."""
+        for start in range(0, len(ranges), RANGES_MAX):
+            part = [messaging_pb2.LeasedRange(**asdict(each)) for each in ranges[start : start + RANGES_MAX]]
+            self._reply(frames_pb2.SubscribeReply(open_leases=part))
 
     def unwritten(self) -> list[Delivered]:
         """Return the deliveries that cannot reach the client, once the stream has ended."""
@@ -141,7 +154,7 @@ class SubscribeStream:
                 for written in [self._outbox.popleft() for _ in range(self._writing)]:
                     if isinstance(written, Delivered):
                         subscription.sent(written)
-                    else:
+                    elif not written.open_leases:
                         # Only now, so that a client that reads no replies is not read from and the outbox is bounded.
                         self._request_slots.release()
             self._flushed.set()

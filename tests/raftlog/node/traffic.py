@@ -30,6 +30,7 @@ class RecordingListener:
     def __init__(self) -> None:
         self.notices: list[tuple[int, Effect]] = []
         self.leads: dict[int, bool] = {}
+        self.new_leaders: list[int] = []
         self.members: list[int] = []
         self.reasons: list[str] = []
         self.peers: list[str] = []
@@ -40,6 +41,9 @@ class RecordingListener:
 
     def leadership(self, shard: int, is_leader: bool) -> None:
         self.leads[shard] = is_leader
+
+    def leader_changed(self, shard: int) -> None:
+        self.new_leaders.append(shard)
 
     def membership_changed(self, shard: int) -> None:
         self.members.append(shard)

@@ -115,6 +115,7 @@ CALLS = {
     "locate_shipments": (Action.PUBLISH, TOPIC, ["orders"], {}),
     "fence_source": (Action.PUBLISH, TOPIC, [1, FenceSource("orders", 1, 0, bytes(16), 1)], {}),
     "watch": (Action.CONSUME, TOPIC, ["readers", "orders", [1], 0], {}),
+    "open_leases": (Action.CONSUME, TOPIC, ["readers", "orders", 1, 7], {}),
     "check_consumer": (Action.CONSUME, TOPIC, ["readers", "orders"], {}),
     "check_producer": (Action.PUBLISH, Resource("topic", "?"), [], {}),
     "check_session": (Action.DECIDE, PRODUCERS, [SessionOptions("shop", 1)], {}),

@@ -8,16 +8,22 @@ import pytest
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.forwarding import router
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Unreachable
 from tallymq.service.core.lifecycle import deadline
+from tallymq.service.core.signals import Signal
 from tests.support.operations import BY_NAME
+from tests.support.waiting import until
 
 IDEMPOTENT, OTHER = BY_NAME["release"], BY_NAME["fetch"]
 
 
-def route(method, *answers, shard=1, outdated="", peers=("a",)):
-    """Return the nodes that get asked, and a call to the leader `a` whose attempts end with `answers`."""
+def route(method, *answers, shard=1, outdated="", peers=("a",), leaders=None, local=None, changed=None):
+    """Return the nodes that get asked, and a call to the leader `a` whose attempts end with `answers`.
+
+    With `local`, the call starts on a node of that name, which knows no leader. The cluster then has three nodes.
+    """
     asked = []
 
     async def call(node, *_, **__):
@@ -29,9 +35,19 @@ def route(method, *answers, shard=1, outdated="", peers=("a",)):
             raise answer
         return answer
 
-    directory = SimpleNamespace(leader={0: "m", 1: "a"}.get, is_outdated=outdated.__eq__, redirected=lambda *_: None)
+    async def run(*_):
+        raise Refused(Error.NOT_LEADER)
+
+    directory = SimpleNamespace(
+        leader=({0: "m", 1: "a"} if leaders is None else leaders).get,
+        leader_changed=changed or Signal(),
+        is_enough=lambda count: count > 0,
+        is_outdated=outdated.__eq__,
+        redirected=lambda *_: None,
+    )
     rpc = SimpleNamespace(call=call, peers=lambda: peers)
-    return asked, Router(directory, rpc, None).call(shard, method, [Principal()], {"shard": 1})
+    here = local and SimpleNamespace(node=local, run=run)
+    return asked, Router(directory, rpc, here).call(shard, method, [Principal()], {"shard": 1})
 
 
 @pytest.mark.parametrize(
@@ -109,10 +125,64 @@ async def test_a_node_that_would_ignore_the_call_is_not_asked():
     assert asked == []
 
 
-async def test_a_gateway_gives_up_early_only_while_it_reaches_no_node(monkeypatch):
-    monkeypatch.setattr("tallymq.service.core.forwarding.router.UNLINKED_S", 0.1)
-    monkeypatch.setattr("tallymq.service.core.forwarding.router.PAUSE_S_MAX", 0.05)
-    answers = [Unreachable("a")] * 4 + ["done"]
-    assert await route(IDEMPOTENT, *answers, peers=["b"])[1] == "done"
-    with pytest.raises(Refused, match="NOT_LEADER"):
-        await route(IDEMPOTENT, *answers, peers=[])[1]
+@pytest.fixture
+def _impatient(monkeypatch):
+    monkeypatch.setattr(router, "CUT_OFF_S", 0.0)
+    monkeypatch.setattr(router, "PROBE_S", 0.01)
+
+
+@pytest.mark.usefixtures("_impatient")
+@pytest.mark.parametrize("local", [None, "c"], ids=["gateway", "node"])
+async def test_a_call_outlasts_a_long_election(local):
+    answers = [Refused(Error.NOT_LEADER)] * 2 + ["done"]
+    assert await route(IDEMPOTENT, *answers, peers=["b"], leaders={}, local=local)[1] == "done"
+
+
+@pytest.mark.usefixtures("_impatient")
+@pytest.mark.parametrize("local", [None, "c"], ids=["gateway", "node"])
+@pytest.mark.parametrize(
+    ("peers", "answer", "shard", "said"),
+    [
+        ([], Unreachable("a"), 1, "too few nodes"),
+        (["b"], Refused(Error.NOT_LEADER, leader="a"), 1, "cut off from the leader, a"),
+        (["b"], Refused(Error.NOT_LEADER, leader="a"), None, "cut off from the leader, a"),
+    ],
+)
+async def test_a_server_that_is_cut_off_gives_up_early(local, peers, answer, shard, said):
+    method = IDEMPOTENT if shard else BY_NAME["route"]
+    with pytest.raises(Refused, match=f"NOT_LEADER.*{said}"):
+        await route(method, answer, "not reached", shard=shard, peers=peers, leaders={}, local=local)[1]
+
+
+@pytest.mark.usefixtures("_impatient")
+async def test_a_node_whose_links_are_silent_gives_up_before_they_close():
+    asked, call = route(IDEMPOTENT, None, peers=["a", "b"], leaders={}, local="c")
+    with pytest.raises(Refused, match="OUTCOME_UNKNOWN"):
+        await call
+    assert sorted(asked) == ["a", "b"]
+
+
+@pytest.mark.parametrize("first", [None, Refused(Error.NOT_LEADER)], ids=["waiting for a reply", "pausing"])
+async def test_a_new_leader_wakes_a_waiting_call(monkeypatch, first):
+    for name in ("ANSWER_S_MIN", "PAUSE_S_MIN", "RETRYING_S_DEFAULT"):
+        monkeypatch.setattr(router, name, 1e6 if name.startswith("RETRYING") else 1e3)
+    leaders, changed = {1: "a"}, Signal()
+    asked, call = route(IDEMPOTENT, first, "done", leaders=leaders, changed=changed)
+    calling = asyncio.ensure_future(call)
+    await until(lambda: asked)
+    leaders[1] = "b"
+    changed(1)
+    await until(calling.done)
+    assert (await calling, asked) == ("done", ["a", "b"])
+
+
+async def test_a_new_leader_does_not_interrupt_a_call_that_cannot_be_repeated(monkeypatch):
+    monkeypatch.setattr("tallymq.service.core.forwarding.leader_waits.LATE_REPLY_S", 0.0)
+    leaders, changed = {1: "a"}, Signal()
+    calls = [route(method, None, "done", leaders=leaders, changed=changed) for method in (OTHER, IDEMPOTENT)]
+    other, idempotent = (asyncio.ensure_future(call) for _, call in calls)
+    await until(lambda: all(asked for asked, _ in calls))
+    leaders[1] = "b"
+    changed(1)
+    assert (await idempotent, other.done()) == ("done", False)
+    other.cancel()

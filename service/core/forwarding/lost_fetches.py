@@ -1,0 +1,91 @@
+"""Recovers the messages of a forwarded fetch whose leader may have leased them without returning them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from random import Random
+
+import structlog
+from msgspec.structs import replace
+
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
+from tallymq.service.core.access import Principal
+from tallymq.service.core.consume.sink import Sink
+from tallymq.service.core.errors import Refused
+from tallymq.service.core.lifecycle import deadline
+from tallymq.service.core.messaging import Messaging
+from tallymq.service.core.operations.calls import Calls
+from tallymq.service.core.tasks import Tasks
+from tallymq.txn.model.commands import LeasedRange
+
+Release = Callable[[Principal, str, Sequence[LeasedRange]], None]
+
+log = structlog.get_logger("tallymq.service.core.forwarding")
+
+
+class LostFetches:
+    """Asks the shards' current leaders for the leases that are open under a consumer id.
+
+    A subscription that accepts reports of open leases keeps its own id, and its client releases what it lacks. Any
+    other fetch gets an id of its own, so this server can release whatever that fetch did not return.
+    """
+
+    def __init__(self, call: Calls, release: Release, tasks: Tasks, random: Random) -> None:
+        self._call = call
+        self._release = release
+        self._tasks = tasks
+        self._random = random
+        self._sinks: dict[tuple[Principal, str, str, int], Sink] = {}
+
+    def identified(self, options: ConsumerOptions) -> ConsumerOptions:
+        """Return the options for one fetch from a leader."""
+        return options if options.accepts_open_leases else replace(options, consumer=self._random.getrandbits(63) + 1)
+
+    @contextmanager
+    def reporting(
+        self, principal: Principal, options: ConsumerOptions, shards: Collection[int], sink: Sink
+    ) -> Iterator[None]:
+        """Report open leases to a subscription within the block, first those from the consumer's earlier streams."""
+        key = principal, options.group, options.topic, options.consumer
+        if options.accepts_open_leases:
+            self._sinks[key] = sink
+            for shard in shards:
+                self._tasks.start(self._recover(principal, options, shard, (), ends_stream=True))
+        try:
+            yield
+        finally:
+            if self._sinks.get(key) is sink:
+                del self._sinks[key]
+
+    def recover_soon(
+        self, principal: Principal, options: ConsumerOptions, shards: Collection[int], found: Sequence[Delivered]
+    ) -> None:
+        """Recover what a fetch with these `identified` options has leased on these shards, apart from `found`."""
+        returned = {(each.queue, each.lease) for each in found}
+        for shard in shards:
+            self._tasks.start(self._recover(principal, options, shard, returned, ends_stream=False))
+
+    async def _recover(
+        self,
+        principal: Principal,
+        options: ConsumerOptions,
+        shard: int,
+        returned: Collection[tuple[int, int]],
+        *,
+        ends_stream: bool,
+    ) -> None:
+        group, topic, consumer = options.group, options.topic, options.consumer
+        try:
+            with deadline(None):
+                ranges = await self._call(
+                    Messaging.open_leases, principal, group, topic, shard, consumer, ends_stream=ends_stream
+                )
+        except Refused as error:
+            log.info("undelivered messages wait for their leases to expire", group=group, error=error.name)
+            return
+        missing = [each for each in ranges if (each.queue, each.lease) not in returned]
+        if not options.accepts_open_leases:
+            self._release(principal, group, missing)
+        elif (sink := self._sinks.get((principal, group, topic, consumer))) is not None:
+            sink.report(missing)

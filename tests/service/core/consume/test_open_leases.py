@@ -1,0 +1,107 @@
+"""Leases whose messages may never have reached their consumer."""
+
+import asyncio
+import contextlib
+
+import grpc
+import pytest
+
+from tallymq.proto import FORWARD_KEY
+from tallymq.proto.broker_logic.model import ConsumerOptions
+from tallymq.raftlog.errors import OutcomeUnknown
+from tallymq.service.core.access import Principal
+from tallymq.service.core.errors import Error, Refused
+from tallymq.txn.model.commands import Lease
+from tallymq.txn.queries import open_leases
+from tests.service.core.consume.test_consuming import M, Subscriber, leased, publish, texts_of
+from tests.service.core.consume.test_releasing import GROUP, LONG_MS, TOPIC, fetched, one_queue, standing
+from tests.service.running import error_info
+from tests.support.waiting import until
+
+
+async def subscribed(node, *, forwarded=False, records=0, **fields):
+    subscriber = Subscriber(node, **{"accepts_open_leases": True, "lease_ms": LONG_MS} | fields)
+    if forwarded:
+        subscriber.stream.cancel()
+        subscriber.stream = node.messaging.Subscribe(metadata=((FORWARD_KEY, "leader"),))
+    return await subscriber.start(records)
+
+
+@pytest.mark.parametrize("forwarded", [False, True], ids=["direct", "forwarded"])
+async def test_a_new_stream_learns_of_its_own_unsettled_leases(instant, forwarded, monkeypatch):
+    monkeypatch.setattr(open_leases, "PAGE_RANGES", 2)
+    await one_queue(instant)
+    await publish(instant, *"abcdefg")
+    found = [(await fetched(instant, consumer=who, records_max=1, lease_ms=LONG_MS))[0] for who in (1, 2, 2, 2, 1, 1)]
+    await instant.messaging.Acknowledge(M.AcknowledgeRequest(consumer_group=GROUP, ranges=[leased(found[4])]))
+    consumer = await subscribed(instant, forwarded=forwarded)
+    assert list((await consumer.read()).open_leases) == [leased(found[0]), leased(found[5])]
+
+
+async def test_a_new_leader_reports_open_leases_only_to_streams_that_accept_them(instant):
+    shard = await one_queue(instant)
+    await publish(instant, "a", "b")
+    old = await subscribed(instant, consumer=2, accepts_open_leases=False, records=1)
+    await old.read()
+    new = await subscribed(instant, records=1)
+    delivery = (await new.read()).delivery
+    instant.host.lead(shard.number, "node-2")
+    instant.host.lead(shard.number, "node-1")
+    assert list((await new.read()).open_leases) == [leased(delivery)]
+    await publish(instant, "c")
+    await old.credit(1)
+    assert texts_of([(await old.read()).delivery]) == ["c"]
+
+
+@pytest.mark.parametrize("forwarded", [False, True], ids=["direct", "forwarded"])
+async def test_a_new_stream_ends_the_consumer_s_earlier_one(instant, forwarded):
+    await one_queue(instant)
+    earlier = await subscribed(instant, records=100)
+    await until(lambda: instant.node.parts.data.consumers.count() == 1)
+    later = await subscribed(instant, forwarded=forwarded, records=100)
+    with pytest.raises(grpc.aio.AioRpcError) as ended:
+        await earlier.read()
+    assert error_info(ended.value).reason == "STREAM_OUT_OF_ORDER"
+    await publish(instant, "a")
+    assert await later.texts(1) == ["a"]
+
+
+def lose_first_lease(instant, shard, how, monkeypatch):
+    """Let the next lease be applied, and keep its messages from the server that fetches them."""
+    if how == "reply lost":
+        consumers = instant.node.parts.data.consumers
+
+        async def fetch(*arguments):
+            monkeypatch.undo()
+            await consumers.fetch(*arguments)
+            raise Refused(Error.OUTCOME_UNKNOWN)
+
+        monkeypatch.setattr(consumers, "fetch", fetch)
+        return
+
+    def propose(command, bodies=()):
+        assert isinstance(command, Lease)
+        monkeypatch.undo()
+        shard._apply(command, bodies)
+        instant.host.lead(shard.number, "")
+        failed = asyncio.get_running_loop().create_future()
+        failed.set_exception(OutcomeUnknown())
+        return failed
+
+    monkeypatch.setattr(shard, "propose", propose)
+
+
+@pytest.mark.parametrize("how", ["reply lost", "leader deposed"])
+async def test_a_forwarding_server_releases_what_a_failed_fetch_has_leased(instant, how, monkeypatch):
+    shard = await one_queue(instant)
+    broker, options = instant.node.parts.core.forwarding, ConsumerOptions(GROUP, TOPIC, 1, LONG_MS)
+    await publish(instant, "held")
+    await broker.fetch(Principal(), options)
+    await publish(instant, "lost")
+    lose_first_lease(instant, shard, how, monkeypatch)
+    with contextlib.suppress(Refused):
+        assert await broker.fetch(Principal(), options) == []
+    instant.host.lead(shard.number, "node-1")
+    await until(lambda: standing(shard) == (1, 1))
+    (again,) = await fetched(instant)
+    assert (texts_of([again]), again.attempt) == (["lost"], 1)
