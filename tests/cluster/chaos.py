@@ -21,6 +21,7 @@ from pathlib import Path
 from tests.cluster.field import Field
 from tests.cluster.load import ROOT, Load
 from tests.cluster.nemeses import PROFILES, chosen
+from tests.cluster.nemesis_network import Hidden
 from tests.cluster.product import ProductRound
 from tests.cluster.recovery import recoveries, summary
 from tests.cluster.schedule import Options, Schedule, say, write_results
@@ -31,7 +32,7 @@ from tests.support.network import ISOLATED
 from tests.support.programs import need_databases
 from tests.support.waiting import wait_for
 from tests.workloads.checker import check
-from tests.workloads.history import read
+from tests.workloads.history import Blocked, read
 from tests.workloads.product.rocketmq_remoting import LANGUAGE
 
 TOPIC = "orders"
@@ -41,6 +42,8 @@ RATE_MIN = 100.0
 """The successful operations per second required before each fault, or the run fails."""
 RATE_WAIT_S = 60.0
 HOLD_S = 10.0
+STREAM_ENDS_US = 35_000_000
+"""By this long after a fault, a node has ended the streams that the fault broke: its keepalive takes 30 s."""
 RATES = {"engine": 250.0, "product": 12.0}
 IMAGE_BYTES = 8 << 30
 NICENESS = -10
@@ -80,7 +83,9 @@ class EngineRound:
         settled.settle()
         say(f"at rest after {time.monotonic() - resting:.0f} s")
         whole = self.folder / "history.jsonl"
-        gather([client.history for client in load.clients], settled.events, whole)
+        hidden = [fault for fault in self.schedule.faults if fault.nemesis == Hidden.name]
+        blocked = [Blocked("harness", fault.began_us, fault.healed_us + STREAM_ENDS_US) for fault in hidden]
+        gather([client.history for client in load.clients], [*settled.events, *blocked], whole)
         verdict = check(read(whole))
         write_results(self.folder, verdict.lines(), recoveries(self.schedule.faults, read(whole)))
         return self._is_linearizable(whole) and not verdict.anomalies

@@ -1,7 +1,8 @@
 """Check the deliveries and positions of consumer groups.
 
 nonmonotonic-internal   first attempts within one delivery are not in ascending offset order
-nonmonotonic-external   a consumer received the first attempt of an offset after a later offset
+nonmonotonic-external   a consumer received the first attempt of an offset after a later offset, unless a node may
+                        have released it from a blocked stream
 skip-internal           first attempts within one delivery skip an offset that holds a message
 skip-external           a group drained a queue and missed a message, but received a later one
 unobserved              a group drained a queue and missed the messages at its end
@@ -40,7 +41,8 @@ def _order(seen: Seen, seat: GroupPosition, deliveries: list[Deliver]) -> Iterat
     highest: dict[str, int] = {}
     for delivery in deliveries:
         first = [record.offset for record in delivery.records if record.attempt == 1]
-        if first and first[0] < highest.get(delivery.client, -1):
+        may_be_released = any(each.began_us <= delivery.ended_us <= each.ended_us for each in seen.blocked)
+        if first and first[0] < highest.get(delivery.client, -1) and not may_be_released:
             text = f"{delivery.client} of {_name(seat)} got {first[0]} after {highest[delivery.client]}"
             yield Anomaly("nonmonotonic-external", text)
         for before, after in pairwise(first):

@@ -7,6 +7,7 @@ import msgspec
 
 from tests.workloads.history import (
     Acknowledge,
+    Blocked,
     Calm,
     Check,
     Decide,
@@ -76,6 +77,7 @@ class Seen:
         self.drained: set[GroupPosition] = set()
         self.logs: dict[Queue, Log] = {}
         self.calms: list[Calm] = []
+        self.blocked = [event for event in self.events if isinstance(event, Blocked)]
         self.topics: defaultdict[str, list[Topic]] = defaultdict(list)
         for event in self.events:
             self._sort(event)

@@ -189,6 +189,13 @@ class Calm(Event, frozen=True, tag="calm"):
     check_gap_us_max: int
 
 
+class Blocked(Event, frozen=True, tag="blocked"):
+    """A period in which a node may have held streams that no longer reached their consumers.
+
+    When such a stream ends, the node releases what it could not send, and those messages get a first attempt again.
+    """
+
+
 class TopicCall(Enum):
     """An admin operation on a topic."""
 
@@ -227,6 +234,7 @@ History = (
     | SetFilter
     | Selected
     | Calm
+    | Blocked
     | Topic
 )
 

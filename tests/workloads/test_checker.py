@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from tests.workloads.checker import check
 from tests.workloads.history import (
     Acknowledge,
+    Blocked,
     Calm,
     Check,
     Decide,
@@ -153,6 +154,12 @@ def test_an_unknown_outcome_is_no_anomaly() -> None:
     unknown += [Decide("q", 20, 90, Outcome.UNKNOWN, "t2", COMMITTED)]
     unknown += [Topic("q", 60, 90, Outcome.UNKNOWN, TopicCall.DELETE, "linen"), GONE]
     assert check([*good(), *unknown]).anomalies == ()
+
+
+def test_a_late_first_attempt_is_excused_only_while_a_stream_may_be_blocked() -> None:
+    late = [*good(), deliver(215, at(2, 2, 1))]
+    assert "nonmonotonic-external" not in check([*late, Blocked("harness", 200, 300)]).kinds
+    assert "nonmonotonic-external" in check([*late, Blocked("harness", 100, 200)]).kinds
 
 
 def test_an_unknown_commit_is_all_or_nothing() -> None:
