@@ -1943,7 +1943,7 @@ class GetNodeReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[_Union[NodeStatus, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms")
+    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "stalled_replicas", "blocked_keys")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1967,6 +1967,9 @@ class NodeReport(_message.Message):
     IDLE_CONSUMERS_FIELD_NUMBER: _ClassVar[int]
     DISK_FULL_MS_FIELD_NUMBER: _ClassVar[int]
     CPU_MS_FIELD_NUMBER: _ClassVar[int]
+    DISK_FIELD_NUMBER: _ClassVar[int]
+    STALLED_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_KEYS_FIELD_NUMBER: _ClassVar[int]
     version: str
     time_ms: int
     uptime_ms: int
@@ -1990,7 +1993,40 @@ class NodeReport(_message.Message):
     idle_consumers: _containers.RepeatedCompositeFieldContainer[StalledGroup]
     disk_full_ms: int
     cpu_ms: int
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ...) -> None: ...
+    disk: DiskStatus
+    stalled_replicas: _containers.RepeatedCompositeFieldContainer[StalledReplica]
+    blocked_keys: _containers.RepeatedCompositeFieldContainer[BlockedKey]
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ...) -> None: ...
+
+class DiskStatus(_message.Message):
+    __slots__ = ("sync_ms", "pending_sync_ms", "syncs")
+    SYNC_MS_FIELD_NUMBER: _ClassVar[int]
+    PENDING_SYNC_MS_FIELD_NUMBER: _ClassVar[int]
+    SYNCS_FIELD_NUMBER: _ClassVar[int]
+    sync_ms: int
+    pending_sync_ms: int
+    syncs: int
+    def __init__(self, sync_ms: _Optional[int] = ..., pending_sync_ms: _Optional[int] = ..., syncs: _Optional[int] = ...) -> None: ...
+
+class StalledReplica(_message.Message):
+    __slots__ = ("shard", "node", "duration_ms")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    node: str
+    duration_ms: int
+    def __init__(self, shard: _Optional[int] = ..., node: _Optional[str] = ..., duration_ms: _Optional[int] = ...) -> None: ...
+
+class BlockedKey(_message.Message):
+    __slots__ = ("topic", "transaction_id", "duration_ms")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_ID_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    transaction_id: bytes
+    duration_ms: int
+    def __init__(self, topic: _Optional[str] = ..., transaction_id: _Optional[bytes] = ..., duration_ms: _Optional[int] = ...) -> None: ...
 
 class StalledGroup(_message.Message):
     __slots__ = ("group", "duration_ms")

@@ -50,7 +50,7 @@ class AppendEntries(_message.Message):
     def __init__(self, term: _Optional[int] = ..., sequence: _Optional[int] = ..., previous_index: _Optional[int] = ..., previous_term: _Optional[int] = ..., leader_commit: _Optional[int] = ..., entry_terms: _Optional[_Iterable[int]] = ..., entry_lengths: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class AppendReply(_message.Message):
-    __slots__ = ("term", "sequence", "match_index", "synced_index", "reset_index", "clock_ms", "rejoin_storage_id", "lacks_space", "rejects_new_replicas", "has_backlog")
+    __slots__ = ("term", "sequence", "match_index", "synced_index", "reset_index", "clock_ms", "rejoin_storage_id", "lacks_space", "rejects_new_replicas", "has_backlog", "sync_ms")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     MATCH_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +61,7 @@ class AppendReply(_message.Message):
     LACKS_SPACE_FIELD_NUMBER: _ClassVar[int]
     REJECTS_NEW_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     HAS_BACKLOG_FIELD_NUMBER: _ClassVar[int]
+    SYNC_MS_FIELD_NUMBER: _ClassVar[int]
     term: int
     sequence: int
     match_index: int
@@ -71,7 +72,8 @@ class AppendReply(_message.Message):
     lacks_space: bool
     rejects_new_replicas: bool
     has_backlog: bool
-    def __init__(self, term: _Optional[int] = ..., sequence: _Optional[int] = ..., match_index: _Optional[int] = ..., synced_index: _Optional[int] = ..., reset_index: _Optional[int] = ..., clock_ms: _Optional[int] = ..., rejoin_storage_id: _Optional[int] = ..., lacks_space: bool = ..., rejects_new_replicas: bool = ..., has_backlog: bool = ...) -> None: ...
+    sync_ms: int
+    def __init__(self, term: _Optional[int] = ..., sequence: _Optional[int] = ..., match_index: _Optional[int] = ..., synced_index: _Optional[int] = ..., reset_index: _Optional[int] = ..., clock_ms: _Optional[int] = ..., rejoin_storage_id: _Optional[int] = ..., lacks_space: bool = ..., rejects_new_replicas: bool = ..., has_backlog: bool = ..., sync_ms: _Optional[int] = ...) -> None: ...
 
 class RequestVote(_message.Message):
     __slots__ = ("term", "last_index", "last_term", "pre_vote")

@@ -73,6 +73,36 @@ groups:
           description: >-
             Its disk is full or failing, and other nodes take over its leaderships. `tallymq cluster health` gives the
             reason. Writes resume by themselves once there is free space.
+      - alert: TallyMQDiskHung
+        expr: max by (job, instance, node) (tallymq_disk_pending_sync_seconds) > 5
+        for: 30s
+        labels:
+          severity: page
+        annotations:
+          summary: "The disk of {{ $labels.instance }} {{ with $labels.node }}({{ . }}) {{ end }}does not finish a sync."
+          description: >-
+            Its replicas count towards no quorum, so stop no other node. Repair the disk, or replace the node with
+            `tallymq node replace`.
+      - alert: TallyMQDiskSlow
+        expr: max by (job, instance, node) (tallymq_disk_sync_seconds) > 0.5
+        for: 2m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "A sync takes {{ $value | humanizeDuration }} on {{ $labels.instance }}{{ with $labels.node }} ({{ . }}){{ end }}."
+          description: >-
+            Nodes with faster disks take over its leaderships, but writes wait for it as soon as another node stops.
+            Look for a throttled or failing volume.
+      - alert: TallyMQReplicaStalled
+        expr: max by (job, replica) (tallymq_replica_stalled_seconds) > 0
+        for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Replicas on {{ $labels.replica }} have made no progress for {{ $value | humanizeDuration }}."
+          description: >-
+            They have entries to store or apply, and count towards no quorum. `tallymq cluster health` names the shards.
+            Look at the node's disk, its log and the network to the leaders.
       - alert: TallyMQDiskFilling
         expr: predict_linear(tallymq_disk_free_bytes[1h], 6 * 3600) < tallymq_disk_free_min_bytes
         for: 15m
@@ -113,6 +143,16 @@ groups:
           description: >-
             Its transactions stay in doubt, so consumers do not get their messages. Start a producer of the group, and
             see that it can read its database. `tallymq transaction list --in-doubt` lists them.
+      - alert: TallyMQKeyBlocked
+        expr: max by (job, topic) (tallymq_key_blocked_seconds) > 60
+        for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "A key of {{ $labels.topic }} is blocked by a transaction that has been in doubt for {{ $value | humanizeDuration }}."
+          description: >-
+            Later messages of the key wait for its decision. `tallymq cluster health` names the transaction. Start a
+            producer of its group, or decide by hand.
       - alert: TallyMQTransactionsUnanswered
         expr: max by (job, shard) (tallymq_transactions_unanswered) > 0
         for: 1m

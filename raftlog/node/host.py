@@ -17,7 +17,9 @@ from typing import ParamSpec, Protocol
 
 from tallymq.raftlog.errors import DiskFull, RaftLogError, ShardStopped
 from tallymq.raftlog.maintenance.disk_space import SpacePolicy, SpaceStatus
+from tallymq.raftlog.maintenance.disk_speed import DiskStatus
 from tallymq.raftlog.membership import Membership, node_of
+from tallymq.raftlog.node.disk_watch import DiskWatch
 from tallymq.raftlog.node.exports import Exports
 from tallymq.raftlog.node.group_commit import GroupCommitter
 from tallymq.raftlog.node.heartbeats import MergedHeartbeats
@@ -95,9 +97,7 @@ class Host:
         self._free_bytes = 0
         self.rejects_new_replicas = False
         self._stopping: asyncio.Task[None] | None = None
-        self._upkeep_task: asyncio.Task[None] | None = None
-        self._reclaim_task: asyncio.Task[None] | None = None
-        self._scrub_task: asyncio.Task[None] | None = None
+        self._tasks: dict[object, asyncio.Task[None]] = {}
         self._syncer = Worker("tallymq-sync", loop)
         self._upkeep_worker = Worker("tallymq-upkeep", loop)
         self._links = Links(settings, identity_of(settings, software_version, opened.start), self)
@@ -144,6 +144,7 @@ class Host:
             on_slow=self._report_space,
             on_failed=self.fail,
         )
+        self._disk_watch = DiskWatch(settings.data_directory, self._syncer, self._members.values(), self.fail)
         self._heartbeats = MergedHeartbeats(self._members, self._send_heartbeats, loop.call_soon, self.wake, wall_ms)
         # The disk may already be full, so check before accepting any request.
         self._space(opened.disk.free_bytes())
@@ -168,9 +169,8 @@ class Host:
                 host._end_threads()
             await asyncio.to_thread(close, opened)
             raise
-        host._upkeep_task = asyncio.create_task(host._upkeep.run())
-        host._reclaim_task = asyncio.create_task(host.reclaiming.run())
-        host._scrub_task = asyncio.create_task(host.scrubbing.run())
+        loops = host._upkeep, host.reclaiming, host.scrubbing, host._disk_watch
+        host._tasks = {each: asyncio.create_task(each.run()) for each in loops}
         host._committer.wake()
         host.snapshots.start()
         for shard in host.shards.values():
@@ -199,6 +199,11 @@ class Host:
     def free_bytes(self) -> int:
         """Free disk space at the last check. 0 if the log or the store ran out of space."""
         return self._free_bytes
+
+    @property
+    def disk_status(self) -> DiskStatus:
+        """How long the disk takes to sync."""
+        return self._disk_watch.status
 
     @property
     def log_bytes(self) -> int:
@@ -489,10 +494,9 @@ class Host:
             await drain(self.shards, self._committer, bound_s * DRAIN_SHARE)
             self._halt(rejection)
         await self._links.stop()
-        tasks = [task for task in (self._upkeep_task, self._reclaim_task, self._scrub_task) if task is not None]
-        for task in tasks:
+        for task in self._tasks.values():
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
         try:
             async with asyncio.timeout(self._settings.stop_ms_max * DRAIN_SHARE / 1000):
                 await self._close(clean=clean)
@@ -540,10 +544,9 @@ async def transfer_leaderships(shards: Mapping[int, ShardHandle], reachable: Col
 
 
 def best_candidates(replicas: Sequence[PeerProgress], nodes: Sequence[str]) -> Sequence[str]:
-    """Return the best leader candidates among `nodes`, preferring no apply backlog first and free disk space second."""
-    flaws = {
-        replica.member: (replica.has_backlog, replica.lacks_space) for replica in replicas if replica.member in nodes
-    }
+    """Return the best candidates among `nodes`, preferring no apply backlog, then free space, then a fast disk."""
+    able = [replica for replica in replicas if replica.member in nodes]
+    flaws = {replica.member: (replica.has_backlog, replica.lacks_space, replica.has_slow_disk) for replica in able}
     return [node for node, flaw in flaws.items() if flaw == min(flaws.values())]
 
 

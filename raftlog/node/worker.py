@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import queue
 import threading
+import time
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -23,9 +24,18 @@ class Worker:
         # SimpleQueue is written in C and is several times cheaper than Queue. `start` enforces the bound.
         self._work: queue.SimpleQueue[tuple[Callable[[], object], Done] | None] = queue.SimpleQueue()
         self._pending = 0
+        self.finished = (0, 0.0)
+        """How many jobs have succeeded, and the seconds that they took together. The thread replaces both at once."""
+        self._began_s: float | None = None
         # A daemon thread, so that a hung disk cannot keep the process from exiting.
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
+
+    @property
+    def running_s(self) -> float:
+        """How long the current job has been running; 0 if there is none."""
+        began_s = self._began_s
+        return 0.0 if began_s is None else time.monotonic() - began_s
 
     def start(self, work: Callable[[], object], done: Done) -> None:
         """Run `work` in the thread, then call `done` on the loop with its exception or None."""
@@ -62,10 +72,14 @@ class Worker:
         while (item := self._work.get()) is not None:
             work, done = item
             error: Exception | None = None
+            self._began_s = began_s = time.monotonic()
             try:
                 work()
+                jobs, took_s = self.finished
+                self.finished = jobs + 1, took_s + time.monotonic() - began_s
             except Exception as raised:  # noqa: BLE001 - passed to the caller
                 error = raised
+            self._began_s = None
             try:
                 self._loop.call_soon_threadsafe(self._finished, done, error)
             except RuntimeError:

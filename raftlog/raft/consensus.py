@@ -160,6 +160,10 @@ class Consensus:
         """Report a change in this node's free disk space, and whether new replicas are waiting for space here."""
         self._raft.space, self._raft.rejects_new_replicas = space, rejects_new_replicas
 
+    def set_sync_times(self, typical_ms: int, announced_ms: int) -> None:
+        """Report how long this node's syncs typically take, and the time to tell the leader (see `disk_speed`)."""
+        self._raft.sync_ms, self._raft.announced_sync_ms = typical_ms, announced_ms
+
     def set_cpu_contended(self, *, is_contended: bool) -> None:
         """Report whether this node has to wait for a CPU. If so, a leader defers followers."""
         self._raft.deferral.is_cpu_contended = is_contended
@@ -375,7 +379,7 @@ class Consensus:
 
     def peer_progress(self) -> tuple[PeerProgress, ...]:
         """On the leader: return the status of the other replicas, sorted by member ID. Empty on other nodes."""
-        now_ms = self._raft.now_ms()
+        now_ms, slow = self._raft.now_ms(), self._raft.tracker.slow_peers(self._raft.sync_ms)
         return tuple(
             PeerProgress(
                 peer,
@@ -385,6 +389,7 @@ class Consensus:
                 item.lacks_space,
                 item.rejects_new_replicas,
                 item.has_backlog,
+                peer in slow,
             )
             for peer, item in sorted(self._raft.tracker.progress.items())
         )

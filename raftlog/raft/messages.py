@@ -47,6 +47,7 @@ class AppendReply(Struct, frozen=True):
         lacks_space: The follower's disk is too full for it to lead.
         refuses_copies: A new replica of some shard is waiting for free space on the follower's node.
         has_backlog: The follower has many entries left to apply.
+        sync_ms: How long the follower's syncs have lately taken; 0 if its disk is fast.
     """
 
     term: int
@@ -59,6 +60,7 @@ class AppendReply(Struct, frozen=True):
     lacks_space: bool = False
     rejects_new_replicas: bool = False
     has_backlog: bool = False
+    sync_ms: int = 0
 
 
 class RequestVote(Struct, frozen=True):

@@ -19,7 +19,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from tallymq.raftlog.raft.journal import Journal
-from tallymq.raftlog.raft.state import LONG_AGO_MS
+from tallymq.raftlog.raft.state import FAST_SYNC_MS, LONG_AGO_MS, SLOWER_FACTOR
 
 MESSAGES_IN_FLIGHT_MAX = 256
 LAG_ENTRIES_MAX = 1024
@@ -36,6 +36,7 @@ class PeerProgress:
         lacks_space: Its disk is hung, or too full for it to lead.
         refuses_copies: New replicas are waiting for free space on its node.
         has_backlog: It has many entries left to apply.
+        has_slow_disk: Its syncs take much longer than another voter's, so it should not be given the leadership.
     """
 
     member: str
@@ -45,6 +46,7 @@ class PeerProgress:
     lacks_space: bool = False
     rejects_new_replicas: bool = False
     has_backlog: bool = False
+    has_slow_disk: bool = False
 
 
 class Progress:
@@ -67,6 +69,7 @@ class Progress:
         self.awaits_snapshot = False
         self.acked_sequence = 0
         self.lacks_space = self.rejects_new_replicas = self.has_backlog = False
+        self.sync_ms = 0
         # An applied entry that the follower needs next and the leader cannot read, or 0.
         self.unreadable_index = 0
         self._snapshot_due_ms: int | None = None
@@ -95,7 +98,8 @@ class Progress:
     def is_idle(self, last_index: int) -> bool:
         """Return whether the follower has synced `last_index`, was sent its commit, and last reported no trouble."""
         is_level = last_index == self.match_index == self.synced_index == self.sent_commit
-        return is_level and not (self.probing or self.lacks_space or self.rejects_new_replicas or self.has_backlog)
+        has_trouble = self.lacks_space or self.rejects_new_replicas or self.has_backlog or self.sync_ms
+        return is_level and not (self.probing or has_trouble)
 
     def next_sequence(self) -> int:
         """Return the sequence number for the next message."""
@@ -233,6 +237,15 @@ class ProgressTracker:
     def active(self, leader: str, since_ms: int) -> set[str]:
         """Return the leader and the members that it has heard from since time `since_ms`."""
         return {leader, *[peer for peer, item in self.progress.items() if item.last_contact_ms >= since_ms]}
+
+    def slow_peers(self, own_sync_ms: int) -> set[str]:
+        """On the leader: return the peers whose disks are too slow to be given the leadership.
+
+        The bound is half of that at which such a peer would transfer the leadership away again, so nothing flaps.
+        """
+        others_ms = [item.sync_ms for peer, item in self.progress.items() if peer in self.voters]
+        bound_ms = max(min([own_sync_ms, *others_ms]), FAST_SYNC_MS) * SLOWER_FACTOR / 2
+        return {peer for peer, item in self.progress.items() if item.sync_ms > bound_ms}
 
     def has_caught_up(self, member: str) -> bool:
         """On the leader: return whether `member` could vote without making the others wait for it."""

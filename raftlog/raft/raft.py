@@ -84,6 +84,8 @@ from tallymq.raftlog.raft.state import (
     LONG_AGO_MS,
     NEVER_MS,
     OK,
+    SLOW_SYNC_MS,
+    SLOWER_FACTOR,
     Callbacks,
     ConsensusSettings,
     Space,
@@ -120,6 +122,7 @@ class Raft(SyncObjAdapter):
         self.health = OK
         self.is_removed = False
         self.space, self.rejects_new_replicas = Space.ENOUGH, False
+        self.sync_ms = self.announced_sync_ms = 0
         # A follower's knowledge of the current term: how far its log matches the leader's, how much of that it has
         # reported as synced, and the leader's commit index, which may be far ahead of this log.
         self._match_index = self._reported_index = self.leader_commit = 0
@@ -482,7 +485,7 @@ class Raft(SyncObjAdapter):
         if term != self.term or self.role != FOLLOWER or node_of(leader) != node:
             return False
         is_level = index == journal.last_index == self._reported_index == self.leader_commit == self.applied_index
-        has_news = self.space is not Space.ENOUGH or self.rejects_new_replicas
+        has_news = self.space is not Space.ENOUGH or self.rejects_new_replicas or self.announced_sync_ms
         is_changing = journal.is_switching or journal.is_giving_up
         return is_level and not has_news and not is_changing and self._accept_leader(leader, term)
 
@@ -565,6 +568,7 @@ class Raft(SyncObjAdapter):
             lacks_space=self.space is not Space.ENOUGH,
             rejects_new_replicas=self.rejects_new_replicas,
             has_backlog=self.has_backlog,
+            sync_ms=self.announced_sync_ms,
         )
         self.outbox.post(peer, reply)
 
@@ -714,11 +718,12 @@ class Raft(SyncObjAdapter):
     def _advance_transfer(self) -> None:
         now_ms = self.now_ms()
         is_drained = self.applied_index == self.journal.last_index or self._is_far_from_ready()
+        is_disk_bad = self.space is Space.SCARCE or self.sync_ms >= SLOW_SYNC_MS
         if self.transfer.has_failed(now_ms):
             self.transfer.finish(ChangeRejection.NOT_IN_TIME)
             # Wake the configuration changes that were waiting for the transfer.
             self.callbacks.on_configuration(self.history.latest)
-        elif self.transfer.claim_timeout_now(now_ms, is_drained=is_drained, is_disk_full=self.space is Space.SCARCE):
+        elif self.transfer.claim_timeout_now(now_ms, is_drained=is_drained, is_disk_bad=is_disk_bad):
             self.outbox.post(self.transfer.target, TimeoutNow(self.term))
 
     def _is_far_from_ready(self) -> bool:
@@ -727,7 +732,10 @@ class Raft(SyncObjAdapter):
 
     def _transfer_if_unfit(self, now_ms: int) -> None:
         is_unfit = self.space is Space.SCARCE or self._is_far_from_ready()
-        if is_unfit and (target := self.transfer.pick_fit_target(now_ms, self.chance)):
+        if not is_unfit and self.sync_ms < SLOW_SYNC_MS:
+            return
+        sync_ms_max = NEVER_MS if is_unfit else self.sync_ms // SLOWER_FACTOR
+        if target := self.transfer.pick_fit_target(now_ms, self.chance, sync_ms_max):
             self.transfer_leadership(target, lambda rejection: None)
 
     def _handle_timeout_now(self, peer: str, message: TimeoutNow) -> None:

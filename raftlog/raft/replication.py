@@ -231,7 +231,7 @@ class Replicator:
         progress.last_contact_ms = now_ms = self._now_ms()
         progress.has_replied = True
         progress.lacks_space, progress.rejects_new_replicas = reply.lacks_space, reply.rejects_new_replicas
-        progress.has_backlog = reply.has_backlog
+        progress.has_backlog, progress.sync_ms = reply.has_backlog, reply.sync_ms
         if reply.clock_ms:
             progress.clock_ahead_ms = reply.clock_ms - now_ms
         if progress.awaits_snapshot:

@@ -17,6 +17,11 @@ FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 OK = "ok"
 NEVER_MS = 1 << 62
 LONG_AGO_MS = -(1 << 62)
+FAST_SYNC_MS = 50
+"""Disks whose syncs take at most this long count as equally fast."""
+SLOWER_FACTOR = 3
+"""A leader transfers its leadership to a voter whose syncs are this many times faster than its own."""
+SLOW_SYNC_MS = SLOWER_FACTOR * FAST_SYNC_MS
 
 
 class Space(Enum):

@@ -5,8 +5,8 @@
 - Once the target has synced the whole log, the leader sends TimeoutNow. The target skips the pre-vote, so the other
   voters need not have lost contact with the leader. It is an ordinary election and cannot give a term two leaders.
 - A transfer that does not finish within an election timeout is aborted, and the leader resumes.
-- A leader whose disk is full or hung may never sync, and so never apply, entries that the others have. It waits for
-  itself for half the timeout at most. Its callers then get an unknown outcome.
+- A leader whose disk is full, slow or hung may not sync in time, and so not apply, entries that the others have. It
+  waits for itself for half the timeout at most. Its callers then get an unknown outcome.
 - The leader waits for a target with an apply backlog, which could not serve as leader until it had applied it. A new
   leader with a backlog does not wait for itself, because it has had no callers.
 
@@ -14,6 +14,8 @@ A leader also starts a transfer by itself when it is unfit to serve:
 
 - Its disk is full or hung, and another voter's is not, so writes can continue there. A hung disk returns no error, so
   the node times its syncs (`host_space`). If no voter has space, the leader stays and serves reads.
+- Its syncs take `SLOWER_FACTOR` times as long as another voter's. A leader applies only what it has synced itself,
+  while a slow follower delays nobody. If all disks are about equally slow, the leader stays.
 - It won the election with a large apply backlog, and another voter has none. Elections compare logs, not applied state.
 
 Followers report a full disk in their replies, and are not chosen while another target exists. They keep reporting it
@@ -75,17 +77,17 @@ class LeadershipTransfer:
         """Return whether the target was removed or the transfer timed out."""
         return self.target not in self._tracker.progress or now_ms >= self._deadline_ms
 
-    def claim_timeout_now(self, now_ms: int, *, is_drained: bool, is_disk_full: bool) -> bool:
+    def claim_timeout_now(self, now_ms: int, *, is_drained: bool, is_disk_bad: bool) -> bool:
         """Return whether to send TimeoutNow. It is repeated once per heartbeat interval, because messages get lost.
 
         Args:
             now_ms: The current time.
             is_drained: No caller is waiting for the leader to apply an entry.
-            is_disk_full: The leader's own disk is full or hung.
+            is_disk_bad: The leader's own disk is full, slow or hung.
         """
         progress = self._tracker.progress[self.target]
         is_target_ready = progress.synced_index == self._journal.last_index and not progress.has_backlog
-        has_waited = is_drained or (is_disk_full and now_ms >= self._deadline_ms - self._settings.election_ms_max // 2)
+        has_waited = is_drained or (is_disk_bad and now_ms >= self._deadline_ms - self._settings.election_ms_max // 2)
         is_due = is_target_ready and has_waited and now_ms >= self._timeout_now_sent_ms + self._settings.heartbeat_ms
         if is_due:
             self._timeout_now_sent_ms = now_ms
@@ -94,31 +96,36 @@ class LeadershipTransfer:
     def best_target(self) -> str:
         """Return the reachable voter with the highest synced index, or "" if there is none.
 
-        Among caught-up voters, one without a backlog is preferred, then one with free disk space.
+        Among caught-up voters, one without a backlog is preferred, then one with free disk space, then one with a fast
+        disk.
         """
         return max(self._reachable_voters(), key=self._rank, default="")
 
     def _reachable_voters(self) -> list[str]:
         return [peer for peer in self._tracker.peers if peer in self._tracker.voters and self._raft.is_connected(peer)]
 
-    def _rank(self, peer: str) -> tuple[bool, bool, int]:
+    def _rank(self, peer: str) -> tuple[bool, bool, int, int]:
         progress = self._tracker.progress[peer]
         caught_up = progress.is_caught_up(self._journal.last_index)
-        return caught_up and not progress.has_backlog, caught_up and not progress.lacks_space, progress.synced_index
+        is_ready, has_space = caught_up and not progress.has_backlog, caught_up and not progress.lacks_space
+        return is_ready, has_space, -progress.sync_ms if caught_up else 0, progress.synced_index
 
-    def pick_fit_target(self, now_ms: int, chance: random.Random) -> str:
-        """For an unfit leader: return a voter that is fit to lead, or "" if there is none or no attempt is due."""
+    def pick_fit_target(self, now_ms: int, chance: random.Random, sync_ms_max: int) -> str:
+        """For an unfit leader: return a voter that is fit to lead, or "" if there is none or no attempt is due.
+
+        A voter whose syncs take longer than `sync_ms_max` is not fit.
+        """
         if self.target or now_ms < self._retry_ms:
             return ""
-        fit = [peer for peer in self._reachable_voters() if self._is_fit(peer, now_ms)]
+        fit = [peer for peer in self._reachable_voters() if self._is_fit(peer, now_ms, sync_ms_max)]
         if not fit:
             return ""
         self._retry_ms = now_ms + RETRY_ELECTIONS * self._settings.election_ms_max
         # Chosen at random, because the node's other shards are transferred at the same moment.
         return chance.choice(fit)
 
-    def _is_fit(self, peer: str, now_ms: int) -> bool:
+    def _is_fit(self, peer: str, now_ms: int, sync_ms_max: int) -> bool:
         progress = self._tracker.progress[peer]
         is_active = now_ms - progress.last_contact_ms <= self._settings.election_ms_min
-        is_able = not progress.lacks_space and not progress.has_backlog
+        is_able = not progress.lacks_space and not progress.has_backlog and progress.sync_ms <= sync_ms_max
         return is_active and is_able and progress.is_caught_up(self._journal.last_index)

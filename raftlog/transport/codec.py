@@ -106,6 +106,7 @@ def encode_message(shard: int, message: Message, from_member: str = "", to_membe
         reply.lacks_space = message.lacks_space
         reply.rejects_new_replicas = message.rejects_new_replicas
         reply.has_backlog = message.has_backlog
+        reply.sync_ms = message.sync_ms
         reply.SetInParent()
     elif isinstance(message, RequestVote):
         request = raft_pb2.RequestVote(
@@ -213,6 +214,7 @@ def _append_reply(reply: raft_pb2.AppendReply) -> AppendReply:
         reply.synced_index,
         reply.reset_index,
         reply.clock_ms,
+        reply.sync_ms,
     )
     if reply.synced_index > reply.match_index:
         raise DecodeError("synced index exceeds match index")
@@ -227,6 +229,7 @@ def _append_reply(reply: raft_pb2.AppendReply) -> AppendReply:
         reply.lacks_space,
         reply.rejects_new_replicas,
         reply.has_backlog,
+        reply.sync_ms,
     )
 
 

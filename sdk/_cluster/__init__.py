@@ -1,7 +1,7 @@
 """What the nodes' reports say about a cluster. It has no I/O, and serves `tally.admin`, the CLI and the console.
 
 - `survey` holds the answers of all nodes.
-- `health` finds problems in a survey.
+- `health` finds problems in a survey, and `stopping` decides whether nodes may be stopped.
 - `progress` estimates how far a membership operation has come, and `joining` says how a new machine joins.
 - `lag` sums up the lag of a group.
 """

@@ -23,6 +23,8 @@ STALLED_MS_MAX = 5 * 60_000
 """The same threshold as the alerts TallyMQProducerGroupSilent and TallyMQGroupWithoutConsumers."""
 DISK_FULL_MS_MIN = 6 * 3_600_000
 """The same threshold as the alert TallyMQDiskFilling."""
+SLOW_SYNC_MS, UNUSABLE_SYNC_MS, HUNG_SYNC_MS = 150, 500, 5_000
+"""A node gives up leadership at the first. The others are those of the alerts TallyMQDiskSlow and TallyMQDiskHung."""
 CLOCKS_APART_MS_MAX = 1_000
 CERTIFICATE_MS_MIN = 14 * 86_400_000
 FREE_SPACE_FACTOR = 2
@@ -91,6 +93,9 @@ def examine(cluster_view: Survey, dead_letters: Mapping[str, int] | None, now_ms
     health.zones = _zones(cluster_view)
     health.findings.extend(_zone_risks(health.zones))
     health.findings.extend(_disks(cluster_view))
+    health.findings.extend(_slow_disks(cluster_view))
+    health.findings.extend(_stalled_replicas(cluster_view))
+    health.findings.extend(_blocked_keys(cluster_view))
     health.findings.extend(_transactions(cluster_view, health))
     health.findings.extend(_silent_producers(cluster_view))
     health.findings.extend(_dead_letters(dead_letters, cluster_view))
@@ -190,22 +195,39 @@ def _behind(number: int, answer: Answer, cluster_view: Survey) -> int:
     return max([unapplied, *entries_behind])
 
 
-def _spare_voters(number: int, cluster_view: Survey) -> int:
-    """Return how many more voters a shard may lose; negative if it has lost too many.
+def _stalled_replicas(cluster_view: Survey) -> Iterator[Finding]:
+    """Report them by node. That a node does not answer is a finding of its own."""
+    for answer in cluster_view.responding:
+        if stalled := cluster_view.stalled_ms.get(answer.node):
+            duration = duration_text(max(stalled.values()) // 1_000 * 1_000)
+            message = f"{answer.node} has made no progress in {_numbers(sorted(stalled))} for {duration}."
+            action = "It has entries to store or apply: look at its disk, its log and the network to the leader."
+            yield Finding("copies", PROBLEM, answer.node, message, action)
 
-    A voter that rejects writes, lags, or is cut off from the leader does not count.
-    """
+
+def flaw_of(number: int, answer: Answer, cluster_view: Survey) -> str:
+    """Return why a voter does not count towards a shard's quorum, as the rest of a sentence; "" if it counts."""
+    replica, leader = answer.shard(number), cluster_view.leader(number)
+    if answer.silent:
+        return "does not answer"
+    if replica is None:
+        return "has no replica yet"
+    flaws = {
+        f"does not serve ({replica.status.health})": replica.status.health != "ok",
+        "refuses writes": answer.report.refusal,
+        "has a hung disk": answer.report.disk.pending_sync_ms >= HUNG_SYNC_MS,
+        "has a slow disk": answer.report.disk.sync_ms >= UNUSABLE_SYNC_MS,
+        "is cut off from the leader": leader and answer.node not in (leader[0].node, *leader[0].report.connected_nodes),
+        "makes no progress": number in cluster_view.stalled_ms.get(answer.node, ()),
+        "lags behind": _behind(number, answer, cluster_view) > BEHIND_ENTRIES_MAX,
+    }
+    return next((flaw for flaw, is_found in flaws.items() if is_found), "")
+
+
+def _spare_voters(number: int, cluster_view: Survey) -> int:
+    """Return how many more voters a shard may lose; negative if it has lost too many."""
     voters = _voters(number, cluster_view)
-    leader = cluster_view.leader(number)
-    reached = {leader[0].node, *leader[0].report.connected_nodes} if leader else voters
-    healthy = [
-        answer.node
-        for answer, replica in cluster_view.replicas(number)
-        if answer.node in voters & reached
-        and replica.status.health == "ok"
-        and not answer.report.refusal
-        and _behind(number, answer, cluster_view) <= BEHIND_ENTRIES_MAX
-    ]
+    healthy = [each for each in cluster_view.answers if each.node in voters and not flaw_of(number, each, cluster_view)]
     return len(healthy) - (len(voters) // 2 + 1)
 
 
@@ -261,7 +283,7 @@ def _quorum(cluster_view: Survey, spare: Mapping[int, int]) -> Iterator[Finding]
         action = (
             "A cluster of three nodes tolerates the loss of one."
             if by_design
-            else "Bring back the nodes that do not answer, lag behind, refuse writes or are cut off from the leader."
+            else "Repair the nodes that do not answer, lag behind, have a full or slow disk, or are cut off."
         )
         yield Finding("quorum", NOTICE if by_design else PROBLEM, _numbers(at_risk), message, action)
 
@@ -288,6 +310,20 @@ def _disks(cluster_view: Survey) -> Iterator[Finding]:
             message = f"The disk of {node} is filling: at the last hour's trend, it refuses writes in about {left}."
             action = "Give it a larger disk, or shorten a retention: `tallymq topic update NAME --retention DURATION`."
             yield Finding("disks", NOTICE, node, message, action)
+
+
+def _slow_disks(cluster_view: Survey) -> Iterator[Finding]:
+    for answer in cluster_view.responding:
+        disk, node = answer.report.disk, answer.node
+        if disk.pending_sync_ms >= HUNG_SYNC_MS:
+            duration = duration_text(disk.pending_sync_ms // 1_000 * 1_000)
+            message = f"The disk of {node} hangs: a sync has been running for {duration}."
+            action = "Repair the disk, or replace the node with `tallymq node replace`. Stop no other node meanwhile."
+            yield Finding("disks", PROBLEM, node, message, action)
+        elif disk.sync_ms >= SLOW_SYNC_MS:
+            message = f"The disk of {node} is slow: a sync takes {duration_text(disk.sync_ms)}."
+            action = "Look for a throttled or failing volume. Nodes with much faster disks take over its leaderships."
+            yield Finding("disks", PROBLEM if disk.sync_ms >= UNUSABLE_SYNC_MS else NOTICE, node, message, action)
 
 
 def _new_replicas(node: str, cluster_view: Survey) -> list[int]:
@@ -326,6 +362,16 @@ def _transactions(cluster_view: Survey, health: Health) -> Iterator[Finding]:
         message = f"About {health.unanswered:,} in-doubt transactions had 15 unanswered checks in a row."
         action = "Start a producer of their groups, or decide by hand: `tallymq transaction list --unanswered`."
         yield Finding("transactions", PROBLEM, "transactions", message, action)
+
+
+def _blocked_keys(cluster_view: Survey) -> Iterator[Finding]:
+    blocked = [each for answer in cluster_view.responding for each in answer.report.blocked_keys]
+    # Of several shards with queues of one topic, the last in this order has its oldest transaction.
+    for topic, key in {each.topic: each for each in sorted(blocked, key=lambda each: each.duration_ms)}.items():
+        transaction, duration = key.transaction_id.hex(), duration_text(key.duration_ms // 1_000 * 1_000)
+        message = f"A key of {topic} is blocked by transaction {transaction}, which has been in doubt for {duration}."
+        action = f"Start a producer of its group, or decide by hand: `tallymq transaction show {transaction}`."
+        yield Finding("transactions", NOTICE, "transactions", message, action)
 
 
 def _silent_producers(cluster_view: Survey) -> Iterator[Finding]:

@@ -82,6 +82,16 @@ class Survey:
         voters = [len(each.voters) for answer in self.responding for each in answer.shards if each.status.shard]
         return max(voters, default=len(self.answers))
 
+    @cached_property
+    def stalled_ms(self) -> dict[str, dict[int, int]]:
+        """For how long replicas have made no progress, by node and shard, as they or their leaders report it."""
+        found: dict[str, dict[int, int]] = {}
+        for answer in self.responding:
+            for each in answer.report.stalled_replicas:
+                shards = found.setdefault(each.node, {})
+                shards[each.shard] = max(each.duration_ms, shards.get(each.shard, 0))
+        return found
+
     def node(self, name: str) -> Answer:
         """Return the node of this name. Raises UnknownNode."""
         for answer in self.answers:

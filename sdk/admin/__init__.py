@@ -26,6 +26,7 @@ from tallymq.admin.cluster import (
     Replica,
     ReplicaProgress,
     ShardStatus,
+    StopCheck,
 )
 from tallymq.admin.connections import ClosedConnections, Connection, Connections
 from tallymq.admin.inboxes import Difference, InboxPruning, Reconciliation, UncheckedRange
@@ -130,6 +131,7 @@ __all__ = [
     "RetentionHolder",
     "ShardStatus",
     "ShardTransfer",
+    "StopCheck",
     "StoredMessage",
     "TenantStatus",
     "Topic",

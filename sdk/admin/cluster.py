@@ -4,17 +4,25 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Literal
 
 from tallymq._cluster.health import CHECKS, PROBLEM, Finding, Health, ZoneLoss, examine
+from tallymq._cluster.stopping import PROBE_GROUP, obstacles
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.admin._calls import Caller, built, check_count, operation
+from tallymq.admin._nodes import ASK_S_MAX
 from tallymq.admin._reading import read, read_all, result
-from tallymq.exceptions import Unavailable, refusal_error
+from tallymq.exceptions import ConfigurationError, TallyError, Unavailable, refusal_error
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.messaging_pb2 import Handle, RollBackReply, RollBackRequest
 from tallymq.proto.refusals import Error
 from tallymq.types import utc_time
+
+EVIDENCE_S_MAX, EVIDENCE_PAUSE_S = 10.0, 0.5
+"""How long `ok_to_stop` waits for the remaining voters to show progress, and its pause between surveys."""
 
 
 @result
@@ -119,6 +127,22 @@ class ClusterHealth:
     oldest_in_doubt: timedelta
     checks: dict[str, str]
     findings: tuple[Finding, ...]
+
+
+@result
+class StopCheck:
+    """Whether nodes may be stopped now.
+
+    Attributes:
+        ok: Whether every shard in which they vote is known to keep a healthy majority without them.
+        nodes: The nodes that were asked about, sorted.
+        reasons: Why not. `check` is "quorum" if too few voters are healthy, "redundancy" if the shards have too few
+            voters even when all are healthy, and "unknown" if the answer could not be found out.
+    """
+
+    ok: bool
+    nodes: tuple[str, ...]
+    reasons: tuple[Finding, ...]
 
 
 @result
@@ -383,6 +407,55 @@ class ClusterOperations(Caller):
         cluster = await self._survey(timeout_s)
         now_ms = time.time_ns() // 1_000_000
         return health_of(cluster, examine(cluster, await self._count_dead_letters(cluster, timeout_s), now_ms), now_ms)
+
+    @operation
+    async def ok_to_stop(self, nodes: Sequence[str], *, timeout_s: float | None = None) -> StopCheck:
+        """Find out whether these nodes may be stopped together now, without stopping any shard.
+
+        The call waits, for ten seconds at most, until the remaining voters have synced their disks and caught up. The
+        answer reserves nothing, so ask again before each stop.
+
+        Args:
+            nodes: The names of the nodes.
+            timeout_s: Overrides the client's timeout, for each query, up to 5 s.
+
+        Returns:
+            The answer, which is no if it cannot be found out.
+
+        Raises:
+            UnknownNode: The cluster has no such node.
+            Unavailable: No node answers.
+
+        Example:
+            for reason in tally.admin.ok_to_stop(["node-2"]).reasons:
+                print(reason.message, reason.action)
+        """
+        if isinstance(nodes, str) or not nodes:
+            raise ConfigurationError("nodes is a list of one or more names.")
+        first = latest = await self._survey(timeout_s)
+        stopping = {first.node(name).node for name in nodes}
+        deadline_s = time.monotonic() + EVIDENCE_S_MAX
+        reasons = obstacles(stopping, latest)
+        while not reasons and (unproven := obstacles(stopping, latest, since=first)):
+            if time.monotonic() >= deadline_s:
+                reasons = unproven
+                break
+            if latest is first and not all(answer.report.HasField("disk") for answer in first.responding):
+                await self._cause_sync(timeout_s)
+            await self._pause(EVIDENCE_PAUSE_S)
+            latest = await self._survey(timeout_s)
+            reasons = obstacles(stopping, latest)
+        return StopCheck(ok=not reasons, nodes=tuple(sorted(stopping)), reasons=tuple(reasons))
+
+    async def _cause_sync(self, timeout_s: float | None) -> None:
+        """Make every node sync its log. Releases before 0.4.0 neither report on their disks nor sync while idle.
+
+        Every release logs a decision on shard 0, which every node holds, before it rejects it: no half message has the
+        index 0. Any other failure only leaves the evidence missing.
+        """
+        request = RollBackRequest(producer_group=PROBE_GROUP, handles=[Handle(shard=0, index=0)])
+        with suppress(TallyError):
+            await self._call(request, RollBackReply, min(self._timeout(timeout_s), ASK_S_MAX))
 
     @operation
     async def list_nodes(self, *, timeout_s: float | None = None) -> list[Node]:

@@ -1,14 +1,15 @@
-"""`tallymq node`: list, show. The commands that change nodes are in `node_changes.py`."""
+"""`tallymq node`: list, show, ok-to-stop. The commands that change nodes are in `node_changes.py`."""
 
 from __future__ import annotations
 
 import click
 
-from tallymq._base.formats import time_text
+from tallymq._base.formats import plain_text, time_text
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.admin import Gateway, NodeStatus
 from tallymq.admin._reading import read, read_all
 from tallymq.cli.command import Group, Run, pass_run
+from tallymq.cli.exits import Exit
 from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import show_duration, show_size, valid_text
 
@@ -135,3 +136,26 @@ def show(run: Run, name: str) -> None:
     cluster_view = run.reader.survey()
     answer = cluster_view.node(name)
     run.printer.one(node_item(answer, cluster_view), SHOW_COLUMNS if not answer.silent else SHOW_COLUMNS[:8])
+
+
+@node.command(
+    "ok-to-stop", examples=("tallymq node ok-to-stop node-2", "tallymq node ok-to-stop node-4 node-5 -o json")
+)
+@click.argument("names", metavar="NAME...", nargs=-1, required=True, type=valid_text)
+@click.pass_context
+@pass_run
+def ok_to_stop(run: Run, ctx: click.Context, names: tuple[str, ...]) -> None:
+    """Say whether the nodes may be stopped together now, without stopping any shard.
+
+    Exits with 0 if they may, and with 1 if they may not or if that cannot be found out.
+    """
+    found = run.reader.ok_to_stop(names)
+    if run.printer.for_programs:
+        run.printer.one(item_of(found), ())
+    else:
+        listed = ", ".join(found.nodes)
+        run.printer.heading(f"Yes: {listed} may be stopped now." if found.ok else f"No: do not stop {listed} now.")
+        for reason in found.reasons:
+            run.printer.heading(plain_text(f"{reason.message} {reason.action}"))
+    if not found.ok:
+        ctx.exit(Exit.FAILURE)

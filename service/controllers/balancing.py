@@ -151,7 +151,7 @@ class LeaderBalancer:
             leading[to_node] += 1
 
     def _eligible(self, shard: Shard, nodes: frozenset[str]) -> list[str]:
-        """Return the nodes that could lead a shard: responsive, caught-up voters with disk space."""
+        """Return the nodes that could lead a shard: responsive, caught-up voters with space on a fast disk."""
         peers = shard.peer_progress()
         for peer in peers:
             if peer.lacks_space:
@@ -159,7 +159,8 @@ class LeaderBalancer:
                 self._cool_down(peer.member)
         silent = {peer.member for peer in peers if peer.silent_ms > self._silent_ms_max}
         applying = {peer.member for peer in peers if peer.has_backlog}
-        fit = (self._stable & nodes) - self._node_cooldowns.keys() - applying - silent
+        slow = {peer.member for peer in peers if peer.has_slow_disk}
+        fit = (self._stable & nodes) - self._node_cooldowns.keys() - applying - slow - silent
         return [each for each in shard.voters if each in fit and shard.has_caught_up(each)]
 
     def _cool_down(self, node: str) -> None:

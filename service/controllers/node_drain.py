@@ -35,7 +35,8 @@ class NodeDrain:
 
     def _candidates(self, shard: Shard) -> list[str]:
         cluster = self._cluster
-        unfit = {peer.member for peer in shard.peer_progress() if peer.lacks_space or peer.has_backlog}
+        peers = shard.peer_progress()
+        unfit = {peer.member for peer in peers if peer.lacks_space or peer.has_backlog or peer.has_slow_disk}
         fit = cluster.host.connected_peers().difference(unfit, cluster.layout.drained)
         if shard is cluster.metadata and self._has_ca_key:
             running = lookup.running_operation(shard.view)

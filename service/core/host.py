@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from tallymq.raftlog.maintenance.disk_speed import DiskStatus
 from tallymq.raftlog.membership import Change, ChangeRejection, Configuration, Membership
 from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.raftlog.settings import Member
@@ -147,6 +148,10 @@ class Host(Protocol):
     @property
     def free_bytes(self) -> int:
         """Free space on the data directory's disk; 0 if there is none or it was not measured yet."""
+
+    @property
+    def disk_status(self) -> DiskStatus:
+        """How long the disk takes to sync."""
 
     @property
     def log_bytes(self) -> int:

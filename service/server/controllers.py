@@ -8,6 +8,7 @@ from random import Random
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.balancing import LeaderBalancer
+from tallymq.service.controllers.blocked_keys import BlockedKeys
 from tallymq.service.controllers.dead_letter_counts import DeadLetterCounts
 from tallymq.service.controllers.dead_letters import Expiry, ShardDeadLetters, expiring_samples
 from tallymq.service.controllers.group_expiry import GroupExpiry
@@ -19,6 +20,7 @@ from tallymq.service.controllers.registry import Registry
 from tallymq.service.controllers.resets import Resets
 from tallymq.service.controllers.retention import ShardRetention
 from tallymq.service.controllers.stalled_groups import StalledGroups
+from tallymq.service.controllers.stalled_replicas import StalledReplicas
 from tallymq.service.controllers.timers import ShardTimers
 from tallymq.service.core.admin.cluster.nodes import Warnings
 from tallymq.service.core.admin.groups.group_lags import GroupLags
@@ -120,10 +122,14 @@ class Monitors:
         self.monitor = Monitor(cluster, data.traffic, lags, shards.dead_letter_counts)
         router = core.forwarding.router
         self.stalled_groups = StalledGroups(cluster, data.checks.producers, lags, router, core.metrics, data.traffic)
-        self.components = Components(lags.alarm, self.monitor.alarm, self.stalled_groups.alarm)
+        self.stalled_replicas = StalledReplicas(cluster, core.metrics)
+        self.blocked_keys = BlockedKeys(cluster, core.metrics)
+        scans = lags, self.monitor, self.stalled_groups, self.stalled_replicas, self.blocked_keys
+        self.components = Components(*(scan.alarm for scan in scans))
         add_gauges(core.metrics, cluster, data.checks.sessions, data.consumers, lags, shards.retention)
 
     def warnings(self) -> Warnings:
         """Return what the latest scans found."""
         full_ms = disk_full_ms(self.monitor.samples, self._free_bytes_min)
-        return Warnings(self.stalled_groups.silent_producers, self.stalled_groups.idle_consumers, full_ms)
+        groups, replicas = self.stalled_groups, self.stalled_replicas.found
+        return Warnings(groups.silent_producers, groups.idle_consumers, full_ms, replicas, self.blocked_keys.found)

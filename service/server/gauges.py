@@ -130,6 +130,12 @@ def _add_disk_gauges(metrics: Metrics, cluster: Cluster) -> None:
     metrics.gauge("tallymq_disk_free_bytes", free, lambda: [({}, host.free_bytes)])
     refused = "1 if this node rejects writes"
     metrics.gauge("tallymq_writes_refused", refused, lambda: [({}, float(host.write_error is not None))])
+    typical = "Median time of a sync in the last nine seconds"
+    metrics.gauge("tallymq_disk_sync_seconds", typical, lambda: [({}, host.disk_status.sync_ms / 1_000)])
+    pending = "How long the unfinished sync has been running"
+    metrics.gauge(
+        "tallymq_disk_pending_sync_seconds", pending, lambda: [({}, host.disk_status.pending_sync_ms / 1_000)]
+    )
 
 
 def _add_retention_gauges(metrics: Metrics, cluster: Cluster, retention: Mapping[int, ShardRetention]) -> None:

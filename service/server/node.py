@@ -12,6 +12,7 @@ from random import SystemRandom
 from typing import Any
 
 from tallymq.proto.broker_logic.model import NodeAddress
+from tallymq.raftlog.maintenance.disk_speed import HUNG_MS
 from tallymq.raftlog.node.host import Host, HostListener
 from tallymq.raftlog.settings import HostSettings, Member
 from tallymq.raftlog.transport.tls import accepting_context, check_own, dialling_context
@@ -188,6 +189,7 @@ class Node:
 
         A node that rejects writes is healthy: it serves reads and lets other nodes lead, and `refusal` gives the
         reason. A removed node is not, because it has nothing to serve, nor is one that still waits for the grants.
+        Nor is a node whose disk hangs: it counts towards no quorum, so a rollout or an eviction must not stop another.
         """
         if self.parts is None or self._serving.is_draining:
             return False, {"node": self.settings.node, "state": "stopping" if self._serving.is_draining else "starting"}
@@ -197,11 +199,14 @@ class Node:
             for shard in cluster.shards.values()
         ]
         host = cluster.host
-        is_healthy = not host.is_removed and all(_health(shard, cluster) == HEALTHY for shard in cluster.held())
+        is_healthy = all(_health(shard, cluster) == HEALTHY for shard in cluster.held())
         is_healthy = is_healthy and self.parts.access.authorizer.has_started()
+        is_hung = host.disk_status.pending_sync_ms >= HUNG_MS
         error = None if host.write_error is None else str(host.write_error)
         details = {"node": self.settings.node, "cluster": self.settings.cluster, "refusal": error, "shards": shards}
-        return is_healthy, details | ({"state": "removed"} if host.is_removed else {})
+        if host.is_removed or is_hung:
+            return False, details | {"state": "removed" if host.is_removed else "disk hung"}
+        return is_healthy, details
 
 
 def _health(shard: Shard, cluster: Cluster) -> str:

@@ -116,6 +116,15 @@ def test_what_does_not_exist_is_not_found(program: Tallymq) -> None:
         assert (missing.code, missing.error["name"]) == (3, name)
 
 
+def test_one_of_three_nodes_may_stop_but_not_two(program: Tallymq) -> None:
+    allowed = wait_for("consent", lambda: (ran := program("node", "ok-to-stop", "node-2")).code == 0 and ran)
+    assert allowed.data == {"ok": True, "nodes": ["node-2"], "reasons": []}
+    refused = program("node", "ok-to-stop", "node-3", "node-2")
+    assert (refused.code, refused.data["ok"], refused.data["nodes"]) == (1, False, ["node-2", "node-3"])
+    assert refused.data["reasons"][0].keys() == {"check", "severity", "subject", "message", "action"}
+    assert program("node", "ok-to-stop", "node-9").code == 3
+
+
 def test_three_healthy_nodes_report_no_problem(program: Tallymq) -> None:
     data = healthy(program).data
     assert data["checks"] == dict.fromkeys(CHECKS, "ok")

@@ -1,8 +1,8 @@
 """A cluster in which each node has its own network namespace, loop-mounted disk and adjustable wall clock."""
 
 import os
-import subprocess
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 from tests.support.filesystem import LoopFileSystem, cut_power_together
@@ -10,6 +10,7 @@ from tests.support.network import Network, run
 from tests.support.nodes import Cluster, Node
 from tests.support.operating import Joining
 from tests.support.secure import Certificates
+from tests.support.sick_disks import syncs_delayed
 
 KINDS = ("xfs", "ext4")
 CLOCK_LIBRARY = "libfaketime.so.1"
@@ -63,7 +64,7 @@ class Field:
         self.certificates = Certificates(folder / "cluster" / "certs", OPERATOR)
         self.volumes: dict[str, LoopFileSystem] = {}
         self.clocks: dict[str, Path] = {}
-        self._slowed: dict[str, subprocess.Popen[bytes]] = {}
+        self._delays = ExitStack()
         self._image_bytes, self._control, self._has_clocks = image_bytes, control, clocks
         self.count = node_count
         for node in self.cluster.nodes:
@@ -92,8 +93,7 @@ class Field:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for tracer in self._slowed.values():
-            tracer.kill()
+        self.heal_disks()
         self.kill_all()
         for node in self.nodes:
             self.volumes[node.name].unmount()
@@ -189,36 +189,13 @@ class Field:
             self.volumes[name].mount()
             self.cluster.node(name).start()
 
-    def slow_disk(self, name: str, delay_us: int) -> None:
-        """Delay each sync of the node by `delay_us`."""
-        process = self.cluster.node(name).process
-        assert process is not None
-        rule = f"inject=fsync,fdatasync:delay_enter={delay_us}"
-        self._slowed[name] = subprocess.Popen(
-            [
-                "strace",
-                "-f",
-                "-qq",
-                "-o",
-                os.devnull,
-                "-e",
-                "trace=fsync,fdatasync",
-                "-e",
-                rule,
-                "-p",
-                str(process.pid),
-            ],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-        )
+    def slow_disk(self, name: str, delay_s: float) -> None:
+        """Delay each sync of the node by `delay_s`."""
+        self._delays.enter_context(syncs_delayed(self.cluster.node(name), delay_s))
 
     def heal_disks(self) -> None:
         """Remove all sync delays."""
-        for tracer in self._slowed.values():
-            tracer.terminate()
-            tracer.wait(30)
-        self._slowed.clear()
+        self._delays.close()
 
     def wait_whole(self, timeout_s: float = READY_S) -> dict[int, str]:
         """Waits until all servers are ready and each shard has a leader; returns the leaders."""

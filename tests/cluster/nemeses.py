@@ -13,6 +13,7 @@ from tests.cluster.nemesis import (
     RollingRestart,
     SlowDisk,
 )
+from tests.cluster.nemesis_disks import HungDisk, ThrottledDisk
 from tests.cluster.nemesis_members import Member
 from tests.cluster.nemesis_network import Bridge, Half, Hidden, Loss, OneWay, Ring, SlowLink
 from tests.cluster.nemesis_servers import CutOffGateway, KillGateway, KillSecondSite, PauseGateway
@@ -31,6 +32,8 @@ ALL: tuple[type[Nemesis], ...] = (
     Loss,
     SlowLink,
     SlowDisk,
+    ThrottledDisk,
+    HungDisk,
     FullDisk,
     ClockAhead,
     ClockBehind,

@@ -14,7 +14,7 @@ from tests.cluster.field import Field
 HOUR_S = 3_600
 LOSS_PERCENT = 30
 SLOW_LINK = "1mbit"
-SLOW_SYNC_US = 200_000
+SLOW_SYNC_S = 0.2
 
 
 class Nemesis(ABC):
@@ -162,7 +162,7 @@ class SlowDisk(Nemesis):
     def start(self) -> str:
         """Delay the victim's syncs."""
         for name in self.pick():
-            self.field.slow_disk(name, SLOW_SYNC_US)
+            self.field.slow_disk(name, SLOW_SYNC_S)
         return ", ".join(self.victims)
 
     def heal(self) -> None:

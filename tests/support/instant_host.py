@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 import google_crc32c
 
 from tallymq.raftlog import errors
+from tallymq.raftlog.maintenance.disk_speed import DiskStatus
 from tallymq.raftlog.membership import Change, ChangeRejection, Membership, Place, changed, initial_configuration
 from tallymq.raftlog.node.proposal_future import Answer
 from tallymq.raftlog.node.shard import LeaderHint
@@ -197,6 +198,7 @@ class InstantHost:
         self.rejects_new_replicas = False
         self.peers: tuple[Member, ...] = ()
         self.free_bytes = 1 << 30
+        self.disk_status = DiskStatus()
         self.log_bytes = 0
         self.connected: frozenset[str] = frozenset()
         self.rules: dict[str, int] = {}

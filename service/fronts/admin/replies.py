@@ -90,6 +90,9 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         silent_producers=[pb.StalledGroup(**vars(each)) for each in report.warnings.silent_producers],
         idle_consumers=[pb.StalledGroup(**vars(each)) for each in report.warnings.idle_consumers],
         disk_full_ms=report.warnings.disk_full_ms,
+        disk=None if report.disk is None else pb.DiskStatus(**vars(report.disk)),
+        stalled_replicas=[pb.StalledReplica(**vars(each)) for each in report.warnings.stalled_replicas],
+        blocked_keys=[pb.BlockedKey(**vars(each)) for each in report.warnings.blocked_keys],
     )
 
 

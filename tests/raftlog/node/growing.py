@@ -65,9 +65,8 @@ class Growing(Cluster):
         host = self.hosts.pop(name)
         host._halt(host.write_error or OutcomeUnknown("killed"))  # type: ignore[arg-type]
         await host._links.stop()
-        for task in (host._upkeep_task, host._reclaim_task):
-            if task is not None:
-                task.cancel()
+        for task in host._tasks.values():
+            task.cancel()
         with contextlib.suppress(Exception):
             await host._upkeep_worker.call(lambda: None)
             await host._syncer.call(lambda: None)

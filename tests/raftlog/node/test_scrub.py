@@ -113,6 +113,5 @@ async def test_damage_that_retains_a_segment_is_repaired_without_a_scrub(tmp_pat
 async def test_a_scrub_that_is_switched_off_reads_nothing(tmp_path: Path) -> None:
     async with running(settings_for(tmp_path, scrub_bytes_per_second=0, scrub_interval_ms=10)) as host:
         await ensure_queue(host.shards[1])
-        assert host._scrub_task is not None
-        await host._scrub_task
+        await host._tasks[host.scrubbing]
         assert host.scrubbing.read_bytes == host.scrubbing.passes == 0

@@ -51,7 +51,7 @@ MESSAGES = [
     AppendEntries(1, 1, 0, 0, 0, (LogEntry(1, b"first"),)),
     AppendReply(3, 4, 9, 8, 0, 1_700_000_000_000),
     AppendReply(3, 4, 0, 0, 7),
-    AppendReply(3, 4, 9, 8, lacks_space=True, rejects_new_replicas=True),
+    AppendReply(3, 4, 9, 8, lacks_space=True, rejects_new_replicas=True, sync_ms=200),
     AppendReply(3, 4, 9, 8, has_backlog=True),
     RequestVote(4, 5, 3, pre_vote=True),
     RequestVote((1 << 63) - 1, (1 << 63) - 1, 3),

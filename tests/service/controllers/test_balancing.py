@@ -105,6 +105,12 @@ async def test_a_node_without_disk_space_gets_a_cooldown(leading: Running, monke
     assert (await look(leading))["node-2"] == 1
 
 
+async def test_a_node_with_a_slow_disk_gets_nothing(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    for shard in leading.host.shards.values():
+        monkeypatch.setattr(shard, "peer_progress", lambda: [PeerProgress("node-2", 0, 0, False, has_slow_disk=True)])
+    assert await look(leading) == {"node-1": 2, "node-3": 2}
+
+
 async def test_a_connected_but_silent_node_gets_nothing(leading: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """It just lost power, so it leads nothing. A shard transferred to it would stall."""
     for shard in leading.host.shards.values():

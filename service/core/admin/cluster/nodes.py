@@ -15,6 +15,7 @@ from importlib.metadata import version
 from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_optional_name, check_range
+from tallymq.raftlog.maintenance.disk_speed import DiskStatus
 from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.auth.certificates import SHOWN_TO
@@ -71,12 +72,32 @@ class StalledGroup:
 
 
 @dataclass(frozen=True)
+class StalledReplica:
+    """A replica that has entries to store or apply, and makes no progress."""
+
+    shard: int
+    node: str
+    duration_ms: int
+
+
+@dataclass(frozen=True)
+class BlockedKey:
+    """A key whose decided messages wait behind a transaction in doubt."""
+
+    topic: str
+    transaction_id: bytes
+    duration_ms: int
+
+
+@dataclass(frozen=True)
 class Warnings:
     """What a node's background scans have found. The fields are those of `NodeReport` in proto/admin.proto."""
 
     silent_producers: Sequence[StalledGroup] = ()
     idle_consumers: Sequence[StalledGroup] = ()
     disk_full_ms: int | None = None
+    stalled_replicas: Sequence[StalledReplica] = ()
+    blocked_keys: Sequence[BlockedKey] = ()
 
 
 @dataclass(frozen=True)
@@ -108,6 +129,7 @@ class NodeReport:
     """Whether callers from other hosts may use it, or one of its gateways, without any credential."""
     warnings: Warnings = Warnings()
     cpu_ms: int = 0
+    disk: DiskStatus | None = None
 
 
 @dataclass(frozen=True)
@@ -271,6 +293,7 @@ class NodeAdmin:
             cpu_ms=time.process_time_ns() // 1_000_000,
             is_open=admits_anyone and self._authorizer.policy.mode is not AuthMode.ENFORCING,
             warnings=self._sources.warnings(),
+            disk=host.disk_status,
         )
 
     def _shard_status(self, shard: Shard) -> ShardStatus:

@@ -1,0 +1,48 @@
+"""How long a node's syncs take, judged from one sample a second. It does no I/O and reads no clock.
+
+- The typical sync time is a median over several seconds, so a single stall or a pause of the process changes nothing.
+- The time that peers are told is never below the typical one. It rises with the first slow sample, so that when all
+  disks slow down together, each leader learns that before it judges its own. It falls only after a minute, so that a
+  disk that is slow now and then is not given leaderships in between.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+
+from tallymq.raftlog.raft.state import FAST_SYNC_MS
+
+SAMPLES = 9
+"""The typical time is the median of this many samples. Missing samples count as fast."""
+REMEMBERED_SAMPLES = 60
+HUNG_MS = 5_000
+"""A disk counts as hung once a sync has been running for this long."""
+
+
+@dataclass(frozen=True)
+class DiskStatus:
+    """The speed of a node's disk. The fields are those of `DiskStatus` in proto/admin.proto."""
+
+    sync_ms: int = 0
+    pending_sync_ms: int = 0
+    syncs: int = 0
+
+
+class SyncTimes:
+    """The recent samples of one disk. Both times are in milliseconds."""
+
+    def __init__(self) -> None:
+        self.typical_ms = 0
+        self.announced_ms = 0
+        """The time to tell peers; 0 for a fast disk."""
+        self._samples = deque([0] * SAMPLES, SAMPLES)
+        self._typical = deque[int](maxlen=REMEMBERED_SAMPLES)
+
+    def add(self, sample_ms: int) -> None:
+        """Record the sync time of the last second."""
+        self._samples.append(sample_ms)
+        self.typical_ms = sorted(self._samples)[SAMPLES // 2]
+        self._typical.append(self.typical_ms)
+        worst_ms = max(sample_ms, *self._typical)
+        self.announced_ms = worst_ms if worst_ms > FAST_SYNC_MS else 0
