@@ -73,8 +73,10 @@ class Kubernetes:
 
     def check_upgrade(self):
         """Run the hook that precedes an upgrade."""
-        (container,) = self.objects["Job", "tallymq-check"]["spec"]["template"]["spec"]["containers"]
+        template = self.objects["Job", "tallymq-check"]["spec"]["template"]
+        (container,) = template["spec"]["containers"]
         pod = self._engine.container("check", directory="/")
+        self._equip(pod, "check", template)
         return pod.run(*container["command"], *container["args"])
 
     def probe(self, name, kind):
@@ -128,16 +130,21 @@ class Kubernetes:
     def _start(self, name, template):
         (container,) = template["spec"]["containers"]
         pod = self._engine.container(name, *self._host_names(name, template["metadata"]["labels"]))
-        pod.environment = image_environment() | _environment(name, container["env"])
         pod.read_only[pod.directory] = self._engine.volume("empty")
+        self._equip(pod, name, template)
+        self.pods[name], self._templates[name] = pod, template
+        pod.start(*container["command"])
+
+    def _equip(self, pod, name, template):
+        """Give a container its environment and volumes."""
+        (container,) = template["spec"]["containers"]
+        pod.environment = image_environment() | _environment(name, container.get("env", ()))
         volumes = {each["name"]: each for each in template["spec"]["volumes"] or ()}
         for mount in container["volumeMounts"] or ():
             folder = self._engine.volume(f"{mount['name']}-{name}")
             if mount["name"] in volumes:
                 self._fill(folder, volumes[mount["name"]], template["spec"]["securityContext"]["fsGroup"])
             (pod.read_only if mount.get("readOnly") else pod.writable)[mount["mountPath"]] = folder
-        self.pods[name], self._templates[name] = pod, template
-        pod.start(*container["command"])
 
     def _host_names(self, pod, labels):
         for (kind, name), each in self.objects.items():

@@ -1,6 +1,7 @@
 """The chart's hook admits a rollout only if it stops no healthy node while another is down."""
 
 import itertools
+import json
 import runpy
 
 from tests.deployment.files import CHART
@@ -24,3 +25,14 @@ def test_a_rollout_is_rejected_if_it_would_or_may_later_stop_a_second_node():
 def test_nodes_that_cannot_be_reached_are_not_taken_for_stopped_ones():
     assert "Network policies" in objection([SILENT, SILENT, DOWN])
     assert objection([HEALTHY, HEALTHY, SILENT]) == ""
+
+
+def test_only_an_answer_without_reasons_or_with_too_few_voters_admits_a_stop():
+    def answer(*checks):
+        return json.dumps({"ok": not checks, "reasons": [{"check": check, "message": check} for check in checks]})
+
+    reasons_in = SCRIPT["reasons_in"]
+    assert reasons_in(answer(), "") == reasons_in(answer("redundancy"), "") == []
+    assert reasons_in(answer("redundancy", "quorum", "unknown"), "") == ["quorum", "unknown"]
+    assert "denied" in reasons_in("", "denied")[0]
+    assert reasons_in('{"error": {}}', "")

@@ -1,18 +1,29 @@
-"""Fails if a rollout would stop a healthy node while another is down. The arguments are the pods' URLs, by ordinal.
+"""Fails if a rollout would stop a node that the cluster needs. The arguments are the pods' URLs, by ordinal.
 
 With `podManagementPolicy: Parallel`, the StatefulSet controller replaces pods from the highest ordinal down. It waits
 for those above the next one, but ignores those below it and the disruption budget. So a rollout is safe only if no
 healthy pod is above one that is down. That still admits the upgrade that repairs a broken last pod.
+
+If all pods are up, `tallymq node ok-to-stop` must also agree for each, because a probe misses a lagging replica.
 """
 
 import http.client
+import json
+import os
 import ssl
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
 from urllib.parse import urlsplit
 
 TIMEOUT_S = 10
 HEALTHY, DOWN, SILENT = "is healthy", "is down", "does not answer"
+ATTEMPTS = 3
+"""A leadership transfer can cause a refusal that lasts only a moment."""
+UNCHANGED = "Nothing was changed. `--no-hooks` skips this check."
+SECRET = Path("/etc/tallymq/check")
 
 
 def state_of(url: str) -> str:
@@ -44,13 +55,56 @@ def objection(states: list[str]) -> str:
     return ""
 
 
+def cli_environment() -> dict[str, str]:
+    """Return the environment with the credential and the client certificate of the hook's Secret, if it has them."""
+    environment = dict(os.environ)
+    if (SECRET / "credential").exists():
+        environment["TALLYMQ_CREDENTIAL"] = (SECRET / "credential").read_text(encoding="utf-8").strip()
+    if (SECRET / "tls.crt").exists():
+        environment |= {"TALLYMQ_TLS_CERT": str(SECRET / "tls.crt"), "TALLYMQ_TLS_KEY": str(SECRET / "tls.key")}
+    return environment
+
+
+def reasons_in(output: str, errors: str) -> list[str]:
+    """Return the reasons against a stop, from what the command printed. A command that gave no answer is one.
+
+    Shards with too few voters stop at every restart, so they cannot be a reason to wait.
+    """
+    try:
+        return [each["message"] for each in json.loads(output)["reasons"] if each["check"] != "redundancy"]
+    except (ValueError, KeyError):
+        return [f"{(errors or output).strip()} With authorization, the hook needs a credential: see the runbook."]
+
+
+def why_not_stop(servers: str, node: str) -> str:
+    """Return a line that says why a node may not be stopped, or ""."""
+    command = ["tallymq", "--server", servers, "-o", "json", "node", "ok-to-stop", node]
+    for _ in range(ATTEMPTS):
+        ran = subprocess.run(command, env=cli_environment(), capture_output=True, text=True, check=False)  # noqa: S603
+        if not (reasons := reasons_in(ran.stdout, ran.stderr)):
+            return ""
+    return f"{node} may not be stopped. {' '.join(reasons)}\n"
+
+
+def stop_objection(urls: list[str]) -> str:
+    """Return why some pod may not be stopped, or "". A pod's name is that of its node."""
+    hosts = [str(urlsplit(url).hostname) for url in urls]
+    ask = partial(why_not_stop, ",".join(f"{host}:7070" for host in hosts))
+    pool = ThreadPoolExecutor(3)
+    found = next(filter(None, pool.map(ask, [host.partition(".")[0] for host in hosts])), "")
+    pool.shutdown(cancel_futures=True)
+    return found
+
+
 def main(urls: list[str]) -> str | None:
     """Return the error, if there is one."""
     with ThreadPoolExecutor(16) as pool:
         states = list(pool.map(state_of, urls))
     if reason := objection(states):
         found = "".join(f"{url} {state}.\n" for url, state in zip(urls, states, strict=True))
-        return f"{found}{reason} Nothing was changed. `--no-hooks` skips this check."
+        return f"{found}{reason} {UNCHANGED}"
+    if set(states) == {HEALTHY} and (reason := stop_objection(urls)):
+        return f"{reason}{UNCHANGED}"
     return None
 
 

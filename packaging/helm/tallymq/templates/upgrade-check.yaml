@@ -2,9 +2,9 @@
 {{- $name := include "tallymq.name" . -}}
 {{- $values := pick .Values.nodes "nodeSelector" "tolerations" "serviceAccountName" -}}
 {{- $_ := set $values "terminationGracePeriodSeconds" 1 -}}
-{{- $_ := set $values "resources" (dict "requests" (dict "cpu" "50m" "memory" "32Mi")) -}}
+{{- $_ := set $values "resources" (dict "requests" (dict "cpu" "50m" "memory" "256Mi")) -}}
 {{- $workload := dict "root" . "component" "upgrade-check" "name" $name "values" $values -}}
-# Stops an upgrade or a rollback that would restart a healthy node while another is down.
+# Stops an upgrade or a rollback that would restart a node that the cluster needs.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -36,4 +36,24 @@ spec:
             {{- range until (int .Values.nodes.replicas) }}
             - {{ ternary "https" "http" $.Values.tls.enabled }}://{{ $name }}-{{ . }}.{{ include "tallymq.domain" $ }}:7072
             {{- end }}
+          {{- if .Values.tls.enabled }}
+          env:
+            - {name: TALLYMQ_TLS_CA, value: /etc/tallymq/tls/ca.pem}
+          {{- end }}
+          volumeMounts:
+            - {name: check, mountPath: /etc/tallymq/check, readOnly: true}
+            {{- if .Values.tls.enabled }}
+            - {name: tls, mountPath: /etc/tallymq/tls, readOnly: true}
+            {{- end }}
+      volumes:
+        - name: check
+          secret: {secretName: {{ $name }}-check, optional: true, defaultMode: 0440}
+        {{- if .Values.tls.enabled }}
+        - name: tls
+          secret:
+            secretName: {{ include "tallymq.tlsSecret" . | quote }}
+            optional: true
+            defaultMode: 0440
+            items: [{key: ca.pem, path: ca.pem}]
+        {{- end }}
 {{- end }}
