@@ -41,12 +41,16 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 class VirtualWorker:
     """Replaces a worker thread: works at once and reports completion after SYNC_S, or later while `is_held`."""
 
+    running_s = 0.0
+
     def __init__(self, _name: str, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self.is_held = False
+        self.finished = (0, 0.0)
 
     def start(self, work: Callable[[], object], done: Done) -> None:
         work()
+        self.finished = (self.finished[0] + 1, 0.0)
         self._loop.call_later(SYNC_S, self._answer, done)
 
     def _answer(self, done: Done) -> None:

@@ -254,6 +254,11 @@ OUTAGES = {
     "disk full in 5 hours": only(disk_free_bytes="430-1x40", disk_free_min_bytes="100x40", fires=["DiskFilling"]),
     "disk full in 7 hours": only(disk_free_bytes="550-1x40", disk_free_min_bytes="100x40"),
     "disk nearly full": only(disk_free_bytes="199x40", disk_free_min_bytes="100x40", fires=["DiskNearlyFull"]),
+    "a hung disk": only(disk_pending_sync_seconds="0x10 60+60x30", fires=["DiskHung"]),
+    "a slow disk": only(disk_sync_seconds="0x10 1x30", disk_pending_sync_seconds="0x10 1x30", fires=["DiskSlow"]),
+    "a disk that is slow for a moment": only(disk_sync_seconds="0x29 1 0x10"),
+    "a stalled replica": only(replica_stalled_seconds="_x10 15+60x30", fires=["ReplicaStalled"]),
+    "a blocked key": only(key_blocked_seconds="_x10 70+60x30", fires=["KeyBlocked"]),
     "disk full": only(writes_refused="1x40", fires=["WritesRefused"]),
     "no leader": only(shard_has_leader="0x40", fires=["ShardWithoutLeader"]),
     "cross-shard decisions": only(
