@@ -16,6 +16,7 @@ from tallymq.raftlog.errors import Accepts, DiskFull
 from tallymq.raftlog.raft.consensus import Space
 from tallymq.raftlog.settings import HostSettings
 from tallymq.raftlog.storage.disk import Disk
+from tallymq.raftlog.wal.high_mark import HighMark
 from tallymq.raftlog.wal.payloads import decode_group_commit
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, peek_header, plausible, round_up, verify
 from tallymq.raftlog.wal.recovery import NO_SPACE
@@ -113,12 +114,13 @@ def free_space_for_startup(disk: Disk, ballast: Ballast, needed_bytes: int) -> N
     if disk.free_bytes() < needed_bytes:
         ballast.give_up()
     if disk.free_bytes() < needed_bytes:
-        segments = Segments(disk, 1)
+        segments, mark = Segments(disk, 1), HighMark(disk)
         try:
             if newest := max(segments.numbers(), default=0):
-                segments.shrink(newest, max(_written_end(segments, newest), BLOCK_BYTES))
+                mark.shrink_segment(segments, newest, max(_written_end(segments, newest), BLOCK_BYTES))
         finally:
             segments.close()
+            mark.close()
 
 
 def _written_end(segments: Segments, number: int) -> int:

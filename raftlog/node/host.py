@@ -23,6 +23,7 @@ from tallymq.raftlog.node.disk_watch import DiskWatch
 from tallymq.raftlog.node.exports import Exports
 from tallymq.raftlog.node.group_commit import GroupCommitter
 from tallymq.raftlog.node.heartbeats import MergedHeartbeats
+from tallymq.raftlog.node.mark_syncer import MarkSyncer
 from tallymq.raftlog.node.members import HostMembers
 from tallymq.raftlog.node.opening import Opened, close, identity_of, open_node
 from tallymq.raftlog.node.placement import successors
@@ -35,6 +36,7 @@ from tallymq.raftlog.node.upkeep import Upkeep
 from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.raft.messages import AppendEntries, Message
 from tallymq.raftlog.raft.progress import PeerProgress
+from tallymq.raftlog.raft.rejoin import LOST
 from tallymq.raftlog.settings import SHARDS_MAX, HostSettings, Member
 from tallymq.raftlog.storage.empty_ranges import EmptyRanges
 from tallymq.raftlog.transport.codec import DecodeError, decode_addressed, encode_message
@@ -100,6 +102,7 @@ class Host:
         self._tasks: dict[object, asyncio.Task[None]] = {}
         self._syncer = Worker("tallymq-sync", loop)
         self._upkeep_worker = Worker("tallymq-upkeep", loop)
+        self._mark_syncer = MarkSyncer(opened.log.high_mark, settings.seal_idle_ms, self.fail)
         self._links = Links(settings, identity_of(settings, software_version, opened.start), self)
         self._membership = HostMembers(settings, self._links, self._members_changed, self.fail, self._bind)
         may_bootstrap = self._membership.bootstrap.may_bootstrap
@@ -127,7 +130,9 @@ class Host:
         )
         self.snapshots = HostSnapshots(settings, opened, made, self._links, self._upkeep, self)
         self.reclaiming.serve(self.snapshots.retain_after, self.snapshots.unreadable)
-        self.scrubbing = Scrubber(settings, opened, self._replicas, self._upkeep_worker, self.snapshots, self.fail)
+        self.scrubbing = Scrubber(
+            settings, opened, self._replicas, self._upkeep_worker, self.snapshots, self._is_rebuilding, self.fail
+        )
         self.exports = Exports(opened, self._upkeep, self.snapshots.unreadable)
         self._committer = GroupCommitter(
             opened.log,
@@ -447,8 +452,12 @@ class Host:
 
     # Internals
 
+    def _is_rebuilding(self) -> bool:
+        return any(member.health == LOST for member in self._members.values())
+
     def _after_commit(self) -> None:
         self.snapshots.synced()
+        self._mark_syncer.schedule()
         self._upkeep.maybe_flush()
 
     def _log_full(self) -> None:
@@ -481,6 +490,7 @@ class Host:
     def _halt(self, rejection: ShardStopped) -> None:
         self._failure = rejection
         self._committer.stop()
+        self._mark_syncer.stop()
         self.snapshots.stop()
         self._membership.stop()
         self._links.abort()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import secrets
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -16,13 +17,15 @@ from tallymq.raftlog.settings import HostSettings, SettingsRefused
 from tallymq.raftlog.storage.data_directory import DataDirectory
 from tallymq.raftlog.storage.disk import Disk, RealDisk
 from tallymq.raftlog.storage.epoch_file import check_may_start
-from tallymq.raftlog.storage.keys import GENERATION_MAX, INDEX_MAX, configuration_key
+from tallymq.raftlog.storage.keys import GENERATION_MAX, INDEX_MAX, applied_key, configuration_key, decode_applied
 from tallymq.raftlog.storage.rocks import RocksStore
 from tallymq.raftlog.storage.starts import Start, check_not_duplicate, count_start
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.transport.handshake import Identity
+from tallymq.raftlog.wal.high_mark import HighMark
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
 from tallymq.raftlog.wal.recovery import SMALL_SHARE
+from tallymq.raftlog.wal.segments import parse_segment_name
 
 LOG = logging.getLogger(__name__)
 
@@ -82,6 +85,7 @@ def _open(settings: HostSettings, offline: bool) -> Opened:
         free_bytes_min=settings.free_bytes_min,
     )
     store: Store | None = None
+    log: NodeLog | None = None
     try:
         if not offline:
             check_may_start(settings.data_directory, settings.node)
@@ -91,6 +95,8 @@ def _open(settings: HostSettings, offline: bool) -> Opened:
         disk = RealDisk(directory.log_folder)
         ballast = Ballast(disk, settings.ballast_bytes, settings.free_bytes_min)
         if not directory.is_new:
+            if not any(map(parse_segment_name, disk.names())) and not HighMark(disk).is_valid:
+                raise LogDamaged(f"There is no log in {directory.log_folder}, though the node was set up before.")
             free_space_for_startup(disk, ballast, START_BYTES + settings.segment_bytes // SMALL_SHARE)
         store = RocksStore(directory.state_folder, create=directory.is_new)
         is_large = directory.is_new and len(settings.bootstrap_members) > VOTERS_MAX
@@ -98,18 +104,35 @@ def _open(settings: HostSettings, offline: bool) -> Opened:
         log_settings = LogSettings(
             segment_bytes=settings.segment_bytes,
             draw_salt=lambda: secrets.randbits(64),
-            may_lose=partial(_may_lose, settings, store),
+            may_lose=(lambda _: settings.rebuilds_damaged) if offline else partial(_may_lose, settings, store),
+            salvages=offline,
         )
         log = NodeLog.open(disk, store, log_settings)
+        if not offline:
+            _check_state_reaches_log(log, store)
         if directory.is_new:
             directory.mark_set_up()
         start = count_start(settings.data_directory)
     except BaseException:
+        if log is not None:
+            with suppress(RaftLogError, OSError):
+                log.close()
         if store is not None:
             store.close()
         directory.close()
         raise
     return Opened(directory, disk, store, log, ballast, start)
+
+
+def _check_state_reaches_log(log: NodeLog, store: Store) -> None:
+    """Raise StoreFailed if the store lost a flush. RocksDB opens an earlier state if its manifest was cut short."""
+    for shard in range(log.shard_count):
+        state = log.shard_state(shard)
+        if (applied := decode_applied(store.get(applied_key(shard, state.generation)))) < state.base_index:
+            raise StoreFailed(
+                f"The store has lost data: it has shard {shard} up to entry {applied}, but the log begins after entry "
+                f"{state.base_index}."
+            )
 
 
 def check_bootstrap_count(settings: HostSettings) -> None:

@@ -23,6 +23,7 @@ DUTY = 20
 PAUSE_S_MIN = 0.001
 SLEEP_S_MAX = 60.0
 """Longest single sleep between passes, because the wall clock may jump."""
+REBUILD_POLL_S = 0.5
 REPAIR_POLL_S = 0.05
 
 
@@ -36,6 +37,7 @@ class Scrubber:
         replicas: Mapping[int, Replica],
         worker: Worker,
         snapshots: HostSnapshots,
+        is_rebuilding: Callable[[], bool],
         fail: Callable[[str], None],
     ) -> None:
         self._rate = settings.scrub_bytes_per_second
@@ -43,6 +45,7 @@ class Scrubber:
         self._disk = opened.disk
         self._worker = worker
         self._snapshots = snapshots
+        self._is_rebuilding = is_rebuilding
         self._fail = fail
         self._scrubbing = Scrubbing(opened.log, opened.store, replicas)
         self.passes = 0
@@ -67,6 +70,9 @@ class Scrubber:
         try:
             while self._rate:
                 await self._rest()
+                # Until the replicas are rebuilt, the peers that have the lost bodies may still be down.
+                while self._is_rebuilding():  # noqa: ASYNC110 - no event marks the end of a rebuild
+                    await asyncio.sleep(REBUILD_POLL_S)
                 await self._pass()
         except Exception as error:
             if not isinstance(error, RaftLogError):

@@ -79,6 +79,7 @@ def begin_epoch(opened: Opened, settings: HostSettings, epoch: int, survivor: Su
         _move_to_base(store, shard, base, epoch)
         drop_other_generations(store, replica_of(log, store, shard))
     checkpoint(log, store)
+    log.high_mark.set_end_lost(is_lost=False)
     write_epoch(settings.data_directory, EpochRecord(epoch))
     return repairs
 

@@ -59,7 +59,9 @@ def open_source(folder: Path, settings: HostSettings) -> Iterator[Source]:
         store = RocksStore(directory.state_folder, create=False)
         stack.callback(store.close)
         check_format(store)
-        log_settings = LogSettings(segment_bytes=settings.segment_bytes, draw_salt=lambda: secrets.randbits(64))
+        log_settings = LogSettings(
+            segment_bytes=settings.segment_bytes, draw_salt=lambda: secrets.randbits(64), salvages=True
+        )
         log = NodeLog.open(RealDisk(directory.log_folder), store, log_settings)
         stack.callback(log.close)
         yield Source(node, log, store)

@@ -40,7 +40,10 @@ from tallymq.raftlog.raft.messages import AppendReply, Message
 from tallymq.raftlog.raft.state import LEADER, NEVER_MS, ConsensusSettings, RaftView
 from tallymq.raftlog.wal.payloads import DISCARDED, has_lost
 
-LOST = "this node's replica was damaged: it does not count toward a quorum until it is rebuilt"
+LOST = (
+    "this node's replica was damaged and may lack acknowledged writes: it does not count toward a quorum until the "
+    "intact replicas have elected a leader and rebuilt it"
+)
 
 
 class Rejoin:

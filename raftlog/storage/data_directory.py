@@ -5,7 +5,7 @@ node.json      format version, cluster, node, bootstrap members, shard count and
                at the first start
 starts.json    the start counter, see `starts`
 epoch.json     the cluster epoch, see `epoch_file`
-log/           the log segments
+log/           the log segments and their high mark
 state/         the store
 """
 

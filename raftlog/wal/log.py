@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from tallymq.raftlog.errors import BodyDamaged, LogFull
@@ -25,7 +26,7 @@ from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, PAYLOAD_BYTES
 from tallymq.raftlog.wal.recovery import recover
 from tallymq.raftlog.wal.scan_start import ScanStart
 from tallymq.raftlog.wal.segments import Segments
-from tallymq.raftlog.wal.shard_log import ShardLog, ShardLogState, ShardMetadata
+from tallymq.raftlog.wal.shard_log import ShardLog, ShardLogState, ShardMetadata, count_shards
 from tallymq.raftlog.wal.writer import Draft, LogWriter
 
 
@@ -38,12 +39,15 @@ class LogSettings:
         segment_bytes: The size of a segment. Only a single larger group commit exceeds it.
         open_files_max: The most segments kept open for reading.
         may_lose: Whether a shard's damaged log may be discarded because other replicas have it.
+        salvages: Keep the readable entries of a log that lost its end, for a tool that begins an epoch with them. The
+            high mark goes on recording the loss until that tool clears it.
     """
 
     draw_salt: Callable[[], int]
     segment_bytes: int = 64 << 20
     open_files_max: int = 64
     may_lose: Callable[[int], bool] = lambda shard: False
+    salvages: bool = False
 
     def __post_init__(self) -> None:
         if self.segment_bytes < 2 * BLOCK_BYTES or self.open_files_max < 1:
@@ -60,6 +64,7 @@ class NodeLog:
         self._segments = segments
         self._store = store
         self._writer = writer
+        self.high_mark = writer.high_mark
         # An unknown shard has an empty log.
         self._shards = defaultdict(ShardLog, shards)
         self.open_group_commit = writer.open_group_commit
@@ -87,7 +92,15 @@ class NodeLog:
             DirectoryFormatUnknown: A later version wrote the log.
         """
         segments = Segments(disk, settings.open_files_max)
-        recovered = recover(disk, segments, store, settings.segment_bytes, settings.draw_salt, settings.may_lose)
+        recovered = recover(
+            disk,
+            segments,
+            store,
+            settings.segment_bytes,
+            settings.draw_salt,
+            settings.may_lose,
+            salvages=settings.salvages,
+        )
         writer = LogWriter(disk, segments, recovered, settings.segment_bytes, settings.draw_salt)
         flushes = Flushes(disk, segments, writer, recovered.group_commits, recovered)
         log = cls(segments, store, writer, flushes, recovered.shards)
@@ -98,6 +111,8 @@ class NodeLog:
         for _ in range(2 if recovered.lost else 0):
             log._write_and_sync()
             log.seal()
+        if not settings.salvages:
+            log.high_mark.set_end_lost(is_lost=False)
         return log
 
     # Appending
@@ -282,8 +297,7 @@ class NodeLog:
     @property
     def shard_count(self) -> int:
         """One more than the highest shard that has ever written to this log."""
-        used = [shard for shard, log in self._shards.items() if log.last_index or log.term or log.storage_id]
-        return max(used, default=-1) + 1
+        return count_shards(self._shards)
 
     def shard_state(self, shard: int) -> ShardLogState:
         """Return a shard's term, vote, base and last entry, including unsynced changes."""
@@ -421,18 +435,19 @@ class NodeLog:
         return self._shards[shard].durable
 
     def close(self) -> None:
-        """Write and sync the open group commit and a seal, then close.
+        """Write and sync the open group commit and a seal, if they fit, and the high mark. Then close.
 
-        After a failure or on a full disk, only close.
+        After a failure, only close.
         """
         try:
             if not self._writer.failed:
-                self._write_and_sync()
-                self.seal()
-                self._write_and_sync()
-        except LogFull:
-            # Nothing in the open group commit was acknowledged, and all earlier ones are already durable.
-            pass
+                # Nothing in the open group commit was acknowledged, and all earlier ones are already durable.
+                with suppress(LogFull):
+                    self._write_and_sync()
+                    self.seal()
+                    self._write_and_sync()
+                # The position is final, so a cut that takes only preallocated space loses nothing.
+                self.high_mark.store(self.high_mark.extent._replace(length=0))
         finally:
             self._writer.close()
             self._segments.close()

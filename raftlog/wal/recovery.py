@@ -6,23 +6,27 @@ Nothing on disk is changed until it is certain that no synced data is missing, o
 from __future__ import annotations
 
 import errno
+import logging
 import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from tallymq.raftlog.errors import LogDamaged, LogFull
 from tallymq.raftlog.storage.disk import Disk, DiskFile
-from tallymq.raftlog.storage.keys import checkpoint_key
+from tallymq.raftlog.storage.keys import checkpoint_key, scrub_key
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.checkpoint import BEGINNING, Checkpoint, decode_checkpoint
 from tallymq.raftlog.wal.damage import DamagedLogReader
 from tallymq.raftlog.wal.group_commits import GroupCommitIndex
+from tallymq.raftlog.wal.high_mark import Extent, HighMark
 from tallymq.raftlog.wal.payloads import Base, Position, SegmentStart, encode_segment
 from tallymq.raftlog.wal.reader import LogReader
 from tallymq.raftlog.wal.records import BLOCK_BYTES, FORMAT_VERSION, Kind, encode_header, round_up
 from tallymq.raftlog.wal.replay import Replay
 from tallymq.raftlog.wal.segments import Segments
-from tallymq.raftlog.wal.shard_log import ShardLog
+from tallymq.raftlog.wal.shard_log import ShardLog, count_shards
+
+LOG = logging.getLogger(__name__)
 
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 FULL_SIZE_SEGMENTS_MIN = 4
@@ -44,7 +48,7 @@ class Recovered:
     """The recovered log and the new segment opened for appending.
 
     `end` and `end_crc` describe the new segment's first record. Everything before `end` is synced. The caller owns
-    `file`.
+    `file` and `high_mark`.
     """
 
     shards: dict[int, ShardLog]
@@ -57,6 +61,7 @@ class Recovered:
     entries_read: int
     checkpoint: Checkpoint
     lost: Mapping[int, Base]
+    high_mark: HighMark
 
 
 def recover(
@@ -66,37 +71,56 @@ def recover(
     segment_bytes: int,
     draw_salt: Callable[[], int],
     may_lose: Callable[[int], bool] = lambda shard: False,
+    *,
+    salvages: bool = False,
 ) -> Recovered:
     """Replay the log from the store's checkpoint and prepare it for appending.
 
-    `may_lose(shard)` says whether other replicas can restore the shard's missing records.
+    `may_lose(shard)` says whether other replicas can restore the shard's missing records. For `salvages`, see
+    `LogSettings`.
 
     Raises:
         LogDamaged: Synced data is missing and cannot be restored. Nothing was changed.
         LogFull: There is no space for a new segment.
         DirectoryFormatUnknown: A later version wrote the log.
     """
-    value = store.get(checkpoint_key())
+    value, mark = store.get(checkpoint_key()), HighMark(disk)
     try:
         checkpoint = BEGINNING if value is None else decode_checkpoint(value)
-        _check_beginning(segments, checkpoint, known=value is not None)
+        _check_beginning(segments, checkpoint, mark.extent.segment, known=value is not None)
         reader, replay = _read(segments, store, checkpoint, may_lose)
-        if reader.needed > reader.end:
+        loss = mark.describe_loss(segments, checkpoint.start, reader.end)
+        if reader.needed > reader.end and not (loss and _is_only_the_end_lost(segments, reader, checkpoint)):
             raise _damaged(reader)
+        if loss:
+            replay.lose_end(mark.extent.shard_count, salvages=salvages)
+            if not all(map(may_lose, replay.frozen)):
+                raise _end_lost(loss)
         shards = replay.finish()
     except (struct.error, UnicodeDecodeError) as error:
         raise LogDamaged(
             f"The log, its checkpoint or the store contains invalid data ({error}); nothing was changed."
         ) from error
+    if loss:
+        LOG.error("the log has lost its end, and perhaps acknowledged writes: %s", loss)
+        _accept_lost_end(mark, segments, store, reader.end, draw_salt())
+    elif not mark.is_valid and reader.end.segment:
+        LOG.warning("the log's end cannot be checked: its high mark is lost, or an earlier version wrote the log")
     _rewrite_unsynced(segments, reader.synced, reader.end)
     _remove(disk, segments, [number for number in segments.numbers() if number < checkpoint.first_segment])
     # Newest first, so that a crash never leaves a gap in the segment numbers.
     _remove(disk, segments, [number for number in reversed(segments.numbers()) if number > reader.end.segment])
     # Free the preallocated tail first: a full disk may have no other space for the new segment, which records where
     # this one ends. The checks above showed that the removed bytes are not part of the log.
-    if reader.end.segment in segments:
-        segments.shrink(reader.end.segment, round_up(reader.end.offset))
-    end, crc, file, capacity = open_segment(disk, segments, reader, segment_bytes, draw_salt())
+    if reader.end.segment in segments and not loss:
+        mark.shrink_segment(segments, reader.end.segment, round_up(reader.end.offset))
+    try:
+        end, crc, file, capacity = _open_segment(disk, segments, reader, mark.extent.segment, segment_bytes, draw_salt)
+        mark.start_segment(end, Extent(end.segment, capacity, max(mark.extent.shard_count, count_shards(shards))))
+    except OSError as error:
+        if error.errno in NO_SPACE:
+            raise LogFull("The disk is too full for a new log segment: free some space and start again.") from error
+        raise
     return Recovered(
         shards,
         replay.group_commits,
@@ -108,6 +132,7 @@ def recover(
         replay.entries,
         checkpoint,
         replay.lost,
+        mark,
     )
 
 
@@ -128,6 +153,28 @@ def _read(
     return (further, replayed) if is_known and all(map(may_lose, replayed.frozen)) else (reader, replay)
 
 
+def _is_only_the_end_lost(segments: Segments, reader: LogReader, checkpoint: Checkpoint) -> bool:
+    """Return whether the checkpoint alone says that more was synced, and no segment follows the damage."""
+    later = [number for number in segments.numbers() if number > reader.end.segment]
+    return reader.needed <= checkpoint.synced and not any(map(segments.read_segment_record, later))
+
+
+def _accept_lost_end(mark: HighMark, segments: Segments, store: Store, end: Position, salt: int) -> None:
+    """Record the loss before anything hides it, and make the log reach `end`, which may be the checkpoint."""
+    mark.set_end_lost(is_lost=True)
+    if end.segment:
+        segments.extend(end.segment, end.offset, salt)
+    # The store may refer to lost bodies. Without its position, the scrub begins a pass at once and repairs them.
+    store.write([(scrub_key(), None)])
+
+
+def _end_lost(loss: str) -> LogDamaged:
+    return LogDamaged(
+        f"The log has lost its end, and perhaps acknowledged writes: {loss}; nothing was changed. If no other node has "
+        "the data, `tallymqd recover` continues with what is left."
+    )
+
+
 def _damaged(reader: LogReader) -> LogDamaged:
     if reader.synced > reader.end:
         why = f"it had been synced up to byte {reader.synced.offset} of segment {reader.synced.segment}"
@@ -139,7 +186,8 @@ def _damaged(reader: LogReader) -> LogDamaged:
     )
 
 
-def _check_beginning(segments: Segments, checkpoint: Checkpoint, *, known: bool) -> None:
+def _check_beginning(segments: Segments, checkpoint: Checkpoint, newest: int, *, known: bool) -> None:
+    """Raise LogDamaged unless the log reaches the checkpoint. The high mark covers segment `newest`."""
     if not 0 < checkpoint.start_group_commit <= GROUP_COMMIT_MAX:
         raise LogDamaged(
             f"The log checkpoint contains invalid data (group commit {checkpoint.start_group_commit}); "
@@ -152,40 +200,43 @@ def _check_beginning(segments: Segments, checkpoint: Checkpoint, *, known: bool)
             "was lost or belongs to another node."
         )
     there = set(numbers)
-    missing = [number for number in range(checkpoint.first_segment, max(numbers, default=0) + 1) if number not in there]
-    if known and missing and missing[0] < checkpoint.start.segment:
+    missing = [number for number in range(checkpoint.first_segment, checkpoint.start.segment) if number not in there]
+    if known and missing:
         raise LogDamaged(
             f"Segment {missing[0]} of the log is missing but still needed ({len(missing)} "
             f"missing in all, the log begins with segment {checkpoint.first_segment}); nothing was changed."
         )
     start = checkpoint.start
-    if known and (start.segment not in segments or segments.length(start.segment) < start.offset):
+    is_short = start.segment not in segments or segments.length(start.segment) < start.offset
+    if known and is_short and start.segment != newest:
         raise LogDamaged(
             f"The store was written up to byte {start.offset} of segment {start.segment} of the log, which is missing."
         )
 
 
-def open_segment(
-    disk: Disk, segments: Segments, reader: LogReader, segment_bytes: int, salt: int
+def _open_segment(
+    disk: Disk, segments: Segments, reader: LogReader, newest: int, segment_bytes: int, draw_salt: Callable[[], int]
 ) -> tuple[Position, int, DiskFile, int]:
     """Create the segment that follows the valid log, and sync its first record, which records that end.
 
-    Returns the end and crc of that record, the open file and its capacity in bytes.
+    Lost segments through number `newest` are replaced by empty ones. The store may still point into them, and must not
+    find other bodies there. Returns the end and crc of the new record, the open file and its capacity in bytes.
     """
-    number = reader.end.segment + 1
-    start = SegmentStart(FORMAT_VERSION, number, reader.end, reader.group_commit, reader.end)
-    buffers, crc, length = first_record(salt, start, reader.end_crc)
-    try:
-        size = min(segment_bytes, FIRST_ALLOCATION_BYTES)
+    end, crc = reader.end, reader.end_crc
+    while True:
+        number, salt = end.segment + 1, draw_salt()
+        buffers, crc, length = first_record(
+            salt, SegmentStart(FORMAT_VERSION, number, end, reader.group_commit, end), crc
+        )
+        size = min(segment_bytes, FIRST_ALLOCATION_BYTES) if number > newest else BLOCK_BYTES
         file, capacity = create_segment(segments, number, salt, size, 2 * BLOCK_BYTES)
         file.write(0, buffers)
         file.synchronize()
-    except OSError as error:
-        if error.errno in NO_SPACE:
-            raise LogFull("The disk is too full for a new log segment: free some space and start again.") from error
-        raise
-    disk.synchronize_names()
-    return Position(number, length), crc, file, capacity
+        disk.synchronize_names()
+        end = Position(number, length)
+        if number > newest:
+            return end, crc, file, capacity
+        file.close()
 
 
 def create_segment(segments: Segments, number: int, salt: int, segment_bytes: int, needed: int) -> tuple[DiskFile, int]:

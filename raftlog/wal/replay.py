@@ -138,6 +138,17 @@ class Replay:
             self._shard(shard)
             self.frozen.add(shard)
 
+    def lose_end(self, shard_count: int, *, salvages: bool) -> None:
+        """Note that the log lost its end, which may have held records of any shard below `shard_count`.
+
+        With `salvages` a shard keeps its readable entries, unless the store has applied more than those.
+        """
+        for number in range(shard_count):
+            log = self._shard(number)
+            applied = decode_applied(self._store.get(applied_key(number, log.base.generation)))
+            if not salvages or applied > max(log.last_index, self._checkpoint.applied(number, log.base.generation)):
+                self.frozen.add(number)
+
     def _take_loss(self, record: Record) -> None:
         """Replay a reset, written when an earlier recovery found damage or the replica was discarded."""
         log = self._shard(record.shard)

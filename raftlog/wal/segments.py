@@ -120,6 +120,15 @@ class Segments:
             finally:
                 file.close()
 
+    def extend(self, number: int, length: int, salt: int) -> None:
+        """Durably pad a segment with zeros to `length`. A missing one is created, and the directory is not synced."""
+        file = self.writable(number) if number in self else self.create(number, salt, BLOCK_BYTES)
+        try:
+            file.truncate(max(length, file.length()))
+            file.synchronize()
+        finally:
+            file.close()
+
     def remove(self, number: int) -> None:
         """Delete a segment file. The directory is not synced."""
         self._disk.remove(self.detach(number))

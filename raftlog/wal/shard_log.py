@@ -7,6 +7,7 @@ stays small. Payloads are cached only for entries appended since startup, and on
 from __future__ import annotations
 
 from array import array
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -252,3 +253,8 @@ class ShardLog:
     def durable(self) -> ShardMetadata:
         """The term, vote, base and storage ID known to be durable."""
         return self._durable
+
+
+def count_shards(shards: Mapping[int, ShardLog]) -> int:
+    """Return one more than the highest shard that has ever written to the log."""
+    return max([shard for shard, log in shards.items() if log.last_index or log.term or log.storage_id], default=-1) + 1

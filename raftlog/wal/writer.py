@@ -11,6 +11,7 @@ import msgspec
 from tallymq.raftlog.errors import LogFull, LogWriteFailed, SyncFailed
 from tallymq.raftlog.storage.disk import Disk, DiskFile
 from tallymq.raftlog.wal.group_commits import GroupCommitIndex, GroupCommitStart
+from tallymq.raftlog.wal.high_mark import Extent
 from tallymq.raftlog.wal.payloads import (
     COUNTS_UNKNOWN,
     GROUP_COMMIT_PAYLOAD_BYTES,
@@ -49,11 +50,12 @@ class Draft(msgspec.Struct, frozen=True):
 
 
 class GroupCommitEnd(msgspec.Struct, frozen=True):
-    """The end position of a group commit and the crc of its last record."""
+    """The end position of a group commit, and the crc and offset of its last record."""
 
     group_commit: int
     position: Position
     crc: int
+    last_record: int = 0
 
 
 @dataclass(slots=True)
@@ -87,6 +89,9 @@ class LogWriter:
         self._draw_salt = draw_salt
         self._group_commits: GroupCommitIndex = recovered.group_commits
         self._file = recovered.file
+        self.high_mark = recovered.high_mark
+        # What the high mark may state once everything written so far is synced.
+        self._extent = self.high_mark.extent
         self._capacity = self._capacity_next = recovered.capacity
         self._end = GroupCommitEnd(self._group_commits.next - 1, recovered.end, recovered.end_crc)
         self._synced_end = self._end
@@ -157,6 +162,11 @@ class LogWriter:
         self._note_written(target, end)
         self._unsynced_shards.append(counts)
         self._counts = encoded
+        # Last, because `sync` may read it in another thread and must then find the file among the dirty ones.
+        _, _, shard_count = self._extent
+        extent = target.number, max(self._capacity, end.position.offset), max([shard_count - 1, *counts]) + 1
+        if extent != self._extent:
+            self._extent = Extent(*extent)
         return positions
 
     def _find_target(self, length: int) -> _Target:
@@ -223,7 +233,7 @@ class LogWriter:
             offset += HEADER_BYTES + draft.length
         # Pad to whole blocks: a partial write would make the kernel read the block's old contents first.
         buffers.append(bytes(round_up(offset) - offset))
-        return buffers, positions, GroupCommitEnd(number, Position(target.number, offset), crc)
+        return buffers, positions, GroupCommitEnd(number, Position(target.number, offset), crc, positions[-1].offset)
 
     def _note_written(self, target: _Target, end: GroupCommitEnd) -> None:
         if target.buffers:
@@ -243,22 +253,39 @@ class LogWriter:
     def sync(self) -> None:
         """Make every group commit written before the call durable. Blocks, and may run in another thread."""
         self.raise_if_failed()
+        extent = self._extent
         try:
             # Iterate over a copy: the event loop may add a file meanwhile, which waits for the next sync.
             for dirty in tuple(self._dirty):
                 dirty.file.synchronize()
             if self._names_group_commit:
                 self._disk.synchronize_names()
+            if extent != self.high_mark.extent:
+                self.high_mark.store(extent)
         except OSError as error:
             self._failure = f"A sync of the log failed ({error.strerror}): this node must stop."
             raise SyncFailed(self._failure) from error
 
     def note_synced(self, group_commit: int) -> set[int]:
-        """Record that everything through `group_commit` is durable. Return the shards with newly durable records."""
+        """Record that everything through `group_commit` is durable. Return the shards with newly durable records.
+
+        Raises LogWriteFailed if the high mark cannot be written.
+        """
         shards: set[int] = set()
+        promised = None
         while self._unsynced and self._unsynced[0].group_commit <= group_commit:
             self._synced_end = self._unsynced.popleft()
-            shards.update(self._unsynced_shards.popleft())
+            if counted := self._unsynced_shards.popleft():
+                shards.update(counted)
+                promised = self._synced_end
+        if promised is not None:
+            try:
+                self.high_mark.advance(promised.position, promised.last_record)
+            except OSError as error:
+                # On a full copy-on-write file system even an overwrite fails. The node must keep running to free space.
+                if error.errno not in NO_SPACE:
+                    self._failure = f"A write to the log's high mark failed ({error.strerror}): this node must stop."
+                    raise LogWriteFailed(self._failure) from error
         for dirty in [dirty for dirty in self._dirty if dirty.group_commit <= group_commit]:
             self._dirty.remove(dirty)
             if dirty.file is not self._file:
@@ -273,6 +300,7 @@ class LogWriter:
             dirty.file.close()
         self._dirty.clear()
         self._file.close()
+        self.high_mark.close()
 
 
 def _followed_spans(

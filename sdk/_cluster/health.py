@@ -176,8 +176,14 @@ def _replicas(cluster_view: Survey) -> Iterator[Finding]:
                 late[answer.node].append(number)
                 most[answer.node] = max(most[answer.node], entries)
     for (node, reason), numbers in unhealthy.items():
-        message = f"{node} does not serve {_numbers(numbers)}: {reason}"
-        yield Finding("copies", PROBLEM, node, message, f"See the log of {node}; the other replicas keep serving.")
+        message = f"{node} does not serve {_numbers(numbers)}: {reason.rstrip('.')}."
+        action = f"See the log of {node}; the other replicas keep serving."
+        if waiting := [number for number in numbers if cluster_view.leader(number) is None]:
+            action = (
+                f"So that no acknowledged write is lost, the election for {_numbers(waiting)} waits for a majority of "
+                f"intact replicas: start the other nodes, and see the log of {node}."
+            )
+        yield Finding("copies", PROBLEM, node, message, action)
     for node, numbers in late.items():
         message = f"{node} is behind in {_numbers(numbers)}, by up to {most[node]:,} entries."
         action = "Wait while it catches up; if the number does not fall, look at its disk and its network."

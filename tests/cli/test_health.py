@@ -96,6 +96,16 @@ def sick(whole: Survey) -> None:
     whole.answers[2].shards[0].status.health = "the log is damaged"
 
 
+def test_a_leaderless_shard_with_a_damaged_replica_is_said_to_wait_for_an_intact_one() -> None:
+    whole = well()
+    no_leader(whole)
+    whole.answers[1].shards[1].status.health = "this node's replica was damaged"
+    silence(whole, "n1")
+    (finding,) = [each for each in examine(whole, {}, NOW_MS).findings if each.check == "copies"]
+    assert finding.message == "n2 does not serve shard 1: this node's replica was damaged."
+    assert "the election for shard 1 waits for a majority of intact replicas" in finding.action
+
+
 def behind(whole: Survey) -> None:
     for each in whole.answers[0].shards:
         each.peers[1].behind_entries = 1_001

@@ -5,8 +5,9 @@ from random import Random
 from tallymq.raftlog.storage.keys import checkpoint_key
 from tallymq.raftlog.wal.checkpoint import BEGINNING, decode_checkpoint
 from tallymq.raftlog.wal.damage import DamagedLogReader
+from tallymq.raftlog.wal.high_mark import HIGH_MARK_FILE
 from tallymq.raftlog.wal.payloads import NOWHERE, Position
-from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind
+from tallymq.raftlog.wal.records import BLOCK_BYTES, RAFT_KINDS, Kind, Record
 from tallymq.raftlog.wal.segments import Segments, segment_name
 from tests.simulator.disk import SimulatedContent, SimulatedDisk, SimulatedStore
 
@@ -16,12 +17,8 @@ ROUNDS_SHARE = 0.2
 
 def decay(disk: SimulatedDisk, store: SimulatedStore, stated: Position, chance: Random) -> Position:
     """Corrupt a record between the store's checkpoint and `stated`. Return its position, or NOWHERE if none."""
-    value = store.get(checkpoint_key())
-    mark = BEGINNING if value is None else decode_checkpoint(value)
     segments = Segments(disk, 4)
-    reader = DamagedLogReader(segments, mark, stated)
-    found = [(item.segment, item.record) for item in reader.records()]
-    found = [(number, record) for number, record in found if Position(number, record.end) <= stated]
+    found = _records(segments, store, stated)
     # Spare the segment header: without it the file is unreadable, and there is no recovery to test.
     found = [item for item in found if item[1].kind != Kind.SEGMENT]
     if chance.random() > ROUNDS_SHARE:
@@ -44,6 +41,41 @@ def decay(disk: SimulatedDisk, store: SimulatedStore, stated: Position, chance: 
     else:
         content.damage(lambda data: _flip(data, place, chance.randrange(8)))
     return Position(number, place + 1)
+
+
+def lose_end(disk: SimulatedDisk, store: SimulatedStore, kind: str, protected: Position, chance: Random) -> Position:
+    """Damage one file as `kind` says. Return a position after the damage to the segments, or NOWHERE if there is none.
+
+    A cut or a lost segment must be detected wherever it is. Zeros must be if they begin below `protected`.
+    """
+    segments = Segments(disk, 4)
+    number = segments.numbers()[-1]
+    records = [item for item in _records(segments, store, protected) if item[1].kind in RAFT_KINDS]
+    last_number, record = chance.choice(records[-30:]) if records else (0, None)
+    name = segment_name(number, segments.salt(number))
+    if kind in ("lost high mark", "lost segment"):
+        disk.lose_file(name if kind == "lost segment" else HIGH_MARK_FILE)
+        return Position(number, 1) if kind == "lost segment" else NOWHERE
+    if kind == "zeroed end":
+        if record is None:
+            return NOWHERE
+        name = segment_name(last_number, segments.salt(last_number))
+    content = disk.files[name]
+    assert isinstance(content, SimulatedContent)
+    if kind == "zeroed end" and record is not None:
+        start, zeros = record.offset, len(content.synced) - record.offset
+    else:
+        # Mostly a little of what was written, so that the store is seldom ahead of the log.
+        start, zeros = max(len(content.synced.rstrip(b"\0")) - chance.randrange(8 * BLOCK_BYTES), 0), 0
+    content.damage(lambda data: data.__setitem__(slice(start, None), bytes(zeros)))
+    return Position(number, 1)
+
+
+def _records(segments: Segments, store: SimulatedStore, until: Position) -> list[tuple[int, Record]]:
+    """Return the records between the store's checkpoint and `until`, each with its segment."""
+    value = store.get(checkpoint_key())
+    reader = DamagedLogReader(segments, BEGINNING if value is None else decode_checkpoint(value), until)
+    return [(item.segment, item.record) for item in reader.records() if (item.segment, item.record.end) <= until]
 
 
 def _clear(data: bytearray, begin: int) -> None:

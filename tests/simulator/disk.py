@@ -102,6 +102,10 @@ class SimulatedDisk(MemoryDisk):
         """Replace the contents with what survives a power cut."""
         self._become(self.power_cut(self.chance))
 
+    def lose_file(self, name: str) -> None:
+        """Remove a file for good, without the writer's knowledge."""
+        self._become(MemoryDisk({each: content for each, content in self.files.items() if each != name}))
+
     def wipe(self) -> None:
         """Lose everything."""
         self._become(MemoryDisk())

@@ -5,10 +5,11 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from tallymq.raftlog.membership import VOTERS_MAX, ChangeRejection, node_of
+from tallymq.raftlog.wal.high_mark import HIGH_MARK_FILE
 from tallymq.raftlog.wal.segments import parse_segment_name
-from tests.simulator.corruption import decay
+from tests.simulator.corruption import decay, lose_end
 from tests.simulator.reconciler import transfer
-from tests.simulator.shape import DECAY, Fault
+from tests.simulator.shape import DECAY, LOST_ENDS, Fault
 
 if TYPE_CHECKING:
     from tests.simulator.node import Node
@@ -53,6 +54,8 @@ class Faults:
         }
         for kind in ("isolate", "one way", "half", "bridge", "ring"):
             self._makers[kind] = self._cut
+        for kind in LOST_ENDS:
+            self._makers[kind] = self._lose_end
 
     def happen(self, fault: Fault) -> None:
         """Inject a fault."""
@@ -258,11 +261,9 @@ class Faults:
         chance = Random(fault.seed)
         stated = node.shadow.stated
         files = []
-        # Truncation of the newest file is undetectable: it also removes the evidence that there was more.
-        last = stated.segment - (fault.kind == "truncated file")
         for name, content in sorted(node.disk.files.items()):
             parsed = parse_segment_name(name)
-            if parsed is not None and parsed[0] <= last:
+            if parsed is not None and parsed[0] <= stated.segment:
                 files.append((content, stated.offset if parsed[0] == stated.segment else len(content.synced)))
         if not files or files[-1][1] < 4096:
             return
@@ -281,6 +282,20 @@ class Faults:
             self._world.crashed(node, fault.kind, with_power=True, down_us=fault.for_us)
         found = decay(node.disk, node.store, node.shadow.stated, Random(fault.seed))
         self._world.note("decays", node.name, found)
+        node.decayed_at = max(node.decayed_at, found)
+
+    def _lose_end(self, fault: Fault, node: "Node") -> None:
+        """Kill a node or cut its power, and damage one file at the end of its log."""
+        if not self._may_lose(node) or node.is_lost or node.damaged or not node.alive:
+            return
+        with_power = bool(fault.size % 2)
+        self._world.crashed(node, fault.kind, with_power=with_power, down_us=fault.for_us)
+        if not with_power:
+            # The kernel writes back what the process left.
+            node.disk.files[HIGH_MARK_FILE].synchronize()
+        protected = node.shadow.marked if with_power else node.shadow.acknowledged
+        found = lose_end(node.disk, node.store, fault.kind, protected, Random(fault.seed))
+        self._world.note("loses its end", node.name, found)
         node.decayed_at = max(node.decayed_at, found)
 
 

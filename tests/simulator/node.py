@@ -104,6 +104,7 @@ class Node(Machine):
         self.life += 1
         self.alive, self.paused = True, False
         self.syncing: int | None = None
+        self._is_mark_sync_due = False
         self.full_since_us = self.timer_due_us = -1
         # A node can start on a full disk, and knows that it is full.
         self.is_store_full = self.store.is_full
@@ -395,11 +396,22 @@ class Node(Machine):
         self.syncing = None
         self.log.sync()
         self.log.reached_disk(written)
-        for shard in sorted(self.log.note_synced(written)):
+        shards = self.log.note_synced(written)
+        self.shadow.acknowledged = self.log._writer.synced_end.position
+        if not self._is_mark_sync_due:
+            self._is_mark_sync_due = True
+            self.world.after(SEAL_IDLE_US, self.do, self.life, self._sync_mark)
+        for shard in sorted(shards):
             self.members[shard].synced()
             self.members[shard].advance()
         self.snapshots.synced()
         self.world.after(SEAL_IDLE_US, self.do, self.life, self._seal, self.log.open_group_commit)
+
+    def _sync_mark(self) -> None:
+        self._is_mark_sync_due, self.touched = False, ()
+        self.log.high_mark.begin_sync()
+        self.log.high_mark.synchronize()
+        self.shadow.marked = self.shadow.acknowledged
 
     def _seal(self, open_group_commit: int) -> None:
         if self.log.open_group_commit == open_group_commit and self.syncing is None:

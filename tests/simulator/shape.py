@@ -125,6 +125,9 @@ KINDS: dict[str, int] = {
 DECAY = "decay"
 """Corruption of log bytes above the store's checkpoint and below the position recorded as synced."""
 
+LOST_ENDS = ("cut log", "zeroed end", "lost segment", "lost high mark")
+"""Damage to one file that leaves no evidence in the segments."""
+
 TENDED: dict[str, int] = {"members": 6, "lost disk": 2}
 """Additional kinds for runs with a steward."""
 
@@ -237,12 +240,13 @@ def draw_faults(seed: int, shape: Shape) -> list[Fault]:
         for_us = int(chance.choice((0.05, 0.5, 1.5, 4.0)) * SECOND_US * (0.5 + chance.random()))
         faults.append(Fault(at_us, kind, order, for_us, chance.randrange(1, 60), chance.getrandbits(32)))
         at_us += chance.randrange(1, 2 * every_us)
-    return sorted([*faults, *_draw_decay(seed, shape, names)], key=lambda fault: fault.at_us)
+    faults += _draw_damage(Random(f"decay {seed}"), (DECAY,), shape, names)
+    faults += _draw_damage(Random(f"lost end {seed}"), LOST_ENDS, shape, names)
+    return sorted(faults, key=lambda fault: fault.at_us)
 
 
-def _draw_decay(seed: int, shape: Shape, names: list[str]) -> list[Fault]:
-    """Draw log corruption faults for one run in two, using a separate random stream."""
-    chance = Random(f"decay {seed}")
+def _draw_damage(chance: Random, kinds: tuple[str, ...], shape: Shape, names: list[str]) -> list[Fault]:
+    """Draw faults that damage the log for one run in two, from a separate random stream."""
     if chance.random() < 0.5:
         return []
     every_us = chance.choice((3, 8, 20)) * SECOND_US
@@ -251,6 +255,7 @@ def _draw_decay(seed: int, shape: Shape, names: list[str]) -> list[Fault]:
     while at_us < shape.chaos_us:
         order = tuple(chance.sample(names, len(names)))
         for_us = chance.randrange(SECOND_US // 20, 2 * SECOND_US)
-        faults.append(Fault(at_us, DECAY, order, for_us, chance.randrange(60), chance.getrandbits(32)))
+        size, seed = chance.randrange(60), chance.getrandbits(32)
+        faults.append(Fault(at_us, kinds[seed % len(kinds)], order, for_us, size, seed))
         at_us += chance.randrange(SECOND_US // 2, 2 * every_us)
     return faults

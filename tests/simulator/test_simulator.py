@@ -19,7 +19,7 @@ from tests.simulator.node import Node
 from tests.simulator.producers import Producer
 from tests.simulator.reduction import Reduction
 from tests.simulator.run import Report, run_with
-from tests.simulator.shape import DECAY, SECOND_US, Fault, Shape, draw_faults, draw_shape
+from tests.simulator.shape import DECAY, LOST_ENDS, SECOND_US, Fault, Shape, draw_faults, draw_shape
 from tests.simulator.world import World
 from tests.workloads.history import Acknowledge, Decide, Deliver, Outcome, Publish, Topic, TopicCall
 
@@ -224,6 +224,22 @@ def test_a_shard_with_a_corrupted_log_is_rebuilt_and_keeps_every_promise() -> No
     places = [place for shard in range(2) for place in world.roster.newest(shard).voters]
     assert {place.node for place in places if place.storage_id} == {"b", "c"}
     assert len(places) == 6, "each of them counts again"
+
+
+@pytest.mark.parametrize("with_power", [False, True], ids=["process", "power"])
+@pytest.mark.parametrize("kind", LOST_ENDS)
+@pytest.mark.sample(2)
+def test_a_log_that_lost_its_end_keeps_every_promise(kind: str, with_power: bool) -> None:
+    """Only a and b have the newest entries. b is damaged, and meets c while a is down."""
+    shape = replace(SHORT, flush_us=(20 * SECOND_US, 21 * SECOND_US), producers=2, segment_bytes=1 << 20)
+    faults = [
+        Fault(2 * SECOND_US, "kill", ("c", "a", "b"), 3 * SECOND_US),
+        Fault(5 * SECOND_US, kind, ("b", "a", "c"), SECOND_US // 10, int(with_power), 11),
+        Fault(5 * SECOND_US + 1, "power cut", ("a", "b", "c"), 4 * SECOND_US),
+    ]
+    world = World(3, replace(shape, chaos_us=10 * SECOND_US), faults)
+    world.run()
+    assert world.watch.losses == (0 if kind == "lost high mark" else 2)
 
 
 def test_topics_are_deleted_while_others_make_and_use_them_and_nothing_of_them_is_left() -> None:

@@ -75,6 +75,8 @@ class Shadow:
         # A synced record states that everything up to here is synced, so damage before this position cannot be mistaken
         # for a torn tail.
         self.stated: Position = NOWHERE
+        # The end of what the node may have acknowledged, and of what it had when its high mark was last synced.
+        self.acknowledged = self.marked = NOWHERE
         # Each shard's state under earlier storage IDs.
         self._former: dict[tuple[int, int], ShardShadow] = {}
 

@@ -1,5 +1,6 @@
 """Corrupt a node's log on disk."""
 
+import os
 from pathlib import Path
 
 from tallymq.raftlog.storage.disk import RealDisk
@@ -28,3 +29,20 @@ def flip(folder: Path, shard: int, kind: Kind) -> None:
         byte = file.read(1)[0]
         file.seek(-1, 1)
         file.write(bytes([byte ^ 16]))
+
+
+def cut_in_half(path: Path) -> None:
+    """Keep the first half of what a file holds, not counting its preallocated space."""
+    os.truncate(path, len(path.read_bytes().rstrip(b"\0")) // 2)
+
+
+def zero_second_half(path: Path) -> None:
+    """Like `cut_in_half`, but keep the file's length."""
+    length = path.stat().st_size
+    cut_in_half(path)
+    os.truncate(path, length)
+
+
+def newest_segment(folder: Path) -> Path:
+    """Return the newest log segment of a data directory."""
+    return max((folder / "log").glob("*.segment"))

@@ -150,7 +150,7 @@ class LogMachine:
 
     def imitation(self) -> bytes:
         """Return bytes copied from the log, so that a body contains valid records, some at block boundaries."""
-        content = self.disk.files[self.random.choice(self.disk.names())].data
+        content = self.disk.files[self.random.choice(self.disk.segment_names())].data
         start = self.random.choice((0, 4096, 8192)) - self.random.choice((0, 136, 96))
         return bytes(content[max(start, 0) : max(start, 0) + self.random.randint(1, 9000)])
 

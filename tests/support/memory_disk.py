@@ -140,6 +140,10 @@ class MemoryDisk:
     def names(self) -> list[str]:
         return sorted(self.files)
 
+    def segment_names(self) -> list[str]:
+        """Return the names of the log's segments, oldest first."""
+        return [name for name in self.names() if name.endswith(".segment")]
+
     def remove(self, name: str) -> None:
         self.before("remove")
         self._do(lambda names: names.pop(name))

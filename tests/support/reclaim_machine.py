@@ -114,7 +114,7 @@ class ReclaimMachine(LogMachine):
         self.check()
 
     def pin(self) -> None:
-        self.pins.append((self.log.flushes.pin(), [n for n in self.disk.names() if self.is_kept(n)]))
+        self.pins.append((self.log.flushes.pin(), [n for n in self.disk.segment_names() if self.is_kept(n)]))
 
     def is_kept(self, name: str) -> bool:
         parsed = parse_segment_name(name)
@@ -123,7 +123,7 @@ class ReclaimMachine(LogMachine):
     def unpin(self) -> None:
         if self.pins:
             pin, names = self.pins.pop(self.random.randrange(len(self.pins)))
-            assert set(names) <= set(self.disk.names()), "a pinned file went"
+            assert set(names) <= set(self.disk.segment_names()), "a pinned file went"
             pin.release()
 
     def check(self) -> None:

@@ -179,7 +179,7 @@ def test_the_log_size_is_computed_without_querying_every_file(monkeypatch: pytes
 
     for _ in range(10):
         grow()
-    assert log_bytes() == disk.used_bytes()
+    assert log_bytes() == sum(len(disk.files[name].data) for name in disk.segment_names())
     asked, length = [], MemoryFile.length
 
     def counting(self: MemoryFile) -> int:
@@ -187,11 +187,11 @@ def test_the_log_size_is_computed_without_querying_every_file(monkeypatch: pytes
         return length(self)
 
     monkeypatch.setattr(MemoryFile, "length", counting)
-    assert log_bytes() == disk.used_bytes()
+    assert log_bytes() == sum(len(disk.files[name].data) for name in disk.segment_names())
     assert len(asked) == 1, "of the newest, which grows"
     grow()
     grow()
-    assert log_bytes() == disk.used_bytes()
+    assert log_bytes() == sum(len(disk.files[name].data) for name in disk.segment_names())
 
 
 def test_bodies_that_died_after_the_scan_are_dropped_one_per_slice(monkeypatch: pytest.MonkeyPatch) -> None:

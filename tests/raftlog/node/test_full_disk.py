@@ -230,7 +230,7 @@ def started_full(free_bytes: int, *, ballast_bytes: int) -> tuple[MemoryDisk, Po
 @pytest.mark.parametrize(("ballast_bytes", "is_cut"), [(2 * MIB, False), (MIB // 4, True), (0, True)])
 def test_a_node_with_data_frees_space_to_start_on_a_full_disk(ballast_bytes: int, is_cut: bool) -> None:
     disk, store = started_full(0, ballast_bytes=ballast_bytes)
-    (segment,) = [name for name in disk.names() if name != BALLAST]
+    (segment,) = disk.segment_names()
     ballast = Ballast(disk, ballast_bytes, 0)
     free_space_for_startup(disk, ballast, MIB // 2)
     assert disk.free_bytes() > MIB // 2

@@ -1,18 +1,30 @@
 """Damage beyond the stored state takes one replica out of service until it is rebuilt. Other shards continue."""
 
 import asyncio
+import errno
 import shutil
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from tallymq.raftlog.errors import LogDamaged, NotLeader, ShardStopped
+from tallymq.raftlog.errors import LogDamaged, NotLeader, OutcomeUnknown, ShardStopped
 from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.raft.rejoin import LOST
 from tallymq.raftlog.wal.records import Kind
 from tests.raftlog.node.test_three_nodes import Cluster, a_cluster
-from tests.raftlog.node.traffic import RecordingListener, ensure_queue, publish, publish_all, running, settings_for
-from tests.support.damage import flip
+from tests.raftlog.node.traffic import (
+    RecordingListener,
+    body_of,
+    ensure_queue,
+    publish,
+    publish_all,
+    running,
+    settings_for,
+    stored,
+)
+from tests.support.damage import cut_in_half, flip, newest_segment, zero_second_half
 from tests.support.waiting import until
 
 # No flushes, so that startup reads the whole log, and election timeouts that a busy machine does not trigger.
@@ -100,6 +112,47 @@ async def test_a_replica_awaiting_a_rebuild_redirects_callers_and_does_not_vote(
         assert await cluster.publish(1, 9_002) > 0
         await until(lambda: damaged.health == "ok", "the shard to be rebuilt", 60)
         await cluster.agree()
+
+
+@pytest.mark.parametrize("damage", [cut_in_half, zero_second_half, Path.unlink])
+@pytest.mark.parametrize("is_flushed", [False, True], ids=["killed", "stopped"])
+@pytest.mark.long
+@pytest.mark.sample(1)
+async def test_a_log_that_lost_its_end_does_not_help_to_elect_a_stale_leader(
+    tmp_path: Path, damage: Callable[[Path], None], is_flushed: bool
+) -> None:
+    async with a_cluster(tmp_path, **LASTING) as cluster:
+        await filled(cluster)
+        await cluster.stop("n3")
+        for number in range(9_000, 9_030):
+            await cluster.publish(1, number)
+        await (cluster.stop("n2") if is_flushed else killed(cluster, "n2"))
+        damage(newest_segment(tmp_path / "n2"))
+        await cluster.stop("n1")
+        await cluster.start("n2", "n3")
+        assert {handle.health for handle in cluster.hosts["n2"].shards.values()} == {LOST}
+        await cluster.campaign_early()
+        await cluster.start("n1")
+        damaged = cluster.hosts["n2"].shards.values()
+        await until(lambda: all(handle.health == "ok" for handle in damaged), "the shards to be rebuilt", 60)
+        await until(lambda: cluster.hosts["n2"].scrubbing.passes > 0, "the lost bodies to be repaired", 60)
+        await cluster.agree()
+        assert set(map(body_of, range(9_000, 9_030))) <= set(stored(cluster.hosts["n2"].shards[1]).values())
+
+
+async def test_the_high_mark_is_synced_in_the_background_and_a_failure_stops_the_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail() -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    async with running(settings_for(tmp_path, seal_idle_ms=20)) as host:
+        mark = host._opened.log.high_mark
+        await until(lambda: all(shard.is_leader for shard in host.shards.values()) and not mark.is_dirty)
+        monkeypatch.setattr(mark, "synchronize", fail)
+        with suppress(ShardStopped, OutcomeUnknown):
+            await ensure_queue(host.shards[1])
+        await until(lambda: "high mark" in str(host.write_error), "the node to stop")
 
 
 @pytest.mark.long

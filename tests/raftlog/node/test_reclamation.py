@@ -43,7 +43,7 @@ def check(shard: ShardHandle, count: int) -> None:
 
 def files_bytes(host: Host) -> int:
     sizes = []
-    for path in host._opened.directory.log_folder.iterdir():
+    for path in host._opened.directory.log_folder.glob("*.segment"):
         # A segment may be deleted during the scan.
         with contextlib.suppress(FileNotFoundError):
             sizes.append(path.stat().st_size)

@@ -36,7 +36,7 @@ from tests.raftlog.node.traffic import (
     settings_for,
     stored,
 )
-from tests.support.damage import flip
+from tests.support.damage import flip, newest_segment, zero_second_half
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
@@ -116,6 +116,36 @@ def test_inspecting_shows_the_unapplied_log_without_applying_it(nodes, history):
     applied = replica_of(opened.log, opened.store, 0).applied_index
     close(opened)
     assert (applied, opened.start.epoch) == (0, 0)
+
+
+@pytest.mark.parametrize("applied", [0, 11], ids=["the store is behind", "the store is ahead"])
+async def test_a_single_node_whose_log_lost_its_end_starts_only_after_a_recovery(tmp_path, history, applied):
+    settings = settings_for(tmp_path, segment_bytes=1 << 20)
+    fill(settings, history, [3, 0, 0, 0])
+    opened = open_node(settings)
+    for index, payload in enumerate(history[1], 1):
+        opened.log.append_entry(1, index, 1, payload)
+        sync(opened.log)
+    replica = replica_of(opened.log, opened.store, 1)
+    for index in range(1, applied + 1):
+        replica.apply(index, 1, opened.log.read_entry(1, index))
+    close(opened)
+    zero_second_half(newest_segment(settings.data_directory))
+    with pytest.raises(LogDamaged, match=r"lost its end.*`tallymqd recover`"):
+        open_node(settings)
+    if applied:
+        with pytest.raises(LogDamaged, match="--discard-damaged"):
+            recover(settings)
+        with open_remains(settings, discard_damaged=True) as remains:
+            remains.recover()
+        close(open_node(settings))
+        return
+    with open_remains(settings) as remains:
+        assert remains.shards[1].last_index == 5
+    with pytest.raises(LogDamaged, match="an earlier start found it too short"):
+        open_node(settings)
+    recover(settings)
+    await assert_serves(settings, [3, 4, 0, 0])
 
 
 async def test_a_damaged_log_is_discarded_only_on_request(nodes, history):

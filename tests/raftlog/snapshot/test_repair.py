@@ -30,7 +30,7 @@ def damage(node: Node, reference: Reference) -> None:
     value = node.store.get(location_key(SHARD, reference.index))
     assert value is not None
     place = decode_location(value)
-    (content,) = [content for name, content in node.disk.files.items() if int(name.split("-")[1], 16) == place.segment]
+    (content,) = [content for name, content in node.disk.files.items() if name.startswith(f"log-{place.segment:016x}")]
     content.data[place.offset + HEADER_BYTES + place.prefix_bytes + reference.start - place.start] ^= 4
     content.synchronize()
 

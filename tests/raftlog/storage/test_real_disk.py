@@ -124,7 +124,7 @@ def test_a_segment_that_went_missing_is_a_damaged_body_and_not_a_crash(tmp_path:
         append(log, 0, bytes(3000))
         finish_group_commit(log)
     apply_all(log, store, 0, 5)
-    sorted((tmp_path / "log").iterdir())[1].unlink()
+    sorted((tmp_path / "log").glob("*.segment"))[1].unlink()
     with pytest.raises(BodyDamaged):
         log.read_entry(0, 2)
     with pytest.raises(BodyDamaged):

@@ -60,7 +60,7 @@ def test_a_body_read_bit_by_bit_is_whole_or_damaged() -> None:
         while not body.is_done:
             parts.append(body.read(1000))
         assert b"".join(parts) == BODY
-    (content,) = disk.files.values()
+    content = disk.files[disk.segment_names()[0]]
     damaged = content.data.index(BODY) + len(BODY) // 2
     content.data[damaged] ^= 1
     body = log.open_body(SHARD, 1, decode_location(log.location_pair(SHARD, 1)[1]))

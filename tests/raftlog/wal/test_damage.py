@@ -12,6 +12,7 @@ import pytest
 from tallymq.raftlog.errors import BodyDamaged, DirectoryFormatUnknown, LogDamaged
 from tallymq.raftlog.storage.keys import applied_key, checkpoint_key, location_key
 from tallymq.raftlog.wal.checkpoint import decode_checkpoint, encode_checkpoint
+from tallymq.raftlog.wal.high_mark import HIGH_MARK_FILE
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, encode_header, peek_header
 from tallymq.raftlog.wal.segments import parse_segment_name, segment_name
 from tests.raftlog.maintenance.test_scrubbing import location_of
@@ -173,7 +174,7 @@ def test_an_unreadable_newest_segment_is_damage_if_the_store_knows_its_first_blo
     append(log, 0, b"acknowledged")
     finish_group_commit(log)
     log.close()
-    (name,) = disk.names()
+    (name,) = disk.segment_names()
     monkeypatch.setattr(disk, "open", unopened(disk, name))
     with pytest.raises(LogDamaged, match="cannot be opened"):
         open_log(disk, store, seed=9)
@@ -199,22 +200,22 @@ def test_a_later_group_commit_proves_that_an_earlier_one_was_synced() -> None:
     finish_group_commit(log)
     append(log, 0, b"second")
     finish_group_commit(log)
-    place = disk.files[disk.names()[0]].data.index(b"first")
-    disk.files[disk.names()[0]].data[place] ^= 1
+    place = disk.files[disk.segment_names()[0]].data.index(b"first")
+    disk.files[disk.segment_names()[0]].data[place] ^= 1
     with pytest.raises(LogDamaged, match="up to byte"):
         open_log(disk, MemoryStore(), seed=2)
 
 
 def test_a_log_whose_beginning_is_gone_is_damage() -> None:
     disk, _ = sealed_log(MemoryStore(), flushed=False)
-    disk.remove(disk.names()[0])
+    disk.remove(disk.segment_names()[0])
     with pytest.raises(LogDamaged, match="begins with segment 2"):
         open_log(disk, MemoryStore(), seed=3)
 
 
 def test_a_log_with_a_segment_missing_in_the_middle_is_damage() -> None:
     disk, _ = sealed_log(MemoryStore(), flushed=False)
-    disk.remove(disk.names()[1])
+    disk.remove(disk.segment_names()[1])
     with pytest.raises(LogDamaged, match="can be read only up to"):
         open_log(disk, MemoryStore(), seed=3)
 
@@ -265,12 +266,12 @@ def test_stale_group_commits_in_a_reused_file_are_never_read() -> None:
     for number in range(8):
         append(old, 0, b"old %d" % number)
         finish_group_commit(old)
-    stale = bytes(old_disk.files[old_disk.names()[0]].data)
+    stale = bytes(old_disk.files[old_disk.segment_names()[0]].data)
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), seed=2)
     append(log, 0, b"new")
     finish_group_commit(log)
-    content = disk.files[disk.names()[0]].data
+    content = disk.files[disk.segment_names()[0]].data
     content[2 * BLOCK_BYTES :] = stale[2 * BLOCK_BYTES : len(content)]
     assert entries(open_log(disk, MemoryStore(), seed=3), 0) == [b"new"]
 
@@ -292,8 +293,9 @@ def test_a_body_that_imitates_group_commits_is_never_parsed_as_them() -> None:
     append(log, 0, before + b"".join(blocks))
     finish_group_commit(log)
     # The group commit with the body is lost, so the reader searches its bytes for the next one.
-    content = disk.files[disk.names()[0]].data
+    content = disk.files[disk.segment_names()[0]].data
     content[2 * BLOCK_BYTES] ^= 1
+    disk.remove(HIGH_MARK_FILE)
     assert bytes(content[3 * BLOCK_BYTES : 3 * BLOCK_BYTES + 4]) == blocks[0][:4]
     assert entries(open_log(disk, MemoryStore(), seed=2), 0) == [b"first"]
 
@@ -308,7 +310,7 @@ def test_group_commits_past_a_recorded_end_are_neither_read_nor_damage() -> None
     log.write_group_commit()
     append(log, 0, b"whole but after a torn one")
     log.write_group_commit()
-    content = disk.files[disk.names()[0]].data
+    content = disk.files[disk.segment_names()[0]].data
     content[content.index(b"torn")] ^= 1
     again = open_log(disk, MemoryStore(), seed=2)
     assert entries(again, 0) == [b"kept"]
@@ -336,7 +338,7 @@ def replaced_entry(*, salt_bits: int = 0, moved: int = 0, previous_bits: int = 0
     log = open_log(disk, MemoryStore(), seed=1)
     append(log, 0, b"entry")
     finish_group_commit(log)
-    (name,) = disk.names()
+    (name,) = disk.segment_names()
     parsed = parse_segment_name(name)
     assert parsed is not None
     content = disk.files[name].data
@@ -346,6 +348,8 @@ def replaced_entry(*, salt_bits: int = 0, moved: int = 0, previous_bits: int = 0
     salt, previous = parsed[1] ^ salt_bits, found.previous ^ previous_bits
     header, _ = encode_header(salt, previous, place + moved, Kind.ENTRY, (b"entry",), 5, shard=0, term=1, index=1)
     content[place : place + HEADER_BYTES] = header
+    # Without the mark, a record that does not verify is a torn tail.
+    disk.remove(HIGH_MARK_FILE)
     return disk
 
 
@@ -362,7 +366,7 @@ def test_a_record_verifies_only_in_its_file_at_its_offset_and_after_its_predeces
 def test_a_later_format_is_refused_by_name() -> None:
     disk = MemoryDisk()
     open_log(disk, MemoryStore(), seed=1).close()
-    (name,) = disk.names()
+    (name,) = disk.segment_names()
     parsed = parse_segment_name(name)
     assert parsed is not None
     payload = (2).to_bytes(4, "little") + (1).to_bytes(8, "little") + bytes(40)
@@ -377,7 +381,7 @@ def test_a_record_of_an_unknown_kind_stops_the_node() -> None:
     log = open_log(disk, MemoryStore(), seed=1)
     append(log, 0, b"entry")
     finish_group_commit(log)
-    (name,) = disk.names()
+    (name,) = disk.segment_names()
     parsed = parse_segment_name(name)
     assert parsed is not None
     content = disk.files[name].data

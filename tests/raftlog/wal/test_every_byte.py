@@ -29,7 +29,8 @@ class OneMib:
             append_some(log, random)
             if random.random() < 0.2:
                 log.append_hard_state(random.choice(SHARDS), 1, "node-a")
-        ((self.name, content),) = disk.files.items()
+        (self.name,) = disk.segment_names()
+        content = disk.files[self.name]
         self.data = bytes(content.data[:LOG_BYTES])
         self.places: list[tuple[int, int, int]] = []
         self.marks = {0: Checkpoint(start=Position(1, 0), start_group_commit=1, start_crc=0, synced=NOWHERE)}

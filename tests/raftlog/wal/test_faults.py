@@ -114,7 +114,7 @@ def test_a_failed_sync_of_a_new_files_name_is_final_too() -> None:
     finish_group_commit(log)
     append(log, 0, bytes(3000))
     log.write_group_commit()
-    assert len(disk.names()) == 2
+    assert len(disk.segment_names()) == 2
     fail(disk, "synchronize_names", errno.EIO)
     with pytest.raises(SyncFailed):
         log.sync()
@@ -139,16 +139,16 @@ def test_every_file_written_by_a_group_commit_is_synced() -> None:
         append(log, 0, b"%d" % number * 3000)
         written = log.write_group_commit()
     assert written is not None
-    assert len(disk.names()) == 5
+    assert len(disk.segment_names()) == 5
     synced: list[str] = []
     disk.before = synced.append
     log.sync()
+    assert synced == ["synchronize"] * 5 + ["synchronize_names", "write", "synchronize"], "the high mark comes last"
     log.note_synced(written)
-    assert synced == ["synchronize"] * 5 + ["synchronize_names"]
     synced.clear()
     append(log, 0, b"next")
     finish_group_commit(log)
-    assert synced.count("synchronize") == 1
+    assert synced.count("synchronize") == 2, "the new segment and the high mark"
 
 
 def test_invalid_calls_are_rejected_and_change_nothing() -> None:

@@ -277,7 +277,7 @@ def test_a_leftover_released_segment_is_deleted_at_startup() -> None:
         disk.files.setdefault(name, content)
     log = open_log(disk, shard.store.at_batch(0), segment_bytes=SEGMENT_BYTES)
     assert log.segments.numbers()[0] == shard.log.flushes.first_segment
-    assert len(disk.names()) == len(log.segments.numbers())
+    assert len(disk.segment_names()) == len(log.segments.numbers())
 
 
 def test_a_version_1_checkpoint_is_read() -> None:

@@ -32,7 +32,7 @@ def reopened(disk):
 def test_the_first_segment_doubles_up_to_its_limit_and_the_next_is_allocated_in_full():
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore(), segment_bytes=6 * MIB)
-    assert disk.used_bytes() == MIB
+    assert sizes(log) == [MIB]
     seen = []
     for _ in range(7):
         write(log)
@@ -76,7 +76,7 @@ def test_an_unsynced_group_commit_whose_growth_was_lost_is_a_torn_tail():
     write(log)
     append(log, 0, BODY)
     log.write_group_commit()
-    (name,) = disk.names()
+    (name,) = disk.segment_names()
     disk.open(name).truncate(MIB)
     assert reopened(disk) == [BODY]
 

@@ -17,13 +17,15 @@ from tests.support.power_cut_store import PowerCutStore
 def test_a_group_commit_is_one_write_and_one_sync_for_all_shards() -> None:
     disk = MemoryDisk()
     log = open_log(disk, MemoryStore())
+    append(log, 3, b"the first record of a shard is noted in the high mark")
+    finish_group_commit(log)
     operations: list[str] = []
     disk.before = operations.append
     for shard in range(4):
         append(log, shard, b"body")
         log.append_hard_state(shard, 1, "a")
     finish_group_commit(log)
-    assert operations == ["write", "synchronize"]
+    assert operations == ["write", "synchronize", "write"], "the last write is the high mark"
 
 
 def test_an_empty_group_commit_is_not_written() -> None:

@@ -64,7 +64,7 @@ def places(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:
     """Return every record that recovery reads, with its segment."""
     value = store.get(checkpoint_key())
     assert value is not None
-    names = {int(name.split("-")[1], 16): name for name in disk.names()}
+    names = {int(name.split("-")[1], 16): name for name in disk.segment_names()}
     return [
         (names[found.segment], found.record)
         for found in LogReader(Segments(disk, 4), decode_checkpoint(value)).records()
@@ -217,7 +217,7 @@ def test_a_shard_with_no_surviving_records_is_still_reported_lost(is_last: bool)
                 append(log, 7, b"other")
         finish_group_commit(log)
     log.close()
-    content = disk.files[disk.names()[0]].data
+    content = disk.files[disk.segment_names()[0]].data
     content[content.index(b"vote of a lifetime")] ^= 1
     log = opened(disk, store, 2)
     assert [shard for shard in SHARDS if log.shard_state(shard).storage_id] == [3]
@@ -232,8 +232,8 @@ def test_state_applied_beyond_the_damage_is_kept() -> None:
         finish_group_commit(log)
     log.close()
     apply_all(log, store, 0, 4)
-    place = disk.files[disk.names()[0]].data.index(b"entry 2")
-    disk.files[disk.names()[0]].data[place] ^= 1
+    place = disk.files[disk.segment_names()[0]].data.index(b"entry 2")
+    disk.files[disk.segment_names()[0]].data[place] ^= 1
     log = opened(disk, store, 2)
     state = log.shard_state(0)
     assert (state.storage_id != 0, state.base_index, state.last_index) == (True, 4, 4)
@@ -264,7 +264,7 @@ def test_damage_in_a_group_commit_without_counts_stops_the_node(shards: int, is_
             append(log, shard, b"entry %d of shard %d." % (number, shard))
         finish_group_commit(log)
     log.close()
-    (name,) = disk.names()
+    (name,) = disk.segment_names()
     disk.files[name].data[disk.files[name].data.index(b"entry 1 of shard 20.")] ^= 1
     if is_attributed:
         log = opened(disk, store, 2, segment_bytes=1 << 20)

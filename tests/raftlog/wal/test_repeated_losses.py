@@ -51,7 +51,7 @@ def lost_once(store: MemoryStore, *, shards: tuple[int, ...] = (3,)) -> MemoryDi
     finish_group_commit(log)
     log.close()
     for shard in shards:
-        content = disk.files[disk.names()[0]].data
+        content = disk.files[disk.segment_names()[0]].data
         content[content.index(b"second of %d" % shard)] ^= 1
     log = opened(disk, store, 2)
     assert [shard for shard in SHARDS if log.shard_state(shard).storage_id] == list(shards)
@@ -98,7 +98,7 @@ def test_damage_after_a_loss_record_in_the_same_group_commit_is_a_new_loss() -> 
     log = opened(disk, store, 3)
     memories = {shard: log.shard_state(shard).storage_id for shard in SHARDS}
     # Both were reset in one group commit. Damage the first shard's loss record and the last one's term and vote.
-    names = {int(name.split("-")[1], 16): name for name in disk.names()}
+    names = {int(name.split("-")[1], 16): name for name in disk.segment_names()}
     reader = DamagedLogReader(Segments(disk, 4), BEGINNING, Position(9, 0))
     records = [(names[item.segment], item.record) for item in reader.records()]
     first = next(item for item in records if item[1].kind == Kind.LOSS)
@@ -116,7 +116,7 @@ def test_a_loss_is_sealed_before_any_peer_learns_of_it() -> None:
     """Damage to it then counts as damage. As a torn tail it would be truncated, with what was requested under it."""
     store = MemoryStore()
     disk = lost_once(store)
-    content = disk.files[disk.names()[-1]].data
+    content = disk.files[disk.segment_names()[-1]].data
     reader = DamagedLogReader(Segments(disk, 4), BEGINNING, Position(9, 0))
     losses = [item for item in reader.records() if item.record.kind == Kind.LOSS]
     before = opened(disk.killed(), MemoryStore(store.pairs()), 8).shard_state(3).storage_id
@@ -129,7 +129,7 @@ def test_segments_from_before_a_loss_stay_until_unpinned() -> None:
     """They survive restarts and flushes: two members that lose state at once may hold the only intact copies."""
     store = MemoryStore()
     disk = lost_once(store)
-    kept = disk.names()[0]
+    kept = disk.segment_names()[0]
     for seed in range(3, 6):
         log = opened(disk, store, seed)
         for shard in SHARDS:
@@ -168,7 +168,7 @@ def test_an_unreadable_block_in_the_last_group_commit_is_damage_and_not_a_torn_t
         log.append_hard_state(7, 9, "b")
         finish_group_commit(log)
         begin = max(record.offset for _, record in places_from_start(disk) if record.kind == Kind.GROUP_COMMIT)
-        bad = BadBlocks(disk, disk.names()[0], begin // BLOCK_BYTES + block)
+        bad = BadBlocks(disk, disk.segment_names()[0], begin // BLOCK_BYTES + block)
         before = {name: bytes(content.data) for name, content in bad.files.items()}
         with pytest.raises(LogDamaged, match="the disk reports an error at byte"):
             opened(bad, MemoryStore(store.pairs()), 2, may_lose=False, segment_bytes=1 << 20)
@@ -196,7 +196,7 @@ def test_a_start_on_a_full_disk_keeps_the_block_that_reveals_a_lost_group_commit
     for payload in (b"first", b"last".ljust(14_000, b".")):
         append(log, 0, payload)
         finish_group_commit(log)
-    (name,) = disk.names()
+    (name,) = disk.segment_names()
     begin = max(record.offset for _, record in places_from_start(disk) if record.kind == Kind.GROUP_COMMIT)
     bad = BadBlocks(disk, name, begin // BLOCK_BYTES)
     bad.capacity = bad.used_bytes()
@@ -207,5 +207,5 @@ def test_a_start_on_a_full_disk_keeps_the_block_that_reveals_a_lost_group_commit
 
 
 def places_from_start(disk: MemoryDisk) -> list[tuple[str, Record]]:
-    names = {int(name.split("-")[1], 16): name for name in disk.names()}
+    names = {int(name.split("-")[1], 16): name for name in disk.segment_names()}
     return [(names[found.segment], found.record) for found in LogReader(Segments(disk, 4), BEGINNING).records()]

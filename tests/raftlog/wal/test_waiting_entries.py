@@ -48,7 +48,7 @@ class TwoShards:
         """Corrupt the first byte of the first entry with this payload, and reopen the log with an empty cache."""
         self.log.close()
         self.log = open_log(self.disk, self.store, seed=2, segment_bytes=SEGMENT_BYTES)
-        data = self.disk.files[self.disk.names()[0]].data
+        data = self.disk.files[self.disk.segment_names()[0]].data
         data[bytes(data).index(payload)] ^= 1
 
     def reopened(self) -> NodeLog:
@@ -98,7 +98,7 @@ def test_a_torn_group_commit_of_rewritten_entries_loses_nothing(applied: int, wh
     node.log.flushes.completed()
     disk = node.disk.killed()
     place = node.log.scan_start._repeated[0]
-    data = disk.files[disk.names()[-1]].data
+    data = disk.files[disk.segment_names()[-1]].data
     if whole < len(WAITING):
         data[place.offsets[whole] : place.offsets[whole] + 4] = bytes(4)
     assert entries(open_log(disk, node.store.at_batch(0), seed=2, segment_bytes=SEGMENT_BYTES), 1) == WAITING
