@@ -69,6 +69,9 @@ class Pair:
     def request(self, kind: str) -> asyncio.Future:
         if kind == "frame":
             return asyncio.ensure_future(self.tally.publish("t", b""))
+        if kind == "any":
+            # In this order, so that the call begins at `old`.
+            self.cluster.routes.node_addresses = lambda: list(self.old.addresses.values())
         at = LeaderOf(0, "t", lambda _: None) if kind == "call" else None
         call = self.cluster.call(MESSAGING + "Acknowledge", pb.AcknowledgeRequest(), pb.LeaseReply, NEVER_S, at=at)
         return asyncio.ensure_future(call)
@@ -139,7 +142,6 @@ async def test_a_live_node_does_not_make_clients_ask_at_every_tick(pair, monkeyp
 
 async def test_a_call_to_any_node_leaves_a_frozen_one(pair, monkeypatch):
     monkeypatch.setattr(leaders, "backoff_s", lambda *_: 0)
-    monkeypatch.setattr(pair.cluster.routes, "node_addresses", lambda: list(pair.old.addresses.values()))
     request = pair.request("any")
     await until(lambda: pair.old.requests)
     pair.link.mute()
