@@ -2470,6 +2470,20 @@ class TransferShardReply(_message.Message):
     leader: str
     def __init__(self, steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., leader: _Optional[str] = ...) -> None: ...
 
+class SyncShardTimeRequest(_message.Message):
+    __slots__ = ("shard",)
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    def __init__(self, shard: _Optional[int] = ...) -> None: ...
+
+class SyncShardTimeReply(_message.Message):
+    __slots__ = ("ahead_ms", "behind_ms")
+    AHEAD_MS_FIELD_NUMBER: _ClassVar[int]
+    BEHIND_MS_FIELD_NUMBER: _ClassVar[int]
+    ahead_ms: int
+    behind_ms: int
+    def __init__(self, ahead_ms: _Optional[int] = ..., behind_ms: _Optional[int] = ...) -> None: ...
+
 class ResizeClusterRequest(_message.Message):
     __slots__ = ("shard_count", "replication_factor", "dry_run")
     SHARD_COUNT_FIELD_NUMBER: _ClassVar[int]

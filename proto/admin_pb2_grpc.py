@@ -434,6 +434,11 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.TransferShardRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.TransferShardReply.FromString,
                 )
+        self.SyncShardTime = channel.unary_unary(
+                '/tallymq.v1.Admin/SyncShardTime',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.SyncShardTimeRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.SyncShardTimeReply.FromString,
+                )
         self.ResizeCluster = channel.unary_unary(
                 '/tallymq.v1.Admin/ResizeCluster',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.ResizeClusterRequest.SerializeToString,
@@ -1076,6 +1081,13 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SyncShardTime(self, request, context):
+        """Sets a shard's time to the nodes' clocks.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ResizeCluster(self, request, context):
         """Adds shards or changes the replication factor.
         """
@@ -1560,6 +1572,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.TransferShard,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.TransferShardRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.TransferShardReply.SerializeToString,
+            ),
+            'SyncShardTime': grpc.unary_unary_rpc_method_handler(
+                    servicer.SyncShardTime,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.SyncShardTimeRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.SyncShardTimeReply.SerializeToString,
             ),
             'ResizeCluster': grpc.unary_unary_rpc_method_handler(
                     servicer.ResizeCluster,
@@ -3015,6 +3032,23 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/TransferShard',
             tallymq_dot_proto_dot_admin__pb2.TransferShardRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.TransferShardReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SyncShardTime(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/SyncShardTime',
+            tallymq_dot_proto_dot_admin__pb2.SyncShardTimeRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.SyncShardTimeReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

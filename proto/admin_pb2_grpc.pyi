@@ -210,6 +210,8 @@ class AdminStub:
     """Replaces a node with a new one."""
     TransferShard: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TransferShardRequest, _admin_pb2.TransferShardReply]
     """Transfers a shard's leadership."""
+    SyncShardTime: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SyncShardTimeRequest, _admin_pb2.SyncShardTimeReply]
+    """Sets a shard's time to the nodes' clocks."""
     ResizeCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ResizeClusterRequest, _admin_pb2.ResizeClusterReply]
     """Adds shards or changes the replication factor."""
     DrainNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DrainNodeRequest, _admin_pb2.DrainNodeReply]
@@ -415,6 +417,8 @@ class AdminAsyncStub(AdminStub):
     """Replaces a node with a new one."""
     TransferShard: _aio.UnaryUnaryMultiCallable[_admin_pb2.TransferShardRequest, _admin_pb2.TransferShardReply]  # type: ignore[assignment]
     """Transfers a shard's leadership."""
+    SyncShardTime: _aio.UnaryUnaryMultiCallable[_admin_pb2.SyncShardTimeRequest, _admin_pb2.SyncShardTimeReply]  # type: ignore[assignment]
+    """Sets a shard's time to the nodes' clocks."""
     ResizeCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.ResizeClusterRequest, _admin_pb2.ResizeClusterReply]  # type: ignore[assignment]
     """Adds shards or changes the replication factor."""
     DrainNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.DrainNodeRequest, _admin_pb2.DrainNodeReply]  # type: ignore[assignment]
@@ -1103,6 +1107,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.TransferShardReply, _abc.Awaitable[_admin_pb2.TransferShardReply]]:
         """Transfers a shard's leadership."""
+
+    @_abc_1.abstractmethod
+    def SyncShardTime(
+        self,
+        request: _admin_pb2.SyncShardTimeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.SyncShardTimeReply, _abc.Awaitable[_admin_pb2.SyncShardTimeReply]]:
+        """Sets a shard's time to the nodes' clocks."""
 
     @_abc_1.abstractmethod
     def ResizeCluster(

@@ -18,7 +18,7 @@ from tallymq.txn.consumption import (
     reset,
     reset_log,
 )
-from tallymq.txn.maintenance import counting, ownership, timer, trimming
+from tallymq.txn.maintenance import counting, ownership, time_steps, timer, trimming
 from tallymq.txn.messages import (
     cancellation,
     check_schedule,
@@ -114,6 +114,7 @@ from tallymq.txn.model.commands import (
     SendBack,
     SetAuthMode,
     Ship,
+    StepTime,
     StoreCopies,
     SuspendUser,
     SweepMqtt,
@@ -173,6 +174,7 @@ _COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     SendBack: offsets.send_back,
     LockQueue: offsets.lock,
     Expire: timer.expire,
+    StepTime: time_steps.step,
     EnsureQueue: ownership.ensure,
     DropQueue: ownership.drop,
     PutGroup: group.put_group,

@@ -336,6 +336,16 @@ groups:
           summary: "Job {{ $labels.job }} does not count its sagas."
           description: >-
             A stuck saga would raise no alert. Start `tallymq saga metrics`, or give it back its database.
+      - alert: TallyMQShardTimeOff
+        expr: abs(tallymq_shard_time_ahead_seconds) > 10
+        for: 2m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The time of shard {{ $labels.shard }} is {{ $value | humanizeDuration }} off the nodes' clocks."
+          description: >-
+            Its delayed messages come early or late. Correct the nodes' clocks if they are wrong. If they are right, run
+            `tallymq shard sync-time {{ $labels.shard }}`.
       - alert: TallyMQCertificateExpires
         expr: tallymq_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m

@@ -34,7 +34,7 @@ from tallymq.raftlog.storage.store import Pair, Store
 from tallymq.raftlog.transport.codec import decode_entry
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.txn import machine
-from tallymq.txn.model.commands import RaiseVersion, needs_more_nodes
+from tallymq.txn.model.commands import RaiseVersion, StepTime, needs_more_nodes
 from tallymq.txn.model.keys import SEARCHED
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Delete, Effect, Put
@@ -195,7 +195,7 @@ class Replica:
         self._applied_key = applied_key(self.shard, self.generation)
         applied = self._store.get(self._applied_key)
         self.applied_index = decode_applied(applied)
-        self.stamped_ms = max(self.stamped_ms, decode_stamped(applied))
+        self.stamped_ms = decode_stamped(applied) or self.stamped_ms
 
     def switch(self, generation: int) -> None:
         """Switch to the generation that a snapshot installed and the log's base names. The overlay must be empty."""
@@ -228,6 +228,8 @@ class Replica:
             for command in entry.commands:
                 if type(command) is RaiseVersion:
                     needed = max(needed, format_for(command.version))
+                elif type(command) is StepTime:
+                    self.stamped_ms = entry.stamped_ms
             if needed:
                 more = raised_to(self._store, needed)
         pairs, notices = self._pairs(index, effects, more)

@@ -13,6 +13,7 @@ later format as it is, so no data is migrated.
 - 10: the state of version 12, which an older version would neither keep nor account for. A store gets this number as it
   gets 9.
 - 11: sources of shipments (version 13), which an older version would not remove with their topic.
+- 12: the jumps of a shard's time (version 14), which an older version would count towards retention.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery ends at the newest format.
 """
@@ -24,14 +25,15 @@ import struct
 from tallymq.raftlog.errors import DirectoryFormatUnknown, LogDamaged, StoreFailed
 from tallymq.raftlog.storage.keys import applied_range, state_format_key
 from tallymq.raftlog.storage.store import Pair, Store
-from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12, MACHINE_VERSION_13
+from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12, MACHINE_VERSION_13, MACHINE_VERSION_14
 
 STATE_FORMAT = 7
 MORE_NODES_FORMAT = 8
 REFUNDS_FORMAT = 9
 ACCOUNTING_FORMAT = 10
 SHIPMENTS_FORMAT = 11
-STATE_FORMAT_MAX = SHIPMENTS_FORMAT
+JUMPS_FORMAT = 12
+STATE_FORMAT_MAX = JUMPS_FORMAT
 STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
 _FORMAT = struct.Struct("<I")
@@ -50,6 +52,8 @@ def format_of(store: Store) -> int:
 
 def format_for(machine_version: int) -> int:
     """Return the format that a store needs once one of its shards has recorded this state machine version."""
+    if machine_version >= MACHINE_VERSION_14:
+        return JUMPS_FORMAT
     if machine_version >= MACHINE_VERSION_13:
         return SHIPMENTS_FORMAT
     if machine_version >= MACHINE_VERSION_12:

@@ -1,10 +1,13 @@
 """The timestamps that a leader writes into entries. All clocks are passed in.
 
-- Timestamps never decrease, even across leaders.
+- Timestamps never decrease, even across leaders, except at a step back, which the log records.
 - Within a leadership they follow the wall clock, but stay within a bound of the elapsed monotonic time. A clock that
   jumps by an hour therefore neither expires leases nor extends them.
 - At the start of a leadership they may jump forward once, to the median clock of a majority. This catches up after a
-  period without a leader, and one wrong clock cannot cause it.
+  period without a leader, and one wrong clock cannot cause it. The part that this node has not measured with its
+  monotonic clock is a step, which the log records too.
+- When most clocks have been corrected, the leader steps again: back by as much as the time had gained on the word of
+  the clocks alone, or ahead if the clocks were behind the timestamps, which then were no more than a lower bound.
 - If timestamps are still ahead of or behind the clocks, because most clocks were wrong, they slew back by running 10%
   slower or faster than the monotonic clock, under any leader. Lease durations change by at most that much.
 """
@@ -19,6 +22,10 @@ SLEWED_PART = 10
 """Slewing adds or drops one millisecond in N. Correcting an hour takes ten hours, and a 30 s lease lasts 27 to 33 s."""
 COMPARE_MS = 1_000
 """Minimum interval between comparisons with the replicas' clocks."""
+STEP_MS_MIN = 5_000
+"""A smaller difference from the clocks is left to slewing."""
+STEADY_MS = 3_000
+"""How long the clocks must ask for a step before the leader takes it."""
 
 
 def median_ms(clocks_ms: Sequence[int]) -> int:
@@ -35,23 +42,93 @@ class Timestamps:
     def __init__(self, wall_ms: Callable[[], int], monotonic_ms: Callable[[], int]) -> None:
         self._wall_ms = wall_ms
         self._monotonic_ms = monotonic_ms
+        self._noted_ms = self._monotonic_noted_ms = 0
+        self._gained_ms = 0
+        """The sum of the slews since the time was last set."""
+        self._asked_ms: int | None = None
+        """Since when the clocks have asked for a step."""
         self.lead(0, lambda: (wall_ms(),))
 
-    def lead(self, stamped_ms: int, clocks_ms: Callable[[], Sequence[int]]) -> None:
-        """Start a leadership after an entry with timestamp `stamped_ms` (0 if there is none).
+    def note(self, stamped_ms: int) -> None:
+        """Note the timestamp of the last applied entry. Time that passes from now on counts as measured."""
+        if stamped_ms != self._noted_ms:
+            self._noted_ms, self._monotonic_noted_ms = stamped_ms, self._monotonic_ms()
+
+    def lead(self, stamped_ms: int, clocks_ms: Callable[[], Sequence[int]]) -> int:
+        """Start a leadership after an entry with timestamp `stamped_ms` (0 if there is none). Return the step, or 0.
 
         `clocks_ms` returns the wall clocks of a majority that includes the leader. It is called now and periodically.
         """
+        self.note(stamped_ms)
         self._clocks_ms = clocks_ms
-        self.last_ms = max(stamped_ms, median_ms(clocks_ms()))
-        self._start_ms = self.last_ms
+        self._set(max(stamped_ms, median_ms(clocks_ms())))
+        self._is_confirmed = False
+        self._compare()
+        unmeasured_ms = self.last_ms - stamped_ms - (self._monotonic_ms() - self._monotonic_noted_ms)
+        return unmeasured_ms if stamped_ms and unmeasured_ms >= STEP_MS_MIN else 0
+
+    def follow(self, time_ms: int | None) -> None:
+        """On a follower, which stamps nothing: go by a leader's time, or by the wall clock if none is known."""
+        now_ms = self._wall_ms() if time_ms is None else time_ms
+        if abs(now_ms - self.next_ms()) >= COMPARE_MS:
+            self._set(now_ms)
+        ahead_ms = now_ms - self._monotonic_ms()
+        self._clocks_ms = lambda: (self._monotonic_ms() + ahead_ms,)
+
+    def due_step_ms(self, undoable_ms: int) -> int:
+        """Return the step that corrected clocks ask for, or 0. Call it regularly.
+
+        `undoable_ms` is the sum of the recent steps ahead.
+        """
+        error_ms, undoable_ms = self._compare(), undoable_ms + max(self._gained_ms, 0)
+        if error_ms > 0:
+            step_ms = 0 if self._is_confirmed else error_ms
+        else:
+            # Clocks that are much further back than before the step are wrong in another way.
+            step_ms = max(error_ms, -undoable_ms) if -error_ms <= 2 * undoable_ms else 0
+        if abs(step_ms) < STEP_MS_MIN:
+            self._asked_ms = None
+        elif self._asked_ms is None:
+            self._asked_ms = self._monotonic_ms()
+        elif self._monotonic_ms() - self._asked_ms >= STEADY_MS:
+            return step_ms
+        return 0
+
+    def error_ms(self) -> int:
+        """Return how far most clocks are ahead of the timestamps; negative if they are behind."""
+        now_ms, (lower_ms, upper_ms) = self.next_ms(), self._medians_ms()
+        return min(max(now_ms, lower_ms), upper_ms) - now_ms
+
+    def step(self, step_ms: int) -> None:
+        """Move the time at once."""
+        self._set(self.next_ms() + step_ms)
+
+    def _set(self, now_ms: int) -> None:
+        self.last_ms = self._start_ms = now_ms
         self._monotonic_start_ms = self._monotonic_ms()
+        self._gained_ms, self._asked_ms = 0, None
+
+    def _compare(self) -> int:
+        """Return `error_ms`. Clocks that agree with the timestamps confirm them, until most clocks fall behind."""
+        error_ms = self.error_ms()
+        if error_ms <= -STEP_MS_MIN:
+            self._is_confirmed = False
+        elif all(abs(each - self.last_ms) < STEP_MS_MIN for each in self._medians_ms()):
+            self._is_confirmed = True
+        return error_ms
+
+    def _medians_ms(self) -> tuple[int, int]:
+        """Return both medians. If two clocks disagree, either may be wrong, so neither may pull the time to itself."""
+        clocks_ms = sorted(self._clocks_ms())
+        return median_ms(clocks_ms), clocks_ms[len(clocks_ms) // 2]
 
     def next_ms(self) -> int:
         """Return the timestamp for an entry appended now."""
         passed_ms = max(0, self._monotonic_ms() - self._monotonic_start_ms)
         if passed_ms >= COMPARE_MS:
-            self._start_ms += passed_ms + self._slewed_ms(passed_ms)
+            slewed_ms = self._slewed_ms(passed_ms)
+            self._gained_ms += slewed_ms
+            self._start_ms += passed_ms + slewed_ms
             self._monotonic_start_ms += passed_ms
             passed_ms = 0
         steady_ms = self._start_ms + passed_ms
@@ -61,9 +138,7 @@ class Timestamps:
 
     def _slewed_ms(self, passed_ms: int) -> int:
         """Return the slew for `passed_ms`: positive if timestamps are behind the clocks, negative if ahead."""
-        clocks_ms = sorted(self._clocks_ms())
-        # Use both medians: if two clocks disagree, either may be wrong, so neither may pull the time toward itself.
-        lower_ms, upper_ms = median_ms(clocks_ms), clocks_ms[len(clocks_ms) // 2]
+        lower_ms, upper_ms = self._medians_ms()
         steady_ms, most_ms = self._start_ms + passed_ms, passed_ms // SLEWED_PART
         near_ms = min(max(steady_ms, lower_ms - STRAY_MS_MAX), upper_ms + STRAY_MS_MAX)
         return min(max(near_ms - steady_ms, -most_ms), most_ms)

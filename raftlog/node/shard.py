@@ -12,6 +12,7 @@ import google_crc32c
 
 from tallymq.raftlog.apply.proposals import Body, Proposal, Proposals, proposal_bytes
 from tallymq.raftlog.apply.replica import Replica
+from tallymq.raftlog.apply.shard_clock import ShardClock
 from tallymq.raftlog.apply.timestamps import Timestamps
 from tallymq.raftlog.errors import (
     Accepts,
@@ -38,7 +39,7 @@ from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.raftlog.settings import METADATA_SHARD, PAYLOAD_BYTES_MAX
 from tallymq.raftlog.transport.codec import encode_entry
 from tallymq.raftlog.wal.log import NodeLog
-from tallymq.txn.model.commands import Command
+from tallymq.txn.model.commands import Command, StepTime
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Batch, Reference, View
 from tallymq.txn.queries.apply_cost import estimate_cost
@@ -168,6 +169,7 @@ class ShardHandle:
         self._replica = replica
         self._log = log
         self._stamps = stamps
+        self.clock = ShardClock(stamps, replica)
         self._proposals = proposals
         self.changes = MemberChanges(consensus, lambda: owner.configured(number), lambda: owner.wake(number))
         self.on_damaged: Callable[[Reference], None] = lambda reference: None
@@ -465,10 +467,13 @@ class ShardHandle:
         self._appended[self._entries] = taken
         # Every node reads topics, groups and nodes from its own metadata replica, so such changes are never deferred.
         may_wait = self.number != METADATA_SHARD or all(each.command.may_defer_replication for each in taken)
-        self._consensus.propose((payload,), partial(self._answer, self._entries), may_wait=may_wait)
+        answer = partial(self._answer, self._entries, self.clock.unrecorded)
+        self._consensus.propose((payload,), answer, may_wait=may_wait)
 
     def _encode(self, proposals: list[Proposal[Caller]]) -> bytes:
         joined = [(proposal.command, proposal.bodies) for proposal in proposals]
+        if self.clock.unrecorded is not None:
+            joined.insert(0, (self.clock.unrecorded, ()))
         # Join once here; the log and the followers' messages then share these bytes.
         payload = b"".join(encode_entry(self._stamps.next_ms(), joined))
         if len(payload) > PAYLOAD_BYTES_MAX:
@@ -476,13 +481,17 @@ class ShardHandle:
             raise ValueError(f"its entry would have {len(payload)} bytes; the limit is {PAYLOAD_BYTES_MAX}")
         return payload
 
-    def _answer(self, entry: int, outcome: ProposalOutcome) -> None:
+    def _answer(self, entry: int, step: StepTime | None, outcome: ProposalOutcome) -> None:
         taken = self._appended.pop(entry, None)
         if taken is None:
             return
         self._proposals.release(taken)
         if outcome.kind is ProposalKind.APPLIED:
             results = cast("Sequence[Result]", outcome.result)
+            if step is not None:
+                results = results[1:]
+                if self.clock.unrecorded is step:
+                    self.clock.unrecorded = None
             for proposal, result in zip(taken, results, strict=True):
                 if not proposal.waiter.done():
                     proposal.waiter.set_result(result)

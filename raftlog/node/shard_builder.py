@@ -115,7 +115,7 @@ def make_shard(
 
     def lead_or_follow(is_leader: bool) -> None:
         if is_leader:
-            stamps.lead(replica.stamped_ms, consensus.clocks_ms)
+            handle.clock.lead(consensus.clocks_ms)
         else:
             handle.lost_leadership()
         host.role(number, is_leader)

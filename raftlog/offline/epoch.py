@@ -35,7 +35,7 @@ from tallymq.txn.model.types import Delete, Effect, Put
 from tallymq.txn.queries.epoch import epoch_state
 
 AHEAD_MS_MAX = 10 * 60_000
-"""How far a given epoch may be ahead of this machine's clock. It becomes the shards' time, which never goes back."""
+"""How far a given epoch may be ahead of this machine's clock. It becomes the shards' time."""
 
 
 def new_epoch(newest_ms: int) -> int:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from tallymq._base.formats import duration_text, size_text, time_text
+from tallymq._cluster.shard_time import shards_off
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 
@@ -103,6 +104,7 @@ def examine(cluster_view: Survey, dead_letters: Mapping[str, int] | None, now_ms
     health.findings.extend(_idle_consumers(cluster_view))
     health.findings.extend(_load(cluster_view))
     health.findings.extend(_clocks(cluster_view))
+    health.findings.extend(_shard_times(cluster_view))
     health.findings.extend(_certificates(cluster_view, now_ms))
     health.findings.extend(_access(cluster_view))
     health.findings.extend(_signers(cluster_view))
@@ -467,6 +469,19 @@ def _clocks(cluster_view: Survey) -> Iterator[Finding]:
         message = f"The clock of {last.node} is at least {duration_text(int(apart_ms))} ahead of that of {first.node}."
         action = "See that time is synchronised (chrony, ntpd) on both machines."
         yield Finding("clocks", PROBLEM, f"{first.node}, {last.node}", message, action)
+
+
+def _shard_times(cluster_view: Survey) -> Iterator[Finding]:
+    off_ms = shards_off(cluster_view)
+    for sign, side, effect in ((1, "ahead of", "early"), (-1, "behind", "late")):
+        if numbers := [number for number, each in off_ms.items() if sign * each > 0]:
+            most = duration_text(max(abs(off_ms[number]) for number in numbers))
+            message = (
+                f"The time of {_numbers(numbers)} is up to {most} {side} the clocks: delayed messages come {effect}."
+            )
+            command = f"tallymq shard sync-time {' '.join(map(str, numbers))}"
+            action = f"Correct the nodes' clocks if they are wrong. If they are right, run `{command}`."
+            yield Finding("clocks", PROBLEM, _numbers(numbers), message, action)
 
 
 def _certificates(cluster_view: Survey, now_ms: int) -> Iterator[Finding]:

@@ -422,6 +422,26 @@ class MembershipOperations(Caller):
         return read(ShardTransfer, await self._call(request, pb.TransferShardReply, timeout_s))
 
     @operation
+    async def sync_shard_time(self, shard: int, *, timeout_s: float | None = None) -> int:
+        """Set a shard's time to that of most of its replicas' clocks. Make sure that those are right first.
+
+        Args:
+            shard: The shard.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The step in milliseconds; negative if the time was set back.
+
+        Raises:
+            UnknownShard: There is no such shard.
+
+        Example:
+            tally.admin.sync_shard_time(0)
+        """
+        reply = await self._call(built(pb.SyncShardTimeRequest, shard=shard), pb.SyncShardTimeReply, timeout_s)
+        return reply.behind_ms - reply.ahead_ms
+
+    @operation
     async def resize_cluster(
         self,
         *,

@@ -1,4 +1,4 @@
-"""`tallymq shard`: list, show, transfer."""
+"""`tallymq shard`: list, show, transfer, sync-time."""
 
 from __future__ import annotations
 
@@ -160,3 +160,17 @@ def transfer(run: Run, number: int, name: str, dry_run: bool, yes: bool) -> None
     run.printer.one(
         {**item, "steps": [*map(item_of, planned.steps)]}, (Column("SHARD", "shard"), Column("LEADER", "leader"))
     )
+
+
+@shard.command("sync-time", examples=("tallymq shard sync-time 0 2 --yes",))
+@click.argument("numbers", type=click.IntRange(0, 4_095), nargs=-1, required=True, metavar="SHARD...")
+@yes_option
+@pass_run
+def sync_time(run: Run, numbers: tuple[int, ...], yes: bool) -> None:
+    """Set the time of each SHARD to that of the nodes' clocks, when `cluster health` says that it is off.
+
+    Make sure that the clocks are right first: a step ahead ends leases and delivers delayed messages.
+    """
+    confirm("Are the nodes' clocks right?", yes=yes)
+    items: list[Item] = [{"shard": number, "step_ms": run.writer.sync_shard_time(number)} for number in numbers]
+    run.printer.list(items, (Column("SHARD", "shard", right=True), Column("STEP MS", "step_ms", right=True)), "")

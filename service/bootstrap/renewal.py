@@ -2,6 +2,10 @@
 
 The key, names and lifetime stay the same. So only the certificate's file changes, in one atomic step, and the node
 reloads it like any other change.
+
+A certificate that was signed by a clock that is ahead is not valid yet, and would lock the node out. So the shards'
+time must show that a renewal is due, too. The previous certificate is kept beside the new one, and the two are swapped
+whenever only the one that is not in use is valid.
 """
 
 from __future__ import annotations
@@ -33,8 +37,14 @@ from tallymq.txn.queries import lookup
 
 METHOD = "certificates.renew"
 ANSWER_S = 5.0
-PAUSE_S_MIN, PAUSE_S_MAX = 1.0, 600.0
+PAUSE_S_MIN, PAUSE_S_MAX = 1.0, 30.0
 """The pause between checks. It doubles from the start on, when peers are still connecting."""
+AHEAD_MS_MAX = 60_000
+"""How far this node's clock may be ahead of the shards' time at a renewal."""
+TRUSTED_AFTER_MS = 600_000
+"""After this long, a jump of the shards' time counts, and so does the clock of a node whose expired certificate keeps
+it from learning that time."""
+PREVIOUS_SUFFIX = ".previous"
 
 _FIRST_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 
@@ -86,6 +96,7 @@ class Renewal:
         self._settings = settings
         self._cluster = cluster
         self._rpc = rpc
+        self._started_ms = cluster.now_ms()
         self._problems: dict[Path, str] = {}
         self._tasks = Tasks(lambda error: log.error("certificate renewal stopped", exc_info=error))
         rpc.register(METHOD, RENEW, self.signer.serve)
@@ -120,6 +131,11 @@ class Renewal:
         assert self._settings.peer_ca is not None
         content = await asyncio.to_thread(path.read_bytes)
         old = x509.load_pem_x509_certificate(content)
+        if await asyncio.to_thread(_restore_previous, path, content, old):
+            log.warning(
+                "put the previous certificate back, because only that one is valid by this clock", file=str(path)
+            )
+            return
         halfway = old.not_valid_before_utc + (old.not_valid_after_utc - old.not_valid_before_utc) / 2
         if datetime.now(UTC) < halfway or common_names(old.subject) != [self._cluster.node]:
             return
@@ -127,10 +143,26 @@ class Renewal:
         issuer = next((each for each in trusted if is_issued_by(old, each)), None)
         if issuer is None:
             return
+        self._check_time(old, halfway)
         await asyncio.to_thread(_check_writable, path)
         new = await self._ask(old, issuer)
+        await asyncio.to_thread(write, _previous(path), old.public_bytes(Encoding.PEM), 0o644)
         await asyncio.to_thread(_replace, path, content, new)
         log.info("renewed a certificate", file=str(path), expires=new.not_valid_after_utc.isoformat())
+
+    def _check_time(self, old: x509.Certificate, halfway: datetime) -> None:
+        """Raise NotRenewed unless more than this node's clock says that the certificate is due."""
+        cluster = self._cluster
+        if not cluster.knows_time:
+            if period_problem(old) and cluster.now_ms() - self._started_ms >= TRUSTED_AFTER_MS:
+                return
+            raise NotRenewed("no leader has confirmed this node's clock")
+        trusted_ms = cluster.metadata.clock.cutoff_ms(TRUSTED_AFTER_MS) + TRUSTED_AFTER_MS
+        if (
+            cluster.wall_ms() > cluster.clock_ms + AHEAD_MS_MAX
+            or trusted_ms + AHEAD_MS_MAX < halfway.timestamp() * 1_000
+        ):
+            raise NotRenewed("this node's clock is ahead of the shards' time, or that time has just jumped")
 
     async def _ask(self, old: x509.Certificate, issuer: x509.Certificate) -> x509.Certificate:
         """Return the first usable successor that a signer gives. Raises NotRenewed."""
@@ -167,6 +199,23 @@ def _check_successor(old: x509.Certificate, new: x509.Certificate, issuer: x509.
         raise NotRenewed("it returned a certificate for another key or name, or of another CA")
     if period_problem(new) or new.not_valid_after_utc <= old.not_valid_after_utc:
         raise NotRenewed("it returned a certificate with wrong dates: compare the clocks")
+
+
+def _previous(path: Path) -> Path:
+    target = path.resolve()
+    return target.with_name(target.name + PREVIOUS_SUFFIX)
+
+
+def _restore_previous(path: Path, content: bytes, current: x509.Certificate) -> bool:
+    """Swap `current` with the certificate beside it, if only that one is valid. Return whether it was."""
+    if not period_problem(current) or not _previous(path).is_file():
+        return False
+    previous = x509.load_pem_x509_certificate(_previous(path).read_bytes())
+    if period_problem(previous) or (previous.public_key(), previous.issuer) != (current.public_key(), current.issuer):
+        return False
+    _replace(path, content, previous)
+    write(_previous(path), current.public_bytes(Encoding.PEM), 0o644)
+    return True
 
 
 def _check_writable(path: Path) -> None:

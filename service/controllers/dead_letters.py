@@ -109,7 +109,7 @@ class ShardDeadLetters:
             is_abandoned = self._is_abandoned(group, now_ms)
             for dead in page:
                 due_ms, offsets = self._expiry.due_ms(dead, kept_ms), dead_letters.offsets_of(dead)
-                if due_ms <= now_ms:
+                if due_ms <= now_ms and dead.time_ms <= shard.clock.cutoff_ms(due_ms - dead.time_ms):
                     expired += offsets
                 else:
                     kept.append(dead)

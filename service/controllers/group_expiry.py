@@ -44,6 +44,11 @@ class GroupExpiry:
         self._settled_ms = 0
         """When groups may expire, by the metadata shard's clock; 0 before this node's first scan as its leader."""
 
+    def began_to_lead(self, shard: int) -> None:
+        """Give consumers time to connect to a new leader of the metadata shard, or after a step of its time."""
+        if shard == self._cluster.metadata.number:
+            self._settled_ms = 0
+
     def wake(self) -> None:
         """Scan within the interval, because the groups or the leadership changed."""
         self.alarm.set_due(self._cluster.now_ms() + INTERVAL_MS)
@@ -67,7 +72,9 @@ class GroupExpiry:
         metadata = self._cluster.metadata
         answers = await asyncio.gather(*(self._ask(node, names) for node in {*metadata.voters, *metadata.learners}))
         uptime_ms = 0 if self._cluster.leaderless.for_ms(0) else min(each.uptime_ms for each in answers)
-        self._settled_ms = max(self._settled_ms, metadata.clock_ms + SETTLE_MS - uptime_ms)
+        self._settled_ms = max(
+            self._settled_ms or metadata.clock_ms + SETTLE_MS, metadata.clock_ms + SETTLE_MS - uptime_ms
+        )
         found: dict[str, int] = {}
         for answer in answers:
             found |= {name: min(ms, found.get(name, ms)) for name, ms in answer.idle_ms.items()}
@@ -86,7 +93,7 @@ class GroupExpiry:
         needed_ms = 0 if idle_ms is None else now_ms - idle_ms + lifetime_ms
         if needed_ms > max(kept_ms, now_ms):
             await self._cluster.ask(metadata, ExpireGroup(name, needed_ms + lifetime_ms // SLACK_DIVISOR))
-        elif max(kept_ms, self._settled_ms) <= now_ms:
+        elif self._settled_ms <= now_ms and kept_ms - lifetime_ms <= metadata.clock.cutoff_ms(lifetime_ms):
             dead_letters = await self._count_dead_letters(name)
             await self._cluster.ask(metadata, ExpireGroup(name, 0))
             if lookup.group(metadata.view, name) is None:

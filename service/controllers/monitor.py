@@ -49,13 +49,13 @@ class Monitor:
         self._lags = lags
         self._dead = dead
         self.samples = deque[Sample](maxlen=SAMPLES_MAX)
-        self.alarm = Alarm(cluster.now_ms, self.sample, log)
+        self.alarm = Alarm(cluster.wall_ms, self.sample, log)
         self._now_s = asyncio.get_running_loop().time
         self._before: _Totals | None = None
 
     async def sample(self) -> None:
         """Record the interval since the last call. The first call only reads the counters."""
-        now_ms, now = self._cluster.now_ms(), self._totals()
+        now_ms, now = self._cluster.wall_ms(), self._totals()
         if self._before is not None:
             self.samples.append(self._between(self._before, now, now_ms))
             self._traffic.tick(self._now_s())

@@ -98,7 +98,7 @@ class ShardRetention:
         topic, queue, first_offset = info.topic, info.queue, info.first_offset
         while True:
             until = self._timed(
-                lambda view: lookup.trim_until(view, topic, queue, self._shard.clock_ms, self._batches_max)
+                lambda view: lookup.trim_until(view, topic, queue, self._shard.clock.recorded_ms, self._batches_max)
             )
             if until <= first_offset or self._timed(lambda view: lookup.is_held(view, topic, queue)):
                 return max(until - first_offset, 0)

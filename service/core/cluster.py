@@ -74,9 +74,13 @@ class Cluster:
         host: Host,
         nodes: Sequence[NodeAddress],
         now_ms: Callable[[], int],
+        wall_ms: Callable[[], int] | None = None,
         replication_factor: int = VOTERS_MAX,
     ) -> None:
-        """`replication_factor` is the one that the cluster was created with."""
+        """`replication_factor` is the one that the cluster was created with.
+
+        `now_ms` schedules the controllers, and never jumps. `wall_ms` is only reported; it is `now_ms` if not given.
+        """
         self.node = node
         self.name = name
         self.host = host
@@ -93,6 +97,9 @@ class Cluster:
         self.revocations = Revocations()
         """The certificates of nodes that have left. The registry controller keeps this current."""
         self.now_ms = now_ms
+        self.wall_ms = wall_ms or now_ms
+        self.knows_time = False
+        """Whether `clock_ms` comes from a leader. Until then it is this node's wall clock."""
         self._client_addresses: dict[str, str] = {}
         self.set_nodes(nodes)
         self._topics: dict[str, TopicInfo] = {}

@@ -16,6 +16,7 @@ from tallymq.txn.model.types import Reference, View
 
 if TYPE_CHECKING:
     # Not at run time: a gateway loads the core, but not Raft.
+    from tallymq.raftlog.apply.shard_clock import ShardClock
     from tallymq.raftlog.node.exports import Exports
     from tallymq.raftlog.node.shard import LeaderHint
 
@@ -101,6 +102,10 @@ class Shard(Protocol):
 
     def peer_progress(self) -> Sequence[PeerProgress]:
         """On the leader: return the progress of the other replicas, sorted by name. Empty on other nodes."""
+
+    @property
+    def clock(self) -> ShardClock:
+        """The steps of the shard's time, and ages that do not rest on them."""
 
     @property
     def clock_ms(self) -> int:

@@ -19,6 +19,7 @@ from tallymq.service.controllers.reconcile import Reconciler
 from tallymq.service.controllers.registry import Registry
 from tallymq.service.controllers.resets import Resets
 from tallymq.service.controllers.retention import ShardRetention
+from tallymq.service.controllers.shard_time import ShardTime
 from tallymq.service.controllers.stalled_groups import StalledGroups
 from tallymq.service.controllers.stalled_replicas import StalledReplicas
 from tallymq.service.controllers.timers import ShardTimers
@@ -58,8 +59,9 @@ class ShardControllers:
         core.metrics.gauge("tallymq_dead_letters", "Dead letters on the shards that this node leads", counts)
         self.resets = Resets(cluster)
         self.group_expiry = GroupExpiry(cluster, core.forwarding.router, expiry)
+        self.time = ShardTime(cluster, core.forwarding.router, lambda shard: events.leadership(shard, True))
         per_shard = resolvers, self.timers, self.retention, self.dead_letters
-        alarms = self.dead_letter_counts.alarm, self.resets.alarm, self.group_expiry.alarm
+        alarms = self.dead_letter_counts.alarm, self.resets.alarm, self.group_expiry.alarm, self.time.alarm
         self.components = Components(*per_shard, self.reconcile, *alarms)
         events.shard_added.subscribe(*(each.add_shard for each in per_shard))
         events.leadership.subscribe(self._leadership)
@@ -68,6 +70,8 @@ class ShardControllers:
 
     def _leadership(self, shard: int, is_leader: bool) -> None:
         if is_leader:
+            self.time.began_to_lead(shard)
+            self.group_expiry.began_to_lead(shard)
             self.timers[shard].alarm.ring()
             self.dead_letter_counts.began_to_lead()
             self.resolvers.began_to_lead(shard)

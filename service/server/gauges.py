@@ -31,6 +31,7 @@ def add_gauges(
 ) -> None:
     """Register the gauges of the service's components."""
     _add_shard_gauges(metrics, cluster, sessions, consumers)
+    _add_time_gauges(metrics, cluster)
     _add_peer_gauges(metrics, cluster)
     _add_lag_gauges(metrics, group_lags)
     _add_disk_gauges(metrics, cluster)
@@ -69,6 +70,13 @@ def _add_shard_gauges(metrics: Metrics, cluster: Cluster, sessions: Sessions, co
     metrics.gauge("tallymq_shard_applied_index", "Highest Raft index applied here", applied)
     metrics.gauge("tallymq_sessions", "Producers' sessions open here", lambda: [({}, len(sessions))])
     metrics.gauge("tallymq_subscriptions", "Subscriptions open here", lambda: [({}, consumers.count())])
+
+
+def _add_time_gauges(metrics: Metrics, cluster: Cluster) -> None:
+    def ahead() -> Samples:
+        return [({"shard": str(shard.number)}, -shard.clock.error_ms / 1_000) for shard in cluster.led()]
+
+    metrics.gauge("tallymq_shard_time_ahead_seconds", "How far a led shard's time is ahead of most clocks", ahead)
 
 
 def _add_peer_gauges(metrics: Metrics, cluster: Cluster) -> None:

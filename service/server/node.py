@@ -14,6 +14,7 @@ from typing import Any
 from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.raftlog.maintenance.disk_speed import HUNG_MS
 from tallymq.raftlog.node.host import Host, HostListener
+from tallymq.raftlog.node.shard_builder import wall_ms
 from tallymq.raftlog.settings import HostSettings, Member
 from tallymq.raftlog.transport.tls import accepting_context, check_own, dialling_context
 from tallymq.service.auth.authority import Authority, AuthorityUnusable, open_authority
@@ -131,6 +132,7 @@ class Node:
             host=self.host,
             nodes=self._nodes(),
             now_ms=now_ms,
+            wall_ms=wall_ms,
             replication_factor=self.settings.copies,
         )
         add_log_gauges(self._metrics, self.host.reclaiming)
@@ -216,8 +218,11 @@ def _health(shard: Shard, cluster: Cluster) -> str:
 
 
 def now_ms() -> int:
-    """Return Unix milliseconds."""
-    return time.time_ns() // 1_000_000
+    """Return the Unix milliseconds at the start of the process, plus the time since. This clock never jumps."""
+    return _STARTED_AHEAD_MS + time.monotonic_ns() // 1_000_000
+
+
+_STARTED_AHEAD_MS = wall_ms() - time.monotonic_ns() // 1_000_000
 
 
 def host_settings(settings: ServerSettings) -> HostSettings:

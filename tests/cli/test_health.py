@@ -418,3 +418,19 @@ def test_a_lost_majority_points_to_recover() -> None:
     silence(whole, "n2")
     (finding,) = (each for each in examine(whole, {}, NOW_MS).findings if each.check == "quorum")
     assert "`tallymqd recover`" in finding.action
+
+
+@pytest.mark.parametrize(("ahead_ms", "side"), [(DAY_MS, "ahead of"), (-DAY_MS, "behind")])
+def test_a_shard_whose_time_is_off_is_named_with_the_remedy(ahead_ms: int, side: str) -> None:
+    whole = well()
+    whole.answers[0].shards[1].time_ms += ahead_ms
+    (finding,) = examine(whole, {}, NOW_MS).findings
+    assert (finding.check, finding.severity, finding.subject) == ("clocks", "problem", "shard 1")
+    assert (side in finding.message, "`tallymq shard sync-time 1`" in finding.action) == (True, True)
+
+
+def test_a_wrong_clock_of_the_leader_is_not_blamed_on_its_shards() -> None:
+    whole = well()
+    whole.answers[0].report.time_ms += DAY_MS
+    whole.answers[0].clock_ahead_ms += DAY_MS
+    assert found(examine(whole, {}, NOW_MS)) == [("clocks", "problem", "n2, n1")]

@@ -178,6 +178,8 @@ def operations() -> Iterator[tuple[str, str, Make]]:
     yield "AddNode", "TEXT_TOO_LONG", lambda _: A.AddNodeRequest(node="n", zone="z" * 64)
     yield "ReplaceNode", "TEXT_TOO_LONG", lambda _: replacing(zone="é" * 32)
     yield "ResizeCluster", "OUT_OF_RANGE", lambda _: A.ResizeClusterRequest(shard_count=4_097)
+    yield "SyncShardTime", "OUT_OF_RANGE", lambda _: A.SyncShardTimeRequest(shard=4_096)
+    yield "SyncShardTime", "UNKNOWN_SHARD", lambda _: A.SyncShardTimeRequest(shard=4)
     yield "TransferShard", "OUT_OF_RANGE", lambda _: A.TransferShardRequest(shard=4_096, node="n")
     yield "TransferShard", "UNKNOWN_SHARD", lambda _: A.TransferShardRequest(shard=4, node="n")
     yield "TransferShard", "NOT_A_VOTER", lambda _: A.TransferShardRequest(node="node-9")

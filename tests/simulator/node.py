@@ -169,7 +169,7 @@ class Node(Machine):
             self.world.note("role", self.name, shard, is_leader, consensus.term)
             if is_leader:
                 self.world.watch.led(self, shard)
-                stamps.lead(replica.stamped_ms, consensus.clocks_ms)
+                handle.clock.lead(consensus.clocks_ms)
             else:
                 handle.lost_leadership()
             self.duties.role(shard, is_leader)

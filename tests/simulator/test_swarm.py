@@ -52,6 +52,10 @@ SCENARIOS = {
         ),
         [coverage.DELETION_IN_TRANSACTION],
     ),
+    "clocks": (
+        Plan(features=("request ids", "transactions across shards"), faults=("wrong clock", "wrong clocks")),
+        [coverage.STEP_BACK],
+    ),
     "administration": (Plan(features=("users", "webhooks", "mirrors", "nodes"), topics=(PLAIN,)), []),
 }
 """Together they have every feature and every meeting."""
@@ -64,7 +68,10 @@ SEEDS_MAX = 12
 
 def test_every_command_has_an_action_that_leads_to_it() -> None:
     generated = {command for action in ACTIONS.values() for command in action.commands}
-    assert generated == set(get_args(commands.Command)), "add an action to tests/simulator/swarm/actions"
+    # The leader adds StepTime itself, after the faults of the clocks.
+    assert {*generated, commands.StepTime} == set(get_args(commands.Command)), (
+        "add an action to tests/simulator/swarm/actions"
+    )
 
 
 def test_every_feature_and_meeting_has_a_scenario() -> None:

@@ -24,6 +24,32 @@ from tallymq.txn.model.types import STATE_MACHINE_VERSION, Delete, Effect, Put, 
 from tests.support.view import SortedView
 
 
+class InstantClock:
+    """A shard's time that never steps, and so needs no state machine version."""
+
+    records_steps = True
+    unrecorded = last_step = None
+    error_ms = idle_ms = 0
+
+    def __init__(self, shard: "InstantShard") -> None:
+        self._shard = shard
+
+    @property
+    def recorded_ms(self) -> int:
+        return self._shard.clock_ms
+
+    def cutoff_ms(self, age_ms: int) -> int:
+        return self._shard.clock_ms - age_ms
+
+    def follow(self, time_ms: int | None) -> None:
+        pass
+
+    def correct(self) -> int:
+        return 0
+
+    adopt_clocks = correct
+
+
 class InstantShard:
     """A shard that completes each proposal in the next event loop iteration."""
 
@@ -50,6 +76,7 @@ class InstantShard:
         self.has_unapplied_entries = False
         self.changes: list[Change] = []
         self.leader_hint = LeaderHint()
+        self.clock = InstantClock(self)
 
     @property
     def voters(self) -> tuple[str, ...]:

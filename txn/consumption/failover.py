@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption import growth, key_lock
 from tallymq.txn.consumption.group import find_cursor
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import AdvanceGroup
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
@@ -35,4 +35,4 @@ def next_token(draft: Draft, cursor: CursorState, queue: QueueState, number: int
     """
     root = draft.get(keys.queue_key(cursor.topic, number % queue.queue_count), QueueState)
     is_mirrored = root is not None and root.mirrored
-    return max(cursor.lease_last, key_lock.first_token(draft.stamped_ms) if is_mirrored else 0) + 1
+    return max(cursor.lease_last, key_lock.first_token(jumps.rising_ms(draft)) if is_mirrored else 0) + 1

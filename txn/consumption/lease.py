@@ -29,7 +29,7 @@ from tallymq.txn.consumption.skipping import Window, has_current_filter, window_
 from tallymq.txn.messages.queue import offset_at
 from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.metadata import versioning
-from tallymq.txn.model import bits, keys
+from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import FilteredLease, JoinGroup, Lease
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Leased, LeasedRun, Rejection
@@ -222,7 +222,7 @@ def _new_cursor(
     cursor = unhandled.under_filter(replace(cursor, skipped=unhandled.added((), [(0, start)])), group)
     if queue.ordered_by_key or group.deletion or versioning.known(draft) >= MONOTONIC_TOKENS_VERSION:
         # A token from a deleted group or topic must not be valid for its successor.
-        return replace(cursor, lease_last=key_lock.first_token(draft.stamped_ms))
+        return replace(cursor, lease_last=key_lock.first_token(jumps.rising_ms(draft)))
     return cursor
 
 

@@ -22,7 +22,7 @@ from tallymq.txn.consumption.retry import store_dead_letters
 from tallymq.txn.messages import usage
 from tallymq.txn.messages.queue import append, load
 from tallymq.txn.messages.transaction import append_visible
-from tallymq.txn.model import bits, keys
+from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import CommitOffset, LockQueue, SendBack
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
@@ -191,7 +191,7 @@ def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claim
         return found
     _, queue, cursor_id, cursor = found
     if cursor is None:
-        token, is_ordered = first_token(draft.stamped_ms), queue.ordered_by_key
+        token, is_ordered = first_token(jumps.rising_ms(draft)), queue.ordered_by_key
         cursor = CursorState(command.group, command.topic, queue.first_offset, token, ordered_by_key=is_ordered)
         state = OffsetState(has_offset=False)
     elif excludes_offsets(cursor):

@@ -14,7 +14,7 @@ from tallymq.txn.consumption.group import predates, present
 from tallymq.txn.consumption.in_flight import has_in_flight, watermark_of
 from tallymq.txn.consumption.replay_epoch import with_epoch
 from tallymq.txn.messages.queue import find_by_id
-from tallymq.txn.model import bits, keys
+from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import ResetQueue
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
@@ -37,7 +37,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
     if old.reset_ms >= command.reset_ms:
         return Done()
     offset = min(max(command.offset, queue.first_offset), queue.next_offset)
-    token = max(old.lease_last, key_lock.first_token(draft.stamped_ms))
+    token = max(old.lease_last, key_lock.first_token(jumps.rising_ms(draft)))
     # Skipping the scans where there is nothing to find avoids their tombstones.
     first_dead = keys.dead_key(cursor_id, offset) if old.dead_letters else b""
     cursor = replace(

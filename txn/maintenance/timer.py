@@ -10,8 +10,9 @@ from msgspec.structs import replace
 from tallymq.txn.consumption import offsets, reset
 from tallymq.txn.consumption.in_flight import delete_range
 from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_dead_letter
+from tallymq.txn.maintenance import time_steps
 from tallymq.txn.messages import coordinator, delayed, delayed_index, frame, hold_queue, transaction
-from tallymq.txn.model import bits, keys
+from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import Expire
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Expired
@@ -22,11 +23,11 @@ def expire(draft: Draft, command: Expire) -> Expired:
     """Fire the timers that are due, earliest first."""
     limit = max(command.limit, 1)
     due = draft.range(keys.TIMERS, keys.due_before(keys.TIMERS, draft.stamped_ms), limit, Mark)
-    handled = 0
+    handled, has_jumps = 0, bool(jumps.state_of(draft).jumps)
     for key, _ in due:
         if handled >= limit:
             break
-        handled += _fire(draft, key, limit - handled)
+        handled += 1 if has_jumps and time_steps.postpone(draft, key) else _fire(draft, key, limit - handled)
     return Expired(handled, next_timer_ms(draft))
 
 
@@ -49,6 +50,9 @@ def _fire(draft: Draft, key: bytes, limit: int) -> int:
         return _end_range(draft, due_ms, rest)
     if timer == keys.Timer.RESET:
         return reset.resume(draft, rest, limit)
+    if timer == keys.Timer.RESCHEDULE:
+        time_steps.reschedule(draft, rest)
+        return limit
     _fire_single(draft, due_ms, timer, rest)
     return 1
 
@@ -67,6 +71,8 @@ def _fire_single(draft: Draft, due_ms: int, timer: int, rest: bytes) -> None:
         coordinator.forget_fence(draft, rest)
     elif timer == keys.Timer.FRAME:
         frame.forget(draft, *keys.half_name(rest))
+    elif timer == keys.Timer.POSTPONED:
+        time_steps.restore(draft, rest)
     else:
         raise ValueError(f"unknown timer kind {timer}")
 

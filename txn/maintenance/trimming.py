@@ -17,7 +17,7 @@ from tallymq.txn.consumption.in_flight import entries_at, watermark_of
 from tallymq.txn.messages import usage
 from tallymq.txn.messages.queue import bytes_of, find_by_id
 from tallymq.txn.messages.transaction import append_visible
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import TrimQueue
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import QueueTrimmed, Rejection
@@ -60,8 +60,9 @@ def trim_until(draft: Draft, queue: QueueState, number: int, now_ms: int, limit:
     """
     queue_id = keys.queue_id_of(queue.topic_id, number)
     until, excess = queue.first_offset, queue.record_bytes - queue.retention_bytes if queue.retention_bytes else 0
+    old_ms = jumps.cutoff_ms(draft, now_ms, queue.retention_ms)
     for entry in islice(entries_at(draft, queue_id, queue.first_offset), limit):
-        is_old = queue.retention_ms > 0 and entry.visible_ms + queue.retention_ms <= now_ms
+        is_old = queue.retention_ms > 0 and entry.visible_ms <= old_ms
         if not is_old and excess <= 0:
             break
         until = entry.first_offset + entry.count

@@ -15,7 +15,7 @@ from collections.abc import Container
 from msgspec.structs import replace
 
 from tallymq.txn.messages.frame import DEADLINE_AHEAD_MS_MAX
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import Confirm, Inquire, PrepareCoordinator, PrepareParticipant, Question
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Answers, Done, Rejection
@@ -158,7 +158,7 @@ def outcome(half: HalfState) -> TransactionState:
 def _fence(draft: Draft, question: Question) -> None:
     """Keep a coordinator from being stored until its deadline has passed."""
     name = question.coordinator
-    if draft.stamped_ms > name.deadline_ms:
+    if jumps.certain_ms(draft, draft.stamped_ms) > name.deadline_ms:
         return
     key = keys.fence_key(name.instance, name.sequence, question.principal)
     fence = draft.get(key, FenceState)
@@ -173,4 +173,9 @@ def forget_fence(draft: Draft, part: bytes) -> None:
     key = keys.FENCES + part
     fence = draft.get(key, FenceState)
     if fence is not None and draft.stamped_ms > fence.deadline_ms:
-        draft.delete(key)
+        # The deadline would lie ahead again if a jump of the shard's time were undone.
+        left_ms = fence.deadline_ms + 1 - jumps.certain_ms(draft, draft.stamped_ms)
+        if left_ms > 0:
+            draft.put_timer(draft.stamped_ms + left_ms, keys.Timer.FENCE, part)
+        else:
+            draft.delete(key)

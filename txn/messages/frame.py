@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.messages import delayed_index, usage
 from tallymq.txn.messages.queue import find_for_frame
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import (
     Prepare,
     PrepareCoordinator,
@@ -77,7 +77,7 @@ def forget_half(draft: Draft, source: Source) -> None:
     state = draft.get(key, FrameState)
     assert state is not None, "a frame outlives its half batches"
     state = replace(state, halves_left=state.halves_left - 1)
-    if state.halves_left == 0 and draft.stamped_ms > state.deadline_ms:
+    if state.halves_left == 0 and draft.stamped_ms > _kept_until_ms(draft, state):
         _delete(draft, key, state)
     else:
         _store(draft, source.instance, source.sequence, state)
@@ -88,7 +88,16 @@ def forget(draft: Draft, instance: int, sequence: int) -> None:
     key = keys.frame_key(instance, sequence)
     state = draft.get(key, FrameState)
     if state is not None and state.halves_left == 0 and draft.stamped_ms > state.deadline_ms:
-        _delete(draft, key, state)
+        kept_until_ms = _kept_until_ms(draft, state)
+        if draft.stamped_ms > kept_until_ms:
+            _delete(draft, key, state)
+        else:
+            draft.put_timer(kept_until_ms + 1, keys.Timer.FRAME, keys.half_part(instance, sequence))
+
+
+def _kept_until_ms(draft: Draft, state: FrameState) -> int:
+    """Return a frame's deadline, plus the jumps of the shard's time since the frame was stored."""
+    return jumps.postponed_ms(draft, state.deadline_ms, state.batches[0].source.reference.index)
 
 
 def _delete(draft: Draft, key: bytes, state: FrameState) -> None:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.metadata import deletions, owners, versioning
 from tallymq.txn.metadata.tenant import drop_quotas, give_defaults, is_full, tenant_subject
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.access import ADMINISTRATOR, AccessKey, AccessState, AuthMode, UserState
 from tallymq.txn.model.commands import (
     AddKey,
@@ -154,7 +154,8 @@ def _add_key(draft: Draft, name: str, user: UserState, key: AccessKey, *, is_lim
         if draft.get(keys.key_id_key(key.id), Mark) is not None:
             return Rejection.KEY_EXISTS
         if len(user.keys) >= KEYS_MAX:
-            user = replace(user, keys=tuple(each for each in user.keys if not 0 < each.expires_ms <= draft.stamped_ms))
+            now_ms = jumps.certain_ms(draft, draft.stamped_ms)
+            user = replace(user, keys=tuple(each for each in user.keys if not 0 < each.expires_ms <= now_ms))
         if len(user.keys) >= KEYS_MAX:
             return Rejection.TOO_MANY_KEYS
         if not user.created_ms and versioning.known(draft) >= MACHINE_VERSION_12:

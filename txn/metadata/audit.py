@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.audit import STARTED, AuditCount, AuditRecord
 from tallymq.txn.model.commands import RecordAudit
 from tallymq.txn.model.draft import Draft, reading
@@ -45,7 +45,7 @@ def record(draft: Draft, command: RecordAudit) -> Done:
             _enforce_count(draft, _share_of(each)[0], command.records_max)
         elif _share_of(each) == _share_of(known) and _progress(each) > _progress(known):
             draft.put(key, each)
-    for _, expired in _older(draft, draft.stamped_ms - command.kept_ms, DELETED_MAX):
+    for _, expired in _older(draft, jumps.cutoff_ms(draft, draft.stamped_ms, command.kept_ms), DELETED_MAX):
         _delete(draft, expired)
     return Done()
 

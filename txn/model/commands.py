@@ -17,6 +17,7 @@ from tallymq.txn.model.types import (
     MACHINE_VERSION_11,
     MACHINE_VERSION_12,
     MACHINE_VERSION_13,
+    MACHINE_VERSION_14,
     NO_OPTIONS,
     Batch,
     Coordinator,
@@ -65,6 +66,13 @@ class RaiseVersion(BaseCommand, frozen=True, tag=31):
     """Record that every member of the shard supports this state machine version. Later members must support it too."""
 
     version: int
+
+
+class StepTime(BaseCommand, frozen=True, tag=240):
+    """The shard's time has stepped, ahead or back. This is the first command of the first entry with the new time."""
+
+    from_ms: int
+    to_ms: int
 
 
 class RecordAudit(BaseCommand, frozen=True, tag=95):
@@ -1245,6 +1253,7 @@ Command = (
     | PrepareEach
     | Ship
     | FenceSource
+    | StepTime
     | OpenMqttSession
     | SaveMqttSession
     | CloseMqttSession
@@ -1338,6 +1347,7 @@ _SINCE: dict[type[Struct], int] = {
     PrepareEach: MACHINE_VERSION_11,
     Ship: MACHINE_VERSION_13,
     FenceSource: MACHINE_VERSION_13,
+    StepTime: MACHINE_VERSION_14,
     OpenMqttSession: MACHINE_VERSION_11,
     SaveMqttSession: MACHINE_VERSION_11,
     CloseMqttSession: MACHINE_VERSION_11,

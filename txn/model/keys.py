@@ -97,6 +97,8 @@ BATCH_USAGE = b"bb"
 REMAINDER_USAGE = b"bp"
 REMEMBERED_USAGE = b"br"
 GROUP_NAME_USAGE = b"bg"
+CLOCK = b"z"
+"""A single key, from the first step of the shard's time on."""
 MACHINE_VERSION = b"r"
 """A single key: the state machine version that all members support."""
 
@@ -118,6 +120,8 @@ class Timer(IntEnum):
     FORGET_DELAYED_IDS = 7
     INDEX_DELAYED = 8
     RESET = 9
+    POSTPONED = 10
+    RESCHEDULE = 11
 
 
 def end_of(prefix: bytes) -> bytes:

@@ -321,6 +321,26 @@ class VersionState(Struct, frozen=True):
     version: int
 
 
+class Jump(Struct, frozen=True):
+    """Time that no node has measured, which the shard skipped at the entry `index`."""
+
+    index: int
+    from_ms: int
+    to_ms: int
+
+
+class ClockState(Struct, frozen=True):
+    """The jumps that were not undone, oldest first, and the last step.
+
+    `highest_ms` is what `jumps.rising_ms` had reached at that step; 0 if the time has never stepped back.
+    """
+
+    jumps: tuple[Jump, ...] = ()
+    from_ms: int = 0
+    to_ms: int = 0
+    highest_ms: int = 0
+
+
 class FenceState(Struct, frozen=True):
     """A frame that this principal can no longer store, because a participant was told that it is rolled back."""
 

@@ -10,14 +10,15 @@ from typing import Protocol
 
 import msgspec
 
-STATE_MACHINE_VERSION = 13
+STATE_MACHINE_VERSION = 14
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
 is stamped with the lowest version that can apply it (`commands.machine_version`). The versions added: 2, TrimQueue; 3,
 nodes and operations; 4, check recipients and answers (CheckSent); 5, key-ordered topics; 6, cross-shard transactions;
 7, several messages of a key per lease, and group deletion; 8, lease tokens that keep increasing when a queue is
 recreated, once all members support it; 9, more than five nodes; 10, dead-letter expiry; 11, refunded attempts,
 JoinGroup, per-topic retry policies and request ids; 12, kept dead letters, the accounting of all stored data,
-consuming by offsets, and the removal of tombstones; 13, shipments, and `HEADER(name)` and `5L` in stored filters."""
+consuming by offsets, and the removal of tombstones; 13, shipments, and `HEADER(name)` and `5L` in stored filters;
+14, steps of a shard's time."""
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
 shard's first such command, which also raises the state format."""
@@ -26,6 +27,8 @@ MACHINE_VERSION_12 = 12
 rule for an older command applies only once `versioning.known` has reached it, or the replicas would diverge."""
 MACHINE_VERSION_13 = 13
 """It is committed like version 11, before a shard's first shipment."""
+MACHINE_VERSION_14 = 14
+"""It is committed to every shard as soon as all nodes support it, because a clock may be wrong at the next start."""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tallymq.txn.model import jumps
 from tallymq.txn.model.commands import SweepMqtt
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.keys import end_of
@@ -13,7 +14,7 @@ def sweep(draft: Draft, command: SweepMqtt) -> Done:
     """Delete published wills, what has expired, and the retained messages of a deleted topic."""
     for will_key in command.wills:
         sessions.remove_will(draft, will_key)
-    for expired in layout.due(draft, layout.EXPIRIES, draft.stamped_ms, command.limit):
+    for expired in layout.due(draft, layout.EXPIRIES, jumps.certain_ms(draft, draft.stamped_ms), command.limit):
         if expired.startswith(layout.SESSIONS):
             sessions.remove(draft, expired)
         else:

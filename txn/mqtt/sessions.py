@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tallymq.txn.messages import usage
+from tallymq.txn.model import jumps
 from tallymq.txn.model.commands import (
     CloseMqttSession,
     DeleteMqttSession,
@@ -44,13 +45,13 @@ def open_session(draft: Draft, command: OpenMqttSession) -> MqttSessionOpened | 
     evicted_server = 0 if known is None else known.server
     _evict(draft, known)
     known = remove(draft, layout.SESSIONS + session_id)
-    is_resumed = known is not None and not command.clean_start and known.ends_ms > draft.stamped_ms
+    is_resumed = known is not None and not command.clean_start and not _has_ended(draft, known)
     for will_key, pending in pending_wills(draft, session_id):
         if pending.due_ms > draft.stamped_ms:
             # Resuming cancels a delayed will [MQTT-3.1.3-9]. Ending the session makes it due.
             remove_will(draft, will_key)
             if not is_resumed:
-                _put_will(draft, will_key, PendingWill(pending.will, draft.stamped_ms))
+                put_will(draft, will_key, PendingWill(pending.will, draft.stamped_ms))
     progress = known.progress if known is not None and is_resumed else b""
     session = Session(command.tenant, *holder, command.expiry_ms, progress, 0, 0, command.principal, command.client_id)
     draft.put(layout.SESSIONS + session_id, session)
@@ -177,7 +178,7 @@ def _detach(draft: Draft, attachment_key: bytes, *, with_will: bool = True) -> N
     if with_will and attached.will:
         will_key = key(layout.WILLS + attached.session, session.server, session.connection)
         due_ms = draft.stamped_ms + min(attached.will_delay_ms, session.expiry_ms)
-        _put_will(draft, will_key, PendingWill(attached.will, due_ms))
+        put_will(draft, will_key, PendingWill(attached.will, due_ms))
     if session.expiry_ms:
         ends_ms = draft.stamped_ms + session.expiry_ms
         draft.put(session_key, replace(session, server=0, connection=0, ends_ms=ends_ms))
@@ -187,7 +188,13 @@ def _detach(draft: Draft, attachment_key: bytes, *, with_will: bool = True) -> N
         remove(draft, session_key)
 
 
-def _put_will(draft: Draft, will_key: bytes, pending: PendingWill) -> None:
+def _has_ended(draft: Draft, session: Session) -> bool:
+    """Return whether a session has been without a connection for its expiry interval."""
+    return session.ends_ms - session.expiry_ms <= jumps.cutoff_ms(draft, draft.stamped_ms, session.expiry_ms)
+
+
+def put_will(draft: Draft, will_key: bytes, pending: PendingWill) -> None:
+    """Store a will, in place of the one under its key."""
     remove_will(draft, will_key)
     draft.put(will_key, pending)
     draft.put(key(layout.DUE_WILLS, pending.due_ms) + will_key, MARK)

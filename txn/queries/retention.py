@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tallymq.txn.consumption.in_flight import entries_at
 from tallymq.txn.maintenance.trimming import trim_until, watermarks
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.state import QueueState
 from tallymq.txn.model.types import View
@@ -21,9 +21,10 @@ def holders(view: View, topic: str, number: int, now_ms: int) -> list[str]:
     if queue is None or (until := trim_until(draft, queue, number, now_ms, BATCHES_MAX)) == queue.first_offset:
         return []
     queue_id, found = keys.queue_id_of(queue.topic_id, number), []
+    old_ms = jumps.cutoff_ms(draft, now_ms, queue.retention_ms)
     for group, watermark in watermarks(draft, queue_id):
         oldest = next(entries_at(draft, queue_id, max(watermark, queue.first_offset)), None)
-        if oldest is not None and (watermark < until or 0 < queue.retention_ms <= now_ms - oldest.visible_ms):
+        if oldest is not None and (watermark < until or (queue.retention_ms > 0 and oldest.visible_ms <= old_ms)):
             found.append(group)
     return found
 

@@ -196,7 +196,7 @@ class Outbox:
                 self._overflow = None
 
     def _expired_before_ms(self) -> int:
-        return self.now_ms() - self._limits[0]
+        return self._cluster.metadata.clock.cutoff_ms(self._limits[0])
 
 
 SIGNATURE = Signature(Outbox.store)

@@ -174,9 +174,9 @@ class ForwardingBroker:
 
     # Produce
 
-    def new_identity(self) -> Identity:
-        """Return an identity for a frame, with the default deadline."""
-        return self._identities.of(Identity(0, 0, self.directory.clock_ms() + DEADLINE_MS_DEFAULT))
+    def new_identity(self, ahead_ms: int = 0) -> Identity:
+        """Return an identity with the default deadline, for a shard whose time is `ahead_ms` ahead of this server's."""
+        return self._identities.of(Identity(0, 0, self.directory.clock_ms() + ahead_ms + DEADLINE_MS_DEFAULT))
 
     async def decide(self, principal: Principal, group: str, handles: Sequence[Handle], *, commit: bool) -> None:
         """Commit or roll back half messages of one shard."""

@@ -273,6 +273,8 @@ OPERATIONS = Table({
                   audit=Audit("node", "node")),
         Operation("admin.operations.transfer_shard", MembershipAdmin.transfer_shard, SHARD, change_nodes,
                   audit=Audit("shard", "number")),
+        Operation("admin.operations.sync_shard_time", MembershipAdmin.sync_shard_time, SHARD, change_nodes,
+                  audit=Audit("shard", "number")),
         Operation("admin.operations.list_operations", MembershipAdmin.list_operations, METADATA, describe_cluster,
                   retry=True),
         Operation("admin.operations.get_operation", MembershipAdmin.get_operation, METADATA, describe_cluster,

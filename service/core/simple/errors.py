@@ -20,7 +20,7 @@ HINTS = {
 _MISPLACED = frozenset(
     {
         *(Error.UNKNOWN_QUEUE, Error.QUEUE_COUNT_CHANGED, Error.QUEUES_ADDED, Error.SEVERAL_SHARDS),
-        *(Error.TOPIC_ORDER_CHANGED, Error.FENCED, Error.DEADLINE_PASSED),
+        *(Error.TOPIC_ORDER_CHANGED, Error.FENCED, Error.DEADLINE_PASSED, Error.DEADLINE_TOO_FAR),
     }
 )
 """Errors about how the service, not the caller, has put messages into frames."""

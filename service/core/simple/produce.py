@@ -21,6 +21,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.forwarding.broker import STALE_TOPIC, ForwardingBroker
 from tallymq.service.core.produce.identities import for_producer
 from tallymq.service.core.simple.coalescing import Coalescer
+from tallymq.service.core.simple.deadlines import Deadlines
 from tallymq.service.core.simple.errors import not_definite, outcomes, without_frames
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Sent
 from tallymq.service.core.simple.placement import Part, place, place_repeatably
@@ -30,7 +31,7 @@ from tallymq.txn.model.outcomes import HalfBatchStored, StoredBatch
 from tallymq.txn.model.types import Coordinator, Identity, Participant, Request
 
 ATTEMPTS_MAX = 4
-RETRIED = STALE_TOPIC | {Error.FENCED, Error.DEADLINE_PASSED, Error.TOPIC_ORDER_CHANGED}
+RETRIED = STALE_TOPIC | {Error.FENCED, Error.DEADLINE_PASSED, Error.DEADLINE_TOO_FAR, Error.TOPIC_ORDER_CHANGED}
 """Errors after which a call that has stored nothing is placed and sent again, under a new identity."""
 INQUIRY_AFTER_MS = 2_000
 """When a participant first asks for its coordinator. The participants of a failed or repeated prepare are rolled back
@@ -73,6 +74,7 @@ class Producer:
 
     def __init__(self, forwarding: ForwardingBroker, tokens: Tokens, random: Random) -> None:
         self._forwarding = forwarding
+        self._deadlines = Deadlines(forwarding)
         self._tokens = tokens
         self._random = random
         self._sends = Coalescer(self._publish_shared)
@@ -102,7 +104,7 @@ class Producer:
                 target = _Target(principal, batch.topic, batch.queue, batch.queue_count, "", 0)
                 accepted, position = await self._sends.submit(target, batch)
             elif len(parts) == 1:
-                frame = Frame(parts[0].batches, identity=self._forwarding.new_identity())
+                frame = Frame(parts[0].batches, identity=self._deadlines.new_identity(batch.topic))
                 accepted = await self._forwarding.publish(principal, frame)
             else:
                 await self._publish(principal, parts, None)
@@ -180,7 +182,7 @@ class Producer:
     async def _store_requests(self, target: _Target, calls: list[tuple[EncodedBatch, Request]]) -> Accepted[Any] | None:
         """Return None if there are several and one is a retry. Nothing is stored then, and each must be sent alone."""
         batches = target.joined([batch for batch, _ in calls]) if len(calls) > 1 else [calls[0][0]]
-        requests, identity = [request for _, request in calls], self._forwarding.new_identity()
+        requests, identity = [request for _, request in calls], self._deadlines.new_identity(target.topic)
         try:
             if not target.group:
                 frame = Frame(batches, identity=identity, record_requests=requests)
@@ -217,11 +219,11 @@ class Producer:
         return True
 
     async def _publish_shared(self, target: _Target, batches: list[EncodedBatch]) -> Accepted[StoredBatch]:
-        frame = Frame(target.joined(batches), identity=self._forwarding.new_identity())
+        frame = Frame(target.joined(batches), identity=self._deadlines.new_identity(target.topic))
         return await self._forwarding.publish(target.principal, frame)
 
     async def _prepare_shared(self, target: _Target, batches: list[EncodedBatch]) -> Accepted[HalfBatchStored]:
-        identity = self._forwarding.new_identity()
+        identity = self._deadlines.new_identity(target.topic)
         frame = HalfFrame(target.joined(batches), target.group, identity, check_after_ms=target.check_after_ms)
         return await self._forwarding.prepare(target.principal, frame)
 
@@ -253,6 +255,7 @@ class Producer:
                 return await store(parts, windowed, attempt)
             except Refused as error:
                 attempt += 1
+                self._deadlines.learn(names, error)
                 if error.name not in RETRIED or not error.row.definite or attempt == ATTEMPTS_MAX:
                     raise without_frames(error) from None
             for name in names:
@@ -260,7 +263,11 @@ class Producer:
 
     async def _publish(self, principal: Principal, parts: list[Part], request: Request | None) -> Sent:
         frames = [
-            Frame(part.batches, identity=self._forwarding.new_identity(), request=_of_part(request, part))
+            Frame(
+                part.batches,
+                identity=self._deadlines.new_identity(part.batches[0].topic),
+                request=_of_part(request, part),
+            )
             for part in parts
         ]
         results = await outcomes([self._forwarding.publish(principal, frame) for frame in frames])
@@ -291,7 +298,7 @@ class Producer:
     ) -> Prepared:
         """Store the participants, then the coordinator, which is the first part and lists them."""
         first, *others = parts
-        identity = self._forwarding.new_identity()
+        identity = self._deadlines.new_identity(first.batches[0].topic)
         named = Coordinator(first.shard, identity.instance, identity.sequence, identity.deadline_ms)
         frames = [
             HalfFrame(part.batches, group, _nth(identity, nth), check_after_ms=inquiry_after_ms, coordinator=named)

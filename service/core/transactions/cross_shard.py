@@ -91,6 +91,12 @@ class Resolver:
         """Note that an RPC is due at `due_ms`. On a busy shard nearly every entry causes a call."""
         self.alarm.set_due(due_ms if self._shard.is_leader else max(due_ms, self._next_scan_ms))
 
+    def began_to_lead(self) -> None:
+        """Send what is due, without the pauses that were set by an earlier time of the shard."""
+        for state in self._retries.values():
+            state.until_ms = 0
+        self.alarm.ring()
+
     async def run(self) -> None:
         """Send RPCs as they become due, until cancelled."""
         with self._tasks:
@@ -225,4 +231,4 @@ class Resolvers:
 
     def began_to_lead(self, shard: int) -> None:
         """Take over a shard whose leader this node has become."""
-        self._shards[shard].alarm.ring()
+        self._shards[shard].began_to_lead()

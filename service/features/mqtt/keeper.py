@@ -18,6 +18,7 @@ from tallymq.service.features.mqtt.leftovers import Leftovers
 from tallymq.service.features.mqtt.model import Publication
 from tallymq.service.features.mqtt.publisher import Publisher
 from tallymq.service.features.mqtt.store import MqttStore, StoredWill
+from tallymq.txn.model import jumps
 from tallymq.txn.model.commands import DropMqttServer, SweepMqtt
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.keys import end_of
@@ -109,7 +110,7 @@ class MqttKeeper:
         topic_id = retained.deleted_topic(draft) if self._may_have_deleted_topic else 0
         self._may_have_deleted_topic = bool(topic_id)
         done = tuple([key for key, is_done in self._wills.items() if is_done])
-        if done or topic_id or layout.due(draft, layout.EXPIRIES, shard.clock_ms, 1):
+        if done or topic_id or layout.due(draft, layout.EXPIRIES, jumps.certain_ms(draft, shard.clock_ms), 1):
             await self._cluster.require(shard, SweepMqtt(done, topic_id, STEP))
             for key in done:
                 del self._wills[key]

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from tallymq.raftlog.apply.timestamps import COMPARE_MS, SLEWED_PART, STRAY_MS_MAX, Timestamps, median_ms
+from tallymq.raftlog.apply.timestamps import COMPARE_MS, SLEWED_PART, STEADY_MS, STRAY_MS_MAX, Timestamps, median_ms
 
 HOUR_MS = 3_600_000
 START_MS = 1_700_000_000_000
@@ -115,3 +115,58 @@ def test_two_clocks_that_differ_never_move_time_back() -> None:
 
 def test_the_median_is_a_clock_that_at_least_half_have_reached() -> None:
     assert [median_ms([5]), median_ms([9, 1]), median_ms([9, 1, 5]), median_ms([1, 2, 3, 99])] == [5, 1, 5, 2]
+
+
+def step_due(stamps: Timestamps, clocks: Clocks, undoable_ms: int) -> int:
+    assert stamps.due_step_ms(undoable_ms) == 0, "the clocks must ask twice"
+    clocks.pass_by(STEADY_MS)
+    return stamps.due_step_ms(undoable_ms)
+
+
+def test_only_time_that_the_node_has_not_measured_is_a_step() -> None:
+    clocks = Clocks()
+    stamps = clocks.stamps()
+    stamps.note(START_MS)
+    clocks.pass_by(HOUR_MS)
+    assert stamps.lead(START_MS, clocks.of_all()) == 0
+    clocks.wall_ms += 2 * HOUR_MS
+    assert stamps.lead(START_MS, clocks.of_all()) == 2 * HOUR_MS
+    assert clocks.stamps().lead(START_MS, clocks.of_all()) == 3 * HOUR_MS
+
+
+def test_corrected_clocks_undo_a_step_but_no_more() -> None:
+    for back_ms, undoable_ms, undone_ms in [
+        (HOUR_MS, 2 * HOUR_MS, HOUR_MS),
+        (HOUR_MS, 0, 0),
+        (9 * HOUR_MS, HOUR_MS, 0),
+    ]:
+        clocks = Clocks()
+        stamps = clocks.stamps()
+        stamps.lead(START_MS, clocks.of_all())
+        clocks.wall_ms -= back_ms
+        assert abs(step_due(stamps, clocks, undoable_ms) + undone_ms) <= COMPARE_MS
+
+
+def test_one_slow_clock_undoes_nothing() -> None:
+    clocks = Clocks()
+    stamps = clocks.stamps()
+    stamps.lead(START_MS, lambda: [clocks.wall_ms, clocks.wall_ms - HOUR_MS])
+    assert step_due(stamps, clocks, HOUR_MS) == 0
+
+
+def test_a_leader_steps_ahead_only_if_no_clocks_have_confirmed_its_time() -> None:
+    for slow_ms, step_ms in [(0, 0), (HOUR_MS, HOUR_MS)]:
+        clocks = Clocks()
+        stamps = clocks.stamps()
+        clocks.wall_ms -= slow_ms
+        stamps.lead(START_MS, clocks.of_all())
+        clocks.wall_ms = START_MS + HOUR_MS
+        assert abs(step_due(stamps, clocks, 0) - step_ms) <= COMPARE_MS
+
+
+def test_a_follower_goes_by_a_leader_and_not_by_its_own_clock() -> None:
+    clocks = Clocks()
+    stamps = clocks.stamps()
+    stamps.follow(START_MS + HOUR_MS)
+    clocks.pass_by(60_000)
+    assert abs(stamps.next_ms() - clocks.wall_ms - HOUR_MS) <= STRAY_MS_MAX

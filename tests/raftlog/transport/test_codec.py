@@ -199,7 +199,8 @@ SHIPMENTS = [
     c.Ship(IDENTITY, "group", "principal", (batch(5),), 7, 1, Shipment(bytes(16), 2**63 - 1, b"rows")),
     c.FenceSource("topic", 7, 1, bytes(16), 9),
 ]
-COMMANDS += BY_OFFSETS + SHIPMENTS
+STEP = c.StepTime(9, 5)
+COMMANDS += [*BY_OFFSETS, *SHIPMENTS, STEP]
 NODES = (c.PutNode, c.BeginAdd, c.Join, c.BeginRemove, c.BeginReplace, c.CancelOperation, c.EndOperation)
 
 
@@ -399,7 +400,8 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert [type(command) for command in COMMANDS if c.machine_version([command]) == 10] == [c.DropDeadLetters]
     assert [command for command in COMMANDS if c.machine_version([command]) == 11] == REFUNDS
     assert {c.machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
-    assert {c.machine_version([command]) for command in SHIPMENTS} == {STATE_MACHINE_VERSION} == {13}
+    assert {c.machine_version([command]) for command in SHIPMENTS} == {13}
+    assert c.machine_version([STEP]) == STATE_MACHINE_VERSION == 14
     assert c.machine_version([c.RaiseVersion(8)]) == 8
 
 

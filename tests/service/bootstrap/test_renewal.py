@@ -1,7 +1,11 @@
 """A node renews the certificates that its cluster issued, and no others."""
 
+from datetime import timedelta
+
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.hashes import SHA256
 from structlog.testing import capture_logs
 
 from tallymq.raftlog.transport.tls import check_own
@@ -13,6 +17,7 @@ from tests.service.bootstrapped import MEMBERS, settle
 from tests.service.gateway.linked import as_peer, as_server
 from tests.service.running import running
 from tests.support.certificates import Authority
+from tests.support.waiting import until
 
 
 def signing(tmp_path, made, files, **more):
@@ -79,3 +84,33 @@ async def test_a_signer_renews_only_a_members_own_unrevoked_certificate(tmp_path
         with pytest.raises(Refused) as caught:
             await serve("node-2", "node-2", two)
         assert caught.value.name == "MEMBERSHIP_ENDED"
+
+
+async def test_a_node_renews_nothing_by_its_own_clock_alone(tmp_path, made):
+    files = made.issue("node-1", age_days=8)
+    before = files.certificate.read_bytes()
+    async with signing(tmp_path, made, files) as node:
+        cluster = node.node.parts.cluster
+        node.node.renewal.stop()
+        await until(lambda: cluster.knows_time)
+        cluster.wall_ms = lambda: cluster.clock_ms + 86_400_000
+        await node.node.renewal.renew_due()
+    assert files.certificate.read_bytes() == before
+
+
+async def test_a_certificate_that_is_not_valid_yet_is_swapped_with_the_previous_one(tmp_path, made):
+    files = made.issue("node-1", age_days=1)
+    good = x509.load_pem_x509_certificate(files.certificate.read_bytes())
+    key = serialization.load_pem_private_key(made.key_path.read_bytes(), None)
+    start, end = good.not_valid_after_utc, good.not_valid_after_utc + timedelta(days=10)
+    early = x509.CertificateBuilder(good.issuer, good.subject, good.public_key(), 1, start, end).sign(key, SHA256())
+    previous = files.certificate.with_name(files.certificate.name + ".previous")
+    async with signing(tmp_path, made, files) as node:
+        node.node.renewal.stop()
+        previous.write_bytes(files.certificate.read_bytes())
+        files.certificate.write_bytes(early.public_bytes(serialization.Encoding.PEM))
+        await node.node.renewal.renew_due()
+    assert [x509.load_pem_x509_certificate(each.read_bytes()) for each in (files.certificate, previous)] == [
+        good,
+        early,
+    ]

@@ -147,7 +147,7 @@ async def test_every_operation_is_authorized_before_it_validates_or_acts(instant
         assert principal == caller
     assert {name for name, action in actions.items() if action is Action.FORCE_DECISION} == {"decide_transaction"}
     assert {name for name, action in actions.items() if action is Action.CHANGE_NODES} == {
-        "add_node", "remove_node", "replace_node", "transfer_shard", "cancel_operation",
+        "add_node", "remove_node", "replace_node", "transfer_shard", "sync_shard_time", "cancel_operation",
         "resize_cluster", "drain_node", "undrain_node",
     }  # fmt: skip
 

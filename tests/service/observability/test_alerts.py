@@ -220,6 +220,7 @@ OUTAGES = {
         | {'tallymq_certificate_reload_failed{job="mq",instance="a",files="peer"}': "0x10 1x30"},
         {"TallyMQCertificateExpires": 1, "TallyMQCertificateReloadFailed": 1},
     ),
+    "a shard that is behind": only(shard_time_ahead_seconds="-600x40", fires=["ShardTimeOff"]),
     "one process of a supervisor": (SUPERVISED, {NODE_DOWN: 1}),
     "short of memory": only(memory_alarm="0x10 1x30", fires=["MemoryAlarm"]),
     "silent producers": only(producer_group_unanswered_seconds="0+15x40", fires=["ProducerGroupSilent"]),

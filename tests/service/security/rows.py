@@ -318,6 +318,7 @@ NODES = (
     Row("Admin.AddNode", cluster("administer"), lambda _: {"node": "node-4", **_DRY}),
     Row("Admin.RemoveNode", cluster("administer"), lambda _: {"node": "node-9", **_DRY}, "NOT_A_MEMBER"),
     Row("Admin.ReplaceNode", cluster("administer"), lambda _: {"node": "node-3", "by": "node-4", **_DRY}),
+    Row("Admin.SyncShardTime", cluster("administer"), lambda _: {"shard": 0}),
     Row("Admin.TransferShard", cluster("administer"), lambda _: {"shard": 0, "node": "node-1", **_DRY}),
     Row("Admin.ResizeCluster", cluster("administer"), lambda _: _DRY),
     Row("Admin.DrainNode", cluster("administer"), lambda _: {"node": "none"}, "NOT_A_MEMBER"),

@@ -8,7 +8,7 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.state import CursorState, DeadState, QueueState
 from tallymq.txn.queries import cross_shard, lookup
 from tests.simulator.shape import SECOND_US
-from tests.simulator.swarm import catalog
+from tests.simulator.swarm import catalog, clocks
 from tests.simulator.swarm.actions import consuming, ending, producing
 from tests.simulator.swarm.actions.client import ADMINISTRATOR, Work
 from tests.simulator.swarm.shard_model import ShardModel, dead_offsets
@@ -29,7 +29,7 @@ MAY_REMAIN = (
 )
 """The prefixes of the cluster's own records and its last administrator."""
 
-SINGLE_KEYS = (keys.COUNTING, keys.ACCESS, keys.WEBHOOK_SUMMARY, keys.FORGOTTEN)
+SINGLE_KEYS = (keys.COUNTING, keys.ACCESS, keys.WEBHOOK_SUMMARY, keys.FORGOTTEN, keys.CLOCK)
 
 
 def close(world: "Swarm") -> None:
@@ -37,6 +37,7 @@ def close(world: "Swarm") -> None:
     world.note("heal")
     world.faults.heal()
     _settle(world, _outages)
+    _settle(world, clocks.shards_off)
     _settle(world, _clients)
     _settle(world, _clients, ending.check_quota)
     _settle(world, _undecided, producing.decide_inherited)
@@ -46,6 +47,7 @@ def close(world: "Swarm") -> None:
     world.note("delete everything")
     _settle(world, _existing, ending.delete_everything)
     world.flush()
+    world.measures_outages = True
     world.restart_all(MONTH_MS)
     _settle(world, _outages)
     _settle(world, _leftovers, ending.age_tombstones)

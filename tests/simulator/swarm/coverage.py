@@ -25,7 +25,9 @@ TRANSACTION_IN_NEW_EPOCH = "a new epoch inherits a transaction in doubt"
 MIXED_VERSIONS = "a call is refused because versions are mixed"
 UPGRADE_WITH_DATA = "a shard with messages moves to the newest version"
 CHANGE_IN_COUNTING = "a shard that counts its usage changes what it has yet to count"
+STEP_BACK = "a shard's time steps back while it has a transaction in doubt or a lease"
 MEETINGS = (
+    STEP_BACK,
     RESET_IN_REDRIVE,
     GROWTH_IN_TRANSACTION,
     DELETION_IN_TRANSACTION,
@@ -82,8 +84,11 @@ class Coverage:
                 self.counts[RESET_IN_REDRIVE] += any(message.only_for for _, message in owed)
             case c.UpdateTopic() if "queue_shards" in command.changed:
                 self.counts[GROWTH_IN_TRANSACTION] += self._has_participant_in_doubt(command.name)
-            case c.RaiseVersion(version=version) if version == MACHINE_VERSION_12:
+            case c.RaiseVersion(version=version) if version >= MACHINE_VERSION_12:
                 self.counts[UPGRADE_WITH_DATA] += bool(shard.ids and self._world.shape.old_version)
+            case c.StepTime() if command.to_ms < command.from_ms:
+                scheduled = (keys.IN_DOUBT, keys.IN_FLIGHT)
+                self.counts[STEP_BACK] += any(shard.view.range(each, keys.end_of(each), 1) for each in scheduled)
             case c.PutQuotas():
                 self.has_restored_quota = False
 

@@ -138,6 +138,12 @@ class Deliveries:
                 else:
                     position.leases[offset] = leased.lease, now_ms + getattr(command, "lease_ms", 0)
 
+    def stepped(self, first: c.Command) -> None:
+        """Move the leases back if the first command of an entry steps back."""
+        back_ms = first.from_ms - first.to_ms if isinstance(first, c.StepTime) else 0
+        for position in self.positions.values() if back_ms > 0 else ():
+            position.leases = {at: (token, until_ms - back_ms) for at, (token, until_ms) in position.leases.items()}
+
     def died(self, place: Place, offsets: Sequence[int]) -> None:
         """Note dead letters. Those that are not leased have been dead before."""
         position = self.positions[place]

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tests.simulator.shape import Fault
-from tests.simulator.swarm import epochs
+from tests.simulator.swarm import clocks, epochs
 
 if TYPE_CHECKING:
     from tests.simulator.swarm.log import Log
@@ -21,6 +21,8 @@ FAULTS = {
     "kill after entry": 0.3,
     "snapshot": 0.2,
     "outage": 0.15,
+    "wrong clock": 0.3,
+    "wrong clocks": 0.3,
     "new leader": 0.8,
     "lag": 0.4,
     "disconnect": 0.4,
@@ -55,6 +57,7 @@ class Faults:
         """End all faults, and complete the upgrade."""
         self.is_healed, self._kill_at = True, None
         for node in self._world.nodes.values():
+            node.wall_wrong_ms = 0
             self._upgrade_node(node, 0)
 
     def kills_at_entry(self, log: "Log", when: str) -> bool:
@@ -83,6 +86,13 @@ class Faults:
 
     def _outage(self, _node: "Node", _fault: Fault) -> None:
         self._world.restart_all(OUTAGE_MS)
+
+    def _wrong_clock(self, _node: "Node", fault: Fault) -> None:
+        if not any(node.wall_wrong_ms for node in self._world.nodes.values()) and len(self._world.members()) > 1:
+            clocks.set_wrong(self._world, fault, 1)
+
+    def _wrong_clocks(self, _node: "Node", fault: Fault) -> None:
+        clocks.set_wrong(self._world, fault, 2 + fault.size % 3 // 2)
 
     def _new_leader(self, _node: "Node", fault: Fault) -> None:
         self._world.logs[fault.seed % len(self._world.logs)].depose(fault.for_us * (fault.size % 2))

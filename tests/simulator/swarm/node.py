@@ -51,10 +51,13 @@ class Node(Machine):
     def __init__(self, world: "Swarm", name: str) -> None:
         super().__init__(world, name)
         self.version = STATE_MACHINE_VERSION
-        self.life = self.lag_us = 0
+        self.life = self.lag_us = self.wall_wrong_ms = 0
         self.alive = False
         self.flushed: Sequence[tuple[bytes, bytes]] = ()
         self.chance = world.random(f"node {name}")
+
+    def wall_ms(self) -> int:
+        return super().wall_ms() + self.wall_wrong_ms
 
     @property
     def may_lead(self) -> bool:
@@ -85,7 +88,8 @@ class Node(Machine):
     def _start_service(self) -> None:
         names = [place.node for place in self.world.configuration.places]
         nodes = [NodeAddress(name, f"{name}.simulated:7070", f"{name}.simulated:7071") for name in names]
-        cluster = Cluster(node=self.name, name="simulated", host=Host(self), nodes=nodes, now_ms=self.wall_ms)
+        clocks = {"now_ms": self.now_ms, "wall_ms": self.wall_ms}
+        cluster = Cluster(node=self.name, name="simulated", host=Host(self), nodes=nodes, **clocks)
         self.parts = Parts(cluster, SETTINGS, Metrics(), self.world.random(f"service {self.name} {self.life}"))
         self.run(self.parts.components.start())
 
@@ -132,7 +136,10 @@ class Node(Machine):
     def role_changed(self, shard: int, *, is_leader: bool) -> None:
         """Tell the shard's handle and the service."""
         if is_leader:
-            self._stamps[shard].lead(self.replicas[shard].stamped_ms, lambda: (self.wall_ms(),))
+            clock = self.handles[shard].clock
+            clock.lead(lambda: [node.wall_ms() for node in self.world.members()])
+            if self.world.measures_outages:
+                clock.unrecorded = None
         else:
             self.handles[shard].lost_leadership()
         self.loop.call_soon(self.parts.events.leadership, shard, is_leader)

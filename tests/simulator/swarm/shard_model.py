@@ -18,6 +18,7 @@ from tallymq.txn.model.types import MACHINE_VERSION_11, Delete, Effect, GroupCha
 from tallymq.txn.queries import lookup, quotas
 from tallymq.txn.queries.cross_shard import recorded_version
 from tests.simulator.swarm.catalog import Catalog
+from tests.simulator.swarm.clocks import Lifetimes
 from tests.simulator.swarm.deliveries import BY_OFFSETS, Deliveries, Place
 from tests.simulator.swarm.ledger import Sent, number_of
 from tests.simulator.watch import Violation
@@ -45,6 +46,7 @@ class ShardModel:
         self.view = SortedView()
         self.deliveries = Deliveries()
         self.catalog = Catalog(set())
+        self.lifetimes = Lifetimes()
         self.ids: dict[tuple[int, int], tuple[int, int, int]] = {}
         """The ID of each visible message, by topic id and number."""
         self._world = world
@@ -77,6 +79,8 @@ class ShardModel:
             self._world.coverage.applied(self, command, result, effects)
         self._joined = {*self.places()} if any(isinstance(each, c.TrimQueue) for each in entry.commands) else set()
         idle, copies = self._idle_consumers(effects), self.write(effects)
+        self.deliveries.stepped(entry.commands[0])
+        self.lifetimes.check(self.view, entry, effects, self._world.now_ms)
         if missed := [
             each for each in idle if self._has_leasable(*each) and not lookup.queue(self.view, *each[1:]).dropping
         ]:

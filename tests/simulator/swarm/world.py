@@ -51,11 +51,13 @@ class Swarm(Timeline):
         self.links, self.faults = Links(self), Faults(self)
         self.clients = self.calls = self.applied = 0
         """The clients at work, those that have succeeded, and the committed entries."""
+        self.measures_outages = False
+        """Whether an outage counts as time in which the nodes ran."""
         self._schedule = schedule
 
     @property
     def now_ms(self) -> int:
-        """Unix time, on which all nodes agree."""
+        """The true Unix time."""
         return EPOCH_MS + self.now_us // 1_000 + self.nodes[NAMES[0]].wall_ahead_ms
 
     def members(self) -> list[Node]:

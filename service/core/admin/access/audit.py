@@ -64,7 +64,7 @@ class AuditAdmin:
         _check(wanted, after, limit)
         metadata = self._cluster.metadata
         await self._cluster.catch_up(metadata)
-        since_ms, found = max(wanted.since_ms, metadata.clock_ms - self._kept_ms), list[AuditRecord]()
+        since_ms, found = max(wanted.since_ms, metadata.clock.cutoff_ms(self._kept_ms)), list[AuditRecord]()
         if tenant and not self._authorizer.allows(principal, Action.MANAGE_ACCESS, CLUSTER):
             # Older records are those of an earlier tenant of this name.
             since_ms = max(

@@ -45,6 +45,7 @@ from tallymq.txn.model import outcomes
 from tallymq.txn.model.answers import OperationInfo
 from tallymq.txn.model.commands import (
     NODES_MAX_VERSION_9,
+    Barrier,
     BeginAdd,
     BeginRemove,
     BeginReplace,
@@ -55,7 +56,7 @@ from tallymq.txn.model.commands import (
     needs_more_nodes,
 )
 from tallymq.txn.model.layout import Layout
-from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
+from tallymq.txn.model.types import MACHINE_VERSION_14, NodeStage, OperationKind, OperationStage
 from tallymq.txn.queries import lookup
 
 TOKEN_LIFETIME_MS_DEFAULT = 3_600_000
@@ -196,6 +197,22 @@ class MembershipAdmin:
             await about_to_change(shard)
             await self._transfer(shard, node)
         return steps, self._cluster.node if dry_run else node
+
+    async def sync_shard_time(self, principal: Principal, number: int) -> int:
+        """Step a shard's time to that of most of its replicas' clocks. Return the step."""
+        check_range(number, 0, SHARDS_MAX - 1, "shard")
+        led = self._cluster.shards.get(number)
+        if led is None:
+            raise Refused(Error.UNKNOWN_SHARD, f"shard {number}")
+        self._cluster.require_leader(led)
+        await require_version(self._cluster, led, MACHINE_VERSION_14)
+        await about_to_change(led)
+        # This records any earlier step, which would keep the shard from taking another.
+        await self._cluster.require(led, Barrier())
+        self._cluster.require_leader(led)
+        step_ms = led.clock.adopt_clocks()
+        await self._cluster.require(led, Barrier())
+        return step_ms
 
     async def list_operations(self, principal: Principal, before: int = 0, limit: int = 0) -> list[Operation]:
         """Return the operations numbered below `before` (default: all), newest first."""

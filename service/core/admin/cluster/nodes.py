@@ -272,7 +272,7 @@ class NodeAdmin:
         admits_anyone = self._admits_anyone or any(each.admits_anyone for each in self._sources.gateways())
         return NodeReport(
             version=version("tallymq"),
-            time_ms=self._cluster.now_ms(),
+            time_ms=self._cluster.wall_ms(),
             uptime_ms=(time.monotonic_ns() - self._started_ns) // 1_000_000,
             free_bytes=host.free_bytes,
             free_bytes_min=self._free_bytes_min,

@@ -9,6 +9,8 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.upgrade import is_supported, require_version
+from tallymq.txn.model import jumps
+from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Redelivered
 from tallymq.txn.model.types import MACHINE_VERSION_12, MACHINE_VERSION_13
 
@@ -31,7 +33,9 @@ class ReconciliationAdmin:
         await self._cluster.catch_up(shard)
         scanner = Scanner(lambda: shard.view, shard.read, scan)
         async with self._scans.queue(principal.name):
-            for _ in scanner.run(topic.topic_id, shard.clock_ms):
+            # Clients prune their inboxes by this time, which cannot be undone.
+            time_ms = jumps.certain_ms(reading(shard.view), shard.clock.recorded_ms)
+            for _ in scanner.run(topic.topic_id, time_ms):
                 await self._cluster.query_slice.pause()
         scanner.scanned.holds_repairs = is_supported(self._cluster, shard, MACHINE_VERSION_13)
         return scanner.scanned

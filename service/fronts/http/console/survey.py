@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as pb
@@ -35,7 +36,9 @@ async def _ask(visit: Visit, status: pb.NodeStatus, with_dead_letters: bool) -> 
     admin, shards = visit.admin_at(status.node), list[pb.ShardReport]()
     try:
         async with asyncio.timeout(ANSWER_S_MAX):
+            before_s = time.time()
             node = await admin.get_node(pb.GetNodeRequest(counts_dead_letters=with_dead_letters), visit.principal)
+            after_s = time.time()
             while len(shards) % LIMIT_MAX == 0:
                 request = pb.ListShardsRequest(first_shard=shards[-1].status.shard + 1 if shards else 0)
                 if not (page := (await admin.list_shards(request, visit.principal)).shards):
@@ -48,4 +51,7 @@ async def _ask(visit: Visit, status: pb.NodeStatus, with_dead_letters: bool) -> 
     except Refused as refused:
         reason = _OUTDATED if refused.name == Error.UPGRADE_UNFINISHED else refused.detail or refused.message
         return Answer(status.node, status.client_address, silent=reason)
-    return Answer(status.node, status.client_address, report=node.report, shards=shards)
+    answer = Answer(status.node, status.client_address, report=node.report, shards=shards)
+    answer.clock_ahead_ms = node.report.time_ms - (before_s + after_s) * 500
+    answer.clock_error_ms = (after_s - before_s) * 500
+    return answer

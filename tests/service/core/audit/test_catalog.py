@@ -14,7 +14,7 @@ CHANGES = {
     "redeliver_messages",
     *("resize_cluster", "drain_node", "undrain_node"),
     *("begin_backup", "confirm_backup", "end_backup"),
-    *("add_node", "remove_node", "replace_node", "transfer_shard", "cancel_operation", "join"),
+    *("add_node", "remove_node", "replace_node", "transfer_shard", "sync_shard_time", "cancel_operation", "join"),
     "close_connections",
     *("create_mirror", "delete_mirror"),
     *("delete_mqtt_session", "delete_retained_message"),

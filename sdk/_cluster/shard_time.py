@@ -1,0 +1,26 @@
+"""Compares each shard's time with the nodes' clocks."""
+
+from __future__ import annotations
+
+from statistics import median_high, median_low
+
+from tallymq._cluster.survey import Survey
+
+OFF_MS_MAX = 10_000
+"""The same threshold as the alert TallyMQShardTimeOff. A node reports its shards a moment after its clock."""
+
+
+def shards_off(cluster_view: Survey) -> dict[int, int]:
+    """Return how far each shard whose time is off is ahead of most clocks; negative if it is behind."""
+    clocks_ms = [answer.clock_ahead_ms for answer in cluster_view.responding]
+    found = {}
+    for number in cluster_view.shard_numbers:
+        if (leader := cluster_view.leader(number)) is None or not leader[1].time_ms:
+            continue
+        answer, report = leader
+        ahead_ms = report.time_ms - answer.report.time_ms + answer.clock_ahead_ms
+        # If the two medians differ, either may be the wrong one.
+        off_ms = ahead_ms - min(max(ahead_ms, median_low(clocks_ms)), median_high(clocks_ms))
+        if abs(off_ms) - answer.clock_error_ms > OFF_MS_MAX:
+            found[number] = round(off_ms / 1_000) * 1_000
+    return found

@@ -1,0 +1,160 @@
+"""Real processes whose wall clocks are wrong. Their monotonic clocks are right."""
+
+import json
+import time
+import urllib.request
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+from tallymq import Tally
+from tallymq.proto import admin_pb2, admin_pb2_grpc
+from tests.support.nodes import CALL_S, Cluster, as_toml
+from tests.support.waiting import wait_for
+
+pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
+
+DAY_S = 86_400
+SETTINGS = {"free_bytes_min": 0, "segment_bytes": 4 << 20, "retention_interval_ms": 100}
+
+
+def set_clocks(nodes, ahead_s):
+    for node in nodes:
+        draft = node.folder / "clock.draft"
+        draft.write_text(f"{ahead_s:+d}\n")
+        draft.replace(node.folder / "clock")
+
+
+@contextmanager
+def started(folder, count):
+    """Yield a cluster whose first node has the CA key, and a client. The topic `t` has a message with a request id."""
+    with Cluster.create(folder, count, SETTINGS) as cluster:
+        for node in cluster.nodes:
+            node.environment = {
+                "LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))),
+                "FAKETIME_TIMESTAMP_FILE": str(node.folder / "clock"),
+                "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+                "FAKETIME_CACHE_DURATION": "1",
+            }
+        if count > 1:
+            file = cluster.nodes[0].folder / "node.toml"
+            file.write_text(f"peer_ca_key = {as_toml(str(folder / 'certs' / 'ca-key.pem'))}\n{file.read_text()}")
+        set_clocks(cluster.nodes, 0)
+        cluster.start()
+        with Tally(cluster.url) as tally:
+            tally.admin.create_topic("t")
+            tally.publish("t", "first", request_id="first")
+            yield cluster, tally
+
+
+def restart(nodes, ahead_s):
+    for node in nodes:
+        node.stop()
+    set_clocks(nodes, ahead_s)
+    for node in nodes:
+        node.start()
+
+
+def wait_time(cluster, ahead_s):
+    """Wait until every shard has a leader, whose time is so far ahead of the true time."""
+
+    def is_there():
+        times_ms = []
+        for node in cluster.nodes:
+            with node.channel() as channel:
+                shards = (
+                    admin_pb2_grpc.AdminStub(channel).ListShards(admin_pb2.ListShardsRequest(), timeout=CALL_S).shards
+                )
+            times_ms += [each.time_ms for each in shards if each.leads]
+        return len(times_ms) == len(shards) and all(abs(each / 1_000 - time.time() - ahead_s) < 30 for each in times_ms)
+
+    cluster.wait_leaders()
+    wait_for(f"a time that is {ahead_s} s ahead", is_there)
+
+
+def post(node, body):
+    url = f"http://{node.host}:{node.metrics_port}/v1/topics/t/messages"
+    with urllib.request.urlopen(url, body.encode(), CALL_S) as reply:
+        return json.load(reply)
+
+
+def received(tally, count):
+    """Return the bodies of `count` messages, and of any others that are there by then."""
+    found = []
+
+    def look():
+        found.extend(each.text() for each in tally.receive("t", group="g", idle_timeout_s=0.3) if not each.ack())
+        return len(found) >= count
+
+    wait_for(f"{count} messages", look)
+    return sorted(found)
+
+
+def clock_actions(tally):
+    return [each.action for each in tally.admin.cluster_health().findings if each.check == "clocks"]
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.soak)])
+def test_clocks_that_boot_ahead_delete_nothing_and_are_corrected(tmp_path, count):
+    with started(tmp_path, count) as (cluster, tally):
+        restart(cluster.nodes, 8 * DAY_S)
+        wait_time(cluster, 8 * DAY_S)
+        post(cluster.nodes[0], "meanwhile")
+        set_clocks(cluster.nodes, 0)
+        wait_time(cluster, 0)
+        assert tally.publish("t", "first", request_id="first").duplicate
+        tally.publish("t", "delayed", delay=timedelta(minutes=30))
+        for node in cluster.nodes:
+            post(node, "after")
+        assert received(tally, count + 2) == [*["after"] * count, "first", "meanwhile"]
+        assert clock_actions(tally) == []
+
+
+@pytest.mark.soak
+def test_a_cluster_that_was_off_for_a_week_goes_by_its_clocks(tmp_path):
+    with started(tmp_path, 3) as (cluster, tally):
+        restart(cluster.nodes, 7 * DAY_S)
+        wait_time(cluster, 7 * DAY_S)
+        then = datetime.now(UTC) + timedelta(days=7)
+        tally.publish("t", "soon", deliver_at=then + timedelta(seconds=1))
+        tally.publish("t", "later", deliver_at=then + timedelta(hours=1))
+        for node in cluster.nodes:
+            post(node, "after")
+        assert received(tally, 5) == ["after", "after", "after", "first", "soon"]
+        assert clock_actions(tally) == []
+
+
+@pytest.mark.soak
+def test_health_names_the_command_that_corrects_a_shard(tmp_path):
+    """The clocks were a day ahead since the cluster was created, so no shard knows of a jump."""
+    with started(tmp_path, 1) as (cluster, tally):
+        set_clocks(cluster.nodes, -DAY_S)
+        (action,) = wait_for("the finding", lambda: clock_actions(tally))
+        assert "`tallymq shard sync-time 0 1 2 3`" in action
+        assert cluster.nodes[0].gauge('tallymq_shard_time_ahead_seconds{shard="0"}') > DAY_S - 60
+        assert all(tally.admin.sync_shard_time(number) < -(DAY_S - 60) * 1_000 for number in range(4))
+        assert clock_actions(tally) == []
+        restart(cluster.nodes, -DAY_S)
+        wait_time(cluster, -DAY_S)
+        post(cluster.nodes[0], "after")
+        assert received(tally, 2) == ["after", "first"]
+
+
+@pytest.mark.soak
+def test_one_wrong_clock_harms_nothing(tmp_path):
+    with started(tmp_path, 3) as (cluster, _):
+        node, file = cluster.nodes[0], tmp_path / "certs" / "node-1.pem"
+        before = file.read_bytes()
+        restart([node], -600)
+        node.wait_ready()
+        post(node, "slow")
+        for days in (300, 1_000):
+            node.log.write_text("")
+            restart([node], days * DAY_S)
+            wait_for("the refusal", lambda: "a certificate was not renewed" in node.log.read_text())
+            set_clocks([node], 0)
+            node.wait_ready()
+            post(node, "back")
+        assert file.read_bytes() == before

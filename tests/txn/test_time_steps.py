@@ -1,0 +1,150 @@
+"""A jump of a shard's time ages nothing, and a step back brings the scheduled work with it."""
+
+import itertools
+
+import pytest
+
+from tallymq.txn.maintenance.time_steps import GRACE_MS, JUMPS_MAX
+from tallymq.txn.model import commands as c
+from tallymq.txn.model import jumps, keys
+from tallymq.txn.model.draft import Draft, reading
+from tallymq.txn.model.outcomes import Rejection, RequestRepeated, Stored
+from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant, Request
+from tallymq.txn.queries import lookup
+from tests.support.view import Shard
+
+HOUR_MS = 3_600_000
+DAY_MS = 24 * HOUR_MS
+sequences = itertools.count(1)
+
+
+@pytest.fixture
+def shard():
+    made = Shard(100 * DAY_MS)
+    made.apply(c.RaiseVersion(14), c.EnsureQueue("t", 1, 0, 1, 7 * DAY_MS, 0), c.PutGroup("g", 5, 30_000, 1_000, 1_000))
+    return made
+
+
+def wait(shard, duration_ms=0):
+    shard.now_ms += duration_ms
+    while shard.do(c.Expire(100)).handled:
+        pass
+
+
+def step(shard, step_ms):
+    command = c.StepTime(shard.now_ms, shard.now_ms + step_ms)
+    shard.now_ms += step_ms
+    shard.apply(command)
+    shard.apply(command)
+    wait(shard)
+
+
+def frame(shard, *times_ms):
+    batch = Batch(topic="t", queue=0, queue_count=1, count=1, start=9, length=10, crc32c=1, delivery_times_ms=times_ms)
+    return Identity(1, next(sequences), shard.now_ms + 60_000), "g", "", (batch,)
+
+
+def pay(shard):
+    return shard.do(c.PublishOnce(*frame(shard), Request("payment", b"content", HOUR_MS)))
+
+
+def lease(shard):
+    return shard.do(c.Lease("g", "t", 0, 1, 10, 1_000, 30_000, False)).runs
+
+
+def expired(shard):
+    return lookup.trim_until(shard.view, "t", 0, shard.now_ms, 10)
+
+
+def visible(shard):
+    return lookup.queue(shard.view, "t", 0).next_offset
+
+
+def test_a_jump_does_not_count_towards_retention(shard):
+    shard.do(c.Publish(*frame(shard)))
+    wait(shard, DAY_MS)
+    step(shard, 8 * DAY_MS)
+    shard.do(c.Publish(*frame(shard)))
+    counts = []
+    for duration_ms in (6 * DAY_MS - 1, 1, DAY_MS - 1, 1):
+        wait(shard, duration_ms)
+        counts.append(expired(shard))
+    assert counts == [0, 1, 1, 2]
+
+
+@pytest.mark.parametrize("jump_ms", [HOUR_MS - 1_000, 8 * DAY_MS])
+def test_a_jump_does_not_shorten_the_window_of_a_request_id(shard, jump_ms):
+    pay(shard)
+    step(shard, jump_ms)
+    wait(shard, HOUR_MS)
+    assert isinstance(pay(shard), RequestRepeated)
+    wait(shard, 1)
+    assert isinstance(pay(shard), Stored)
+
+
+def test_a_jump_does_not_forget_a_decision(shard):
+    prepare = c.Prepare(*frame(shard), 1_000)
+    (half,) = shard.do(prepare).batches
+    shard.do(c.Decide("g", "", "producer", (c.Decision(half.index, half.batch, 1, prepare.identity.sequence, 1, 0),)))
+    step(shard, DAY_MS)
+    assert shard.view.get(keys.half_key(half.index, half.batch))
+    wait(shard, HOUR_MS)
+    assert not shard.view.get(keys.half_key(half.index, half.batch))
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+def test_a_delay_that_a_jump_ends_waits_for_a_correction(shard, is_undone):
+    shard.do(c.Publish(*frame(shard, shard.now_ms + HOUR_MS)))
+    step(shard, DAY_MS)
+    if is_undone:
+        step(shard, -DAY_MS)
+    wait(shard, (HOUR_MS if is_undone else GRACE_MS) - 1)
+    assert visible(shard) == 0
+    wait(shard, 1)
+    assert visible(shard) == 1
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_leases_and_checks_move_back_with_the_time(shard, is_recorded):
+    if is_recorded:
+        step(shard, DAY_MS)
+    shard.apply(c.Publish(*frame(shard)), c.Prepare(*frame(shard), 5_000))
+    assert lease(shard)
+    step(shard, -DAY_MS)
+    assert lookup.next_check_ms(shard.view) == shard.now_ms + 5_000
+    wait(shard, 29_999)
+    assert not lease(shard)
+    wait(shard, 1)
+    wait(shard, 60_000)
+    assert lease(shard)
+
+
+def test_a_coordinator_that_was_reported_missing_stays_out_after_a_step_back(shard):
+    identity, *rest = frame(shard)
+    step(shard, DAY_MS)
+    named = Coordinator(0, identity.instance, identity.sequence, identity.deadline_ms)
+    shard.do(c.Inquire((c.Question(Participant(1, 5, 0), named, "g", ""),)))
+    wait(shard, 1_000)
+    step(shard, -DAY_MS)
+    assert shard.do(c.PrepareCoordinator(identity, *rest, 1_000, (Participant(1, 5, 0),))) is Rejection.FENCED
+
+
+def test_the_time_of_fencing_tokens_keeps_rising(shard):
+    seen = []
+    for step_ms in (DAY_MS, -DAY_MS, HOUR_MS, -HOUR_MS, -HOUR_MS, 3 * DAY_MS):
+        step(shard, step_ms)
+        wait(shard, 1_000)
+        seen.append(jumps.rising_ms(Draft(shard.view, 0, shard.now_ms, metadata_shard=False)))
+    assert seen == sorted(set(seen))
+    assert seen[-1] == shard.now_ms
+
+
+def test_many_jumps_are_merged_and_none_is_lost(shard):
+    shard.do(c.Publish(*frame(shard)))
+    for _ in range(2 * JUMPS_MAX):
+        step(shard, DAY_MS)
+        wait(shard, 1_000)
+    wait(shard, 7 * DAY_MS - 2 * JUMPS_MAX * 1_000 - 1)
+    assert (len(jumps.state_of(reading(shard.view)).jumps), expired(shard)) == (JUMPS_MAX, 0)
+    wait(shard, 1)
+    assert expired(shard) == 1

@@ -1,0 +1,175 @@
+"""Steps of a shard's time. Timestamps decrease only at an entry that begins with StepTime.
+
+A step ahead is recorded as a jump (see `model.jumps`). A step back shortens the latest jumps, and moves the work that
+was scheduled meanwhile back by as much: leases, retries, checks, queue locks and wills. Whatever was to be kept until
+some time is just kept longer, and the timestamps of messages stay as they are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from tallymq.txn.consumption.in_flight import delete_range, put_range
+from tallymq.txn.messages import check_schedule
+from tallymq.txn.model import bits, jumps, keys
+from tallymq.txn.model.commands import CheckSent, RecordChecks, StepTime
+from tallymq.txn.model.draft import Draft, decode, encode
+from tallymq.txn.model.outcomes import Done
+from tallymq.txn.model.state import ClockState, CursorState, HalfState, InFlightRange, Jump, Mark
+from tallymq.txn.model.types import Struct
+from tallymq.txn.mqtt import layout, sessions
+
+JUMPS_MAX = 64
+GRACE_MS = 30_000
+"""Delayed messages that a jump has made due wait this long, in which clocks that booted wrong are usually corrected."""
+PAGE = 256
+"""Keys that one firing of a RESCHEDULE timer visits."""
+
+_CONTINUATIONS = frozenset(
+    {keys.Timer.HOLD_QUEUE, keys.Timer.INDEX_DELAYED, keys.Timer.RESET, keys.Timer.POSTPONED, keys.Timer.RESCHEDULE}
+)
+"""Timers that may fire at any time."""
+
+
+class _Rescheduling(Struct, frozen=True):
+    """A RESCHEDULE timer's work: times from `since_ms` on move back by `back_ms`, in the keys from `start` on."""
+
+    since_ms: int
+    back_ms: int
+    phase: int = 0
+    start: bytes = b""
+
+
+def step(draft: Draft, command: StepTime) -> Done:
+    """Record a step. The leader repeats the command in every entry until one is applied, so a repeat is ignored."""
+    state = jumps.state_of(draft)
+    if (state.from_ms, state.to_ms) == (command.from_ms, command.to_ms):
+        return Done()
+    recorded, highest_ms = list(state.jumps), state.highest_ms
+    if highest_ms:
+        highest_ms += (command.from_ms - state.to_ms) // 2
+    if command.to_ms >= command.from_ms:
+        recorded.append(Jump(draft.index, command.from_ms, command.to_ms))
+        if len(recorded) > JUMPS_MAX:
+            _merge_smallest(recorded)
+    else:
+        highest_ms, back_ms = max(highest_ms, command.from_ms), command.from_ms - command.to_ms
+        since_ms = _undo(recorded, back_ms) or command.to_ms
+        draft.put_timer(draft.stamped_ms, keys.Timer.RESCHEDULE, encode(_Rescheduling(since_ms, back_ms)))
+    draft.put(keys.CLOCK, ClockState(tuple(recorded), command.from_ms, command.to_ms, highest_ms))
+    return Done()
+
+
+def _merge_smallest(recorded: list[Jump]) -> None:
+    """Add the smallest jump to its successor. That can only make an age shorter."""
+    at = min(range(len(recorded) - 1), key=lambda each: recorded[each].to_ms - recorded[each].from_ms)
+    smallest = recorded.pop(at)
+    recorded[at] = replace(recorded[at], from_ms=recorded[at].from_ms - (smallest.to_ms - smallest.from_ms))
+
+
+def _undo(recorded: list[Jump], back_ms: int) -> int:
+    """Shorten the latest jumps by `back_ms`. Return where the earliest of them had ended, or 0 if they were shorter."""
+    while recorded:
+        jump = recorded.pop()
+        back_ms -= jump.to_ms - jump.from_ms
+        if back_ms < 0:
+            recorded.append(replace(jump, to_ms=jump.from_ms - back_ms))
+        if back_ms <= 0:
+            return jump.to_ms
+    return 0
+
+
+def postpone(draft: Draft, key: bytes) -> bool:
+    """Set a due timer for later if only a jump has made it due and its work cannot be undone. Return whether it was."""
+    due_ms, timer, rest = keys.timer_parts(key)
+    if timer == keys.Timer.DELAYED:
+        last = jumps.state_of(draft).jumps[-1]
+        later_ms = last.to_ms + min(due_ms - last.from_ms, GRACE_MS) if last.from_ms < due_ms <= last.to_ms else 0
+        timer, rest = keys.Timer.POSTPONED, key
+    elif timer in (keys.Timer.HALF, keys.Timer.FORGET_DELAYED_IDS):
+        later_ms = jumps.postponed_ms(draft, due_ms)
+    else:
+        return False
+    if later_ms <= draft.stamped_ms:
+        return False
+    draft.delete(key)
+    draft.put_timer(later_ms, keys.Timer(timer), rest)
+    return True
+
+
+def restore(draft: Draft, key: bytes) -> None:
+    """Set the timer that a POSTPONED timer stands for."""
+    due_ms, timer, rest = keys.timer_parts(key)
+    draft.put_timer(due_ms, keys.Timer(timer), rest)
+
+
+def reschedule(draft: Draft, rest: bytes) -> None:
+    """Move one page of scheduled work back, and set a timer for the next page."""
+    work = decode(rest, _Rescheduling)
+    prefix, kind, move = _PHASES[work.phase]
+    # Timers that were due before the step, or soon after it, are the only ones that can be continuations.
+    end = keys.due_before(prefix, draft.stamped_ms + work.back_ms + GRACE_MS) if prefix == keys.TIMERS else None
+    page = draft.range(work.start or prefix, end or keys.end_of(prefix), PAGE, kind)
+    for key, _ in page:
+        move(draft, key, work)
+    if len(page) == PAGE:
+        work = replace(work, start=page[-1][0] + b"\0")
+    else:
+        work = replace(work, phase=work.phase + 1, start=b"")
+    if work.phase < len(_PHASES):
+        draft.put_timer(draft.stamped_ms, keys.Timer.RESCHEDULE, encode(work))
+
+
+def _moved_ms(time_ms: int, work: _Rescheduling) -> int:
+    return max(time_ms - work.back_ms, 1) if time_ms >= work.since_ms else time_ms
+
+
+def _move_range(draft: Draft, key: bytes, work: _Rescheduling) -> None:
+    in_flight, cursor_id = draft.get(key, InFlightRange), key[1:-8]
+    cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
+    assert in_flight is not None, "the key was just read"
+    if in_flight.due_ms >= work.since_ms and cursor is not None:
+        delete_range(draft, cursor_id, keys.number_at(key, -8), in_flight)
+        moved = replace(in_flight, due_ms=_moved_ms(in_flight.due_ms, work))
+        put_range(draft, cursor_id, bits.unpack(in_flight.outstanding), moved)
+        draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
+
+
+def _move_check(draft: Draft, key: bytes, work: _Rescheduling) -> None:
+    index, batch = keys.half_name(key)
+    half = draft.get(keys.half_key(index, batch), HalfState)
+    assert half is not None, "a half batch in doubt exists"
+    draft.put(keys.half_key(index, batch), replace(half, prepared_ms=_moved_ms(half.prepared_ms, work)))
+    moved = CheckSent(index, batch, _moved_ms(half.next_check_ms, work), counted=False)
+    check_schedule.record_checks(draft, RecordChecks((moved,)))
+
+
+def _move_locks(draft: Draft, key: bytes, work: _Rescheduling) -> None:
+    cursor = draft.get(key, CursorState)
+    if cursor is not None and (state := cursor.offsets) is not None:
+        claimed_ms, locked_ms = _moved_ms(state.claimed_until_ms, work), _moved_ms(state.locked_until_ms, work)
+        draft.put(key, replace(cursor, offsets=replace(state, claimed_until_ms=claimed_ms, locked_until_ms=locked_ms)))
+
+
+def _move_will(draft: Draft, key: bytes, work: _Rescheduling) -> None:
+    pending = draft.get(key, layout.PendingWill)
+    assert pending is not None, "the key was just read"
+    sessions.put_will(draft, key, replace(pending, due_ms=_moved_ms(pending.due_ms, work)))
+
+
+def _move_timer(draft: Draft, key: bytes, work: _Rescheduling) -> None:
+    due_ms, timer, rest = keys.timer_parts(key)
+    if timer in _CONTINUATIONS and due_ms > draft.stamped_ms:
+        draft.delete(key)
+        draft.put_timer(draft.stamped_ms, keys.Timer(timer), rest)
+
+
+_PHASES: tuple[tuple[bytes, type[Struct], Callable[[Draft, bytes, _Rescheduling], None]], ...] = (
+    (keys.IN_FLIGHT, InFlightRange, _move_range),
+    (keys.IN_DOUBT, Mark, _move_check),
+    (keys.CURSORS, CursorState, _move_locks),
+    (layout.WILLS, layout.PendingWill, _move_will),
+    (keys.TIMERS, Mark, _move_timer),
+)

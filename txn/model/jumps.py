@@ -1,0 +1,65 @@
+"""The jumps of a shard's time, and the ages that do not rest on them.
+
+A shard's time jumps ahead when a new leader's clocks show more time than any node has measured: after an outage of the
+whole shard, or because most clocks are wrong. The two cannot be told apart, so a jump counts towards no age after which
+something is deleted or forgotten. `maintenance.time_steps` records the jumps.
+"""
+
+from __future__ import annotations
+
+from tallymq.txn.model import keys
+from tallymq.txn.model.draft import Draft
+from tallymq.txn.model.state import ClockState
+
+UNDOABLE_MS_MIN = 24 * 60 * 60 * 1000
+"""A leader may undo a jump for this long, or for as long as the jump itself if that is longer."""
+
+_NO_STEPS = ClockState()
+
+
+def state_of(draft: Draft) -> ClockState:
+    """Return the record of the shard's steps."""
+    return draft.get(keys.CLOCK, ClockState) or _NO_STEPS
+
+
+def cutoff_ms(draft: Draft, now_ms: int, age_ms: int) -> int:
+    """Return the latest timestamp that is at least `age_ms` old without the jumps since."""
+    found_ms = now_ms - age_ms
+    for jump in reversed(state_of(draft).jumps):
+        if found_ms >= jump.to_ms:
+            break
+        found_ms -= jump.to_ms - jump.from_ms
+    return found_ms
+
+
+def postponed_ms(draft: Draft, due_ms: int, set_index: int | None = None) -> int:
+    """Return a due time plus the jumps that brought it closer.
+
+    `set_index` is the entry that set the time. If that is unknown, only the jumps that passed over the time count.
+    """
+    for jump in state_of(draft).jumps:
+        if jump.from_ms < due_ms and (due_ms <= jump.to_ms if set_index is None else set_index < jump.index):
+            due_ms += jump.to_ms - jump.from_ms
+    return due_ms
+
+
+def undoable_ms(draft: Draft, now_ms: int) -> int:
+    """Return how far a leader may set the time back: the sum of the recent jumps."""
+    total_ms = 0
+    for jump in reversed(state_of(draft).jumps):
+        size_ms = jump.to_ms - jump.from_ms
+        if now_ms - total_ms - jump.to_ms > max(size_ms, UNDOABLE_MS_MIN):
+            break
+        total_ms += size_ms
+    return total_ms
+
+
+def certain_ms(draft: Draft, now_ms: int) -> int:
+    """Return the time that has been reached even if all recent jumps are undone."""
+    return now_ms - undoable_ms(draft, now_ms)
+
+
+def rising_ms(draft: Draft) -> int:
+    """Return a time that never decreases. After a step back it runs at half speed until the shard's time reaches it."""
+    state = state_of(draft)
+    return max(draft.stamped_ms, state.highest_ms + (draft.stamped_ms - state.to_ms) // 2 if state.highest_ms else 0)
