@@ -12,6 +12,7 @@ import pytest
 from tallymq import Tally
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.support.nodes import CALL_S, Cluster, as_toml
+from tests.support.operating import Operated
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
@@ -134,7 +135,9 @@ def test_health_names_the_command_that_corrects_a_shard(tmp_path):
         (action,) = wait_for("the finding", lambda: clock_actions(tally))
         assert "`tallymq shard sync-time 0 1 2 3`" in action
         assert cluster.nodes[0].gauge('tallymq_shard_time_ahead_seconds{shard="0"}') > DAY_S - 60
-        assert all(tally.admin.sync_shard_time(number) < -(DAY_S - 60) * 1_000 for number in range(4))
+        command = ["shard", "sync-time", "0", "1", "2", "3", "--yes", "-o", "json"]
+        steps = json.loads(Operated(tmp_path, cluster).tallymq(*command).stdout)
+        assert [round(each["step_ms"] / 1_000 / DAY_S) for each in steps] == [-1] * 4
         assert clock_actions(tally) == []
         restart(cluster.nodes, -DAY_S)
         wait_time(cluster, -DAY_S)

@@ -3,6 +3,7 @@
 import itertools
 
 import pytest
+from msgspec.structs import replace
 
 from tallymq.txn.maintenance.time_steps import GRACE_MS, JUMPS_MAX
 from tallymq.txn.model import commands as c
@@ -127,6 +128,26 @@ def test_a_coordinator_that_was_reported_missing_stays_out_after_a_step_back(sha
     wait(shard, 1_000)
     step(shard, -DAY_MS)
     assert shard.do(c.PrepareCoordinator(identity, *rest, 1_000, (Participant(1, 5, 0),))) is Rejection.FENCED
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_a_delay_that_was_over_only_when_it_was_prepared_blocks_no_key(shard, commits):
+    shard.do(c.EnsureQueue("keyed", 2, 0, 1, 0, 0, ordered_by_key=True))
+
+    def keyed(*times_ms):
+        *rest, (batch,) = frame(shard, *times_ms)
+        return *rest, (replace(batch, topic="keyed", key_hashes=(7,)),)
+
+    due_ms = shard.now_ms + HOUR_MS
+    step(shard, DAY_MS)
+    prepare = c.Prepare(*keyed(due_ms), 1_000)
+    (half,) = shard.do(prepare).batches
+    step(shard, -DAY_MS)
+    decision = c.Decision(half.index, half.batch, 1, prepare.identity.sequence, int(commits), int(not commits))
+    shard.apply(c.Decide("g", "", "producer", (decision,)), c.Publish(*keyed()))
+    assert lookup.queue(shard.view, "keyed", 0).next_offset == 1
+    wait(shard, HOUR_MS)
+    assert lookup.queue(shard.view, "keyed", 0).next_offset == 1 + commits
 
 
 def test_the_time_of_fencing_tokens_keeps_rising(shard):

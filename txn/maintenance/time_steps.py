@@ -141,7 +141,9 @@ def _move_check(draft: Draft, key: bytes, work: _Rescheduling) -> None:
     index, batch = keys.half_name(key)
     half = draft.get(keys.half_key(index, batch), HalfState)
     assert half is not None, "a half batch in doubt exists"
-    draft.put(keys.half_key(index, batch), replace(half, prepared_ms=_moved_ms(half.prepared_ms, work)))
+    # For a delayed batch of a key-ordered queue, this time also says which records have entered their hold queues.
+    if not (half.delayed and half.ordered_by_key):
+        draft.put(keys.half_key(index, batch), replace(half, prepared_ms=_moved_ms(half.prepared_ms, work)))
     moved = CheckSent(index, batch, _moved_ms(half.next_check_ms, work), counted=False)
     check_schedule.record_checks(draft, RecordChecks((moved,)))
 

@@ -280,11 +280,14 @@ def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back
     draft.count_in_doubt(-count)
     usage.half_changed(draft, state, before, half)
     key_hashes = _key_hashes(draft, half)
+    not_due = 0
     if half.delayed:
         later = delayed.due_later(_times(draft, half), commit, draft.stamped_ms)
-        commit ^= delayed.delay(draft, half.topic, half.queue, half.source, later, key_hashes)
+        not_due = delayed.delay(draft, half.topic, half.queue, half.source, later, key_hashes)
+        commit ^= not_due
     if half.ordered_by_key:
-        gone = hold_queue.hashes_of(_due_when_prepared(draft, half, roll_back), key_hashes)
+        # After a step back of the shard's time, a record that was due when it was prepared may no longer be.
+        gone = hold_queue.hashes_of(_due_when_prepared(draft, half, roll_back | not_due), key_hashes)
         due = hold_queue.hashes_of(commit, key_hashes)
         hold_queue.settle(draft, half.topic, half.queue, half.source, due=due, gone=gone)
     elif commit:

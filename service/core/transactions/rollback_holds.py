@@ -49,6 +49,9 @@ class RollbackHolds:
 
     def _may_commit(self, half: HalfInfo, shard: Shard) -> bool:
         producers, age_ms = self._checks.producers, shard.clock_ms - half.prepared_ms
+        if age_ms < 0:
+            # It was prepared before a step back of the shard's time.
+            age_ms = shard.clock_ms - self._checks.shards[shard.number].leading_since_ms
         if age_ms >= self._hold_ms:
             return False
         if producers.own((half.producer_group, half.principal), half.instance) is not None:
