@@ -86,7 +86,7 @@ class Router:
         pause_s, answer_s = PAUSE_S_MIN, ANSWER_S_MIN if operation.retry else ANSWER_S_MAX
         redirect, silent, is_uncertain, is_probing = "", set[str](), False, False
         while True:
-            node = redirect or self._first_choice(shard, silent, asks_peer=is_probing)
+            node, is_redirected = redirect or self._first_choice(shard, silent, asks_peer=is_probing), bool(redirect)
             started, wait_s = loop.time(), PROBE_S if is_probing and operation.retry else answer_s
             try:
                 watched = shard if operation.retry else None
@@ -108,8 +108,9 @@ class Router:
                 is_probing = is_late and not is_probing and self._local is not None and self._is_unled(shard, error)
                 # Never two redirects in a row: during an election, nodes may point at each other.
                 redirect = "" if redirect or is_probing else error.leader
-            # A call that a new leader has woken goes to that leader at once.
-            if not redirect and (shard is None or (self._directory.leader(shard) or node) == node):
+            # A call that a new leader has woken goes to that leader at once. After a redirect, the directory may
+            # merely still name the node that sent the redirect.
+            if not redirect and (is_redirected or shard is None or (self._directory.leader(shard) or node) == node):
                 pause_s = await self._pause(shard, pause_s)
 
     async def _pause(self, shard: int | None, pause_s: float) -> float:

@@ -128,7 +128,7 @@ async def test_a_node_that_would_ignore_the_call_is_not_asked():
 @pytest.fixture
 def _impatient(monkeypatch):
     monkeypatch.setattr(router, "CUT_OFF_S", 0.0)
-    monkeypatch.setattr(router, "PROBE_S", 0.01)
+    monkeypatch.setattr(router, "PROBE_S", 1e3)
 
 
 @pytest.mark.usefixtures("_impatient")
@@ -155,7 +155,8 @@ async def test_a_server_that_is_cut_off_gives_up_early(local, peers, answer, sha
 
 
 @pytest.mark.usefixtures("_impatient")
-async def test_a_node_whose_links_are_silent_gives_up_before_they_close():
+async def test_a_node_whose_links_are_silent_gives_up_before_they_close(monkeypatch):
+    monkeypatch.setattr(router, "PROBE_S", 0.01)
     asked, call = route(IDEMPOTENT, None, peers=["a", "b"], leaders={}, local="c")
     with pytest.raises(Refused, match="OUTCOME_UNKNOWN"):
         await call
@@ -186,3 +187,14 @@ async def test_a_new_leader_does_not_interrupt_a_call_that_cannot_be_repeated(mo
     changed(1)
     assert (await idempotent, other.done()) == ("done", False)
     other.cancel()
+
+
+@pytest.mark.parametrize("heir", [Refused(Error.NOT_LEADER), Unreachable("b")], ids=["not ready", "unreachable"])
+async def test_a_failed_redirect_is_followed_by_a_pause(monkeypatch, heir):
+    for name in ("PAUSE_S_MIN", "RETRYING_S_DEFAULT"):
+        monkeypatch.setattr(router, name, 1e6 if name.startswith("RETRYING") else 1e3)
+    asked, call = route(IDEMPOTENT, Refused(Error.NOT_LEADER, leader="b"), heir, "not reached")
+    calling = asyncio.ensure_future(call)
+    await until(lambda: len(asked) > 1)
+    assert asked == ["a", "b"]
+    calling.cancel()
