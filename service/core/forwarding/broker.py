@@ -43,7 +43,7 @@ from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.forwarding.lost_fetches import LostFetches
-from tallymq.service.core.forwarding.poller import Poller, Waiter
+from tallymq.service.core.forwarding.poller import SLOW_S, Poller, Waiter
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.subscription import ForwardedSubscription
 from tallymq.service.core.lifecycle import Draining, deadline
@@ -279,6 +279,10 @@ class ForwardingBroker:
         topic = await self.topic(principal, options.topic)
 
         async def fetch(records_max: int, record_bytes_max: int) -> list[Delivered]:
+            if reports:
+                # A report that named a new lease could overtake its delivery, which the consumer would then release.
+                await asyncio.wait(reports, timeout=SLOW_S)
+                reports.clear()
             self.draining.check()
             wanted = replace(options, records_max=records_max)
             if (await self.topic(principal, options.topic)).topic_id != topic.topic_id:
@@ -312,7 +316,7 @@ class ForwardingBroker:
         subscription = ForwardedSubscription(fetch, options.records_max, sink)
         try:
             shards = set(topic.queue_shards)
-            with Tasks() as tasks, self.lost_fetches.reporting(principal, options, shards, sink):
+            with Tasks() as tasks, self.lost_fetches.reporting(principal, options, shards, sink) as reports:
                 for shard in shards:
                     tasks.start(join(shard))
                 tasks.start(keep_group_alive())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from random import Random
@@ -45,15 +46,18 @@ class LostFetches:
     @contextmanager
     def reporting(
         self, principal: Principal, options: ConsumerOptions, shards: Collection[int], sink: Sink
-    ) -> Iterator[None]:
-        """Report open leases to a subscription within the block, first those from the consumer's earlier streams."""
+    ) -> Iterator[list[asyncio.Task[None]]]:
+        """Report open leases to a subscription within the block, first those from the consumer's earlier streams.
+
+        Yields the tasks that make those first reports.
+        """
         key = principal, options.group, options.topic, options.consumer
+        reports = []
         if options.accepts_open_leases:
             self._sinks[key] = sink
-            for shard in shards:
-                self._tasks.start(self._recover(principal, options, shard, (), ends_stream=True))
+            reports = [self._tasks.start(self._recover(principal, options, n, (), ends_stream=True)) for n in shards]
         try:
-            yield
+            yield reports
         finally:
             if self._sinks.get(key) is sink:
                 del self._sinks[key]

@@ -11,6 +11,7 @@ from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.raftlog.errors import OutcomeUnknown
 from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.tasks import wait_up_to
 from tallymq.txn.model.commands import Lease
 from tallymq.txn.queries import open_leases
 from tests.service.core.consume.test_consuming import M, Subscriber, leased, publish, texts_of
@@ -64,6 +65,26 @@ async def test_a_new_stream_ends_the_consumer_s_earlier_one(instant, forwarded):
     assert error_info(ended.value).reason == "STREAM_OUT_OF_ORDER"
     await publish(instant, "a")
     assert await later.texts(1) == ["a"]
+
+
+async def test_a_forwarded_stream_leases_only_after_its_first_report(instant, monkeypatch):
+    """A report that overtook a delivery would make the consumer release it, and so reorder a healthy stream."""
+    shard = await one_queue(instant)
+    await publish(instant, "a")
+    leases, reported = instant.node.parts.data.consumers.open_leases, []
+    find = leases.find
+
+    async def find_late(*arguments):
+        await wait_up_to(0.2, until(lambda: standing(shard) == (1, 0)))
+        reported.append(await find(*arguments))
+        return reported[0]
+
+    monkeypatch.setattr(leases, "find", find_late)
+    monkeypatch.setattr("tallymq.service.core.forwarding.broker.SLOW_S", 600.0)
+    consumer = await subscribed(instant, forwarded=True, records=1)
+    await until(lambda: reported)
+    assert reported == [{}]
+    assert await consumer.texts(1) == ["a"]
 
 
 def lose_first_lease(instant, shard, how, monkeypatch):
