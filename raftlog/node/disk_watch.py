@@ -27,7 +27,7 @@ LOG = logging.getLogger(__name__)
 SAMPLE_S = 1.0
 IDLE_SAMPLES_MAX = 2
 """An idle disk is probed after this many samples without a sync, so every three seconds. A follower then announces a
-common slowdown within four samples, and no leader acts on fewer than five."""
+common slowdown within four seconds, and no leader acts within six."""
 BROKEN = (errno.EIO, errno.EROFS)
 """Errors of a probe that the log's next write would get too. Others, such as a full disk, say nothing about speed."""
 
@@ -77,7 +77,7 @@ class DiskWatch:
         elif times.typical_ms < SLOW_SYNC_MS and was_slow:
             LOG.info("the disk is no longer slow")
         for member in self._members:
-            member.set_sync_times(times.typical_ms, times.announced_ms)
+            member.set_sync_times(times.lasting_ms, times.announced_ms)
 
     def _probe(self) -> None:
         with tempfile.TemporaryFile(dir=self._directory) as unnamed:

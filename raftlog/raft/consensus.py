@@ -160,9 +160,9 @@ class Consensus:
         """Report a change in this node's free disk space, and whether new replicas are waiting for space here."""
         self._raft.space, self._raft.rejects_new_replicas = space, rejects_new_replicas
 
-    def set_sync_times(self, typical_ms: int, announced_ms: int) -> None:
-        """Report how long this node's syncs typically take, and the time to tell the leader (see `disk_speed`)."""
-        self._raft.sync_ms, self._raft.announced_sync_ms = typical_ms, announced_ms
+    def set_sync_times(self, lasting_ms: int, announced_ms: int) -> None:
+        """Report how long this node's syncs have been taking, and the time to tell the leader (see `disk_speed`)."""
+        self._raft.sync_ms, self._raft.announced_sync_ms = lasting_ms, announced_ms
 
     def set_cpu_contended(self, *, is_contended: bool) -> None:
         """Report whether this node has to wait for a CPU. If so, a leader defers followers."""

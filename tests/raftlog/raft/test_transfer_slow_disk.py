@@ -62,3 +62,24 @@ def test_peers_hear_of_a_slow_disk_before_it_is_typical_and_until_long_after():
     for _ in range(SAMPLES):
         times.add(1)
     assert times.announced_ms == 0
+
+
+def test_a_leader_acts_only_while_a_follower_with_the_same_disk_announces_it():
+    """An idle follower notices up to three samples later, and news takes time. A stall ends for both at once."""
+    for late, length in itertools.product(range(6), range(1, 20)):
+        leader, follower = SyncTimes(), SyncTimes()
+        for second in range(40):
+            leader.add(1_000 if second < length else 1)
+            follower.add(1_000 if late <= second < length else 1)
+            assert leader.lasting_ms < SLOW_SYNC_MS or follower.announced_ms == 1_000 or late >= length
+    for _ in range(SAMPLES):
+        leader.add(1_000)
+    assert leader.lasting_ms == 1_000
+
+
+def test_one_fast_sample_does_not_withdraw_the_announcement():
+    """A sample is low if its only sync has just begun."""
+    times = SyncTimes()
+    for sample_ms in (300, 10):
+        times.add(sample_ms)
+    assert times.announced_ms == 300
