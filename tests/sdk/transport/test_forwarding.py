@@ -188,15 +188,16 @@ def test_connected_clients_fall_back_when_a_leader_becomes_hidden(
     """The consumer is idle at that moment. Keepalive, which would close the connections in the end, is off."""
     monkeypatch.setattr(keepalive, "PING_AFTER_S", 600.0)
     topic = hidden.cluster.create_topic("becomes-hidden", 1)
-    leader = hidden.cluster.wait_leaders()[topic.queue_shards[0]]
-    url = "tally://" + ",".join(f"127.0.0.1:{port}" for port in hidden.ports.values())
+    url = hidden.url
     with hidden.advertising("own") as links, Tally(url, timeout_s=PATIENCE_S) as producer, Tally(url) as consumer:
         collector = Collector(consumer, topic.name, lease_s=3)
         consumer.start()
         producer.publish(topic.name, "before")
         collector.expect(["before"])
-        links[leader].forget()
-        links[leader].mute()
+        # All of them, because the leader may change at any time.
+        for link in links.values():
+            link.forget()
+            link.mute()
         producer.publish(topic.name, "after")
         collector.expect(["before", "after"])
     assert len(fallbacks(caplog)) == 2
