@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.messages import hold_queue, queue
 from tallymq.txn.messages.transaction import append_visible
-from tallymq.txn.model import bits, keys
+from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import StoreCopies
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.mirror import MirrorPosition
@@ -47,7 +47,7 @@ def store(draft: Draft, command: StoreCopies, batch_first: int) -> Done | Reject
         old,
         checkpoints=command.checkpoints,
         version=old.version + 1,
-        stored_ms=draft.stamped_ms if command.batches else old.stored_ms,
+        stored_ms=jumps.rising_ms(draft) if command.batches else old.stored_ms,
         copied=old.copied + sum(batch.count for batch in command.batches),
         missed=old.missed + command.missed,
     )

@@ -64,8 +64,9 @@ class Checkpoint(Struct, frozen=True):
 class MirrorPosition(Struct, frozen=True):
     """The target's replication progress for one stream of the source `site`.
 
-    `version` is incremented with each update, for compare-and-set. `stored_ms` is when the last batch was stored.
-    `missed` counts the messages that the source's retention deleted before the mirror read them.
+    `version` is incremented with each update, for compare-and-set. `stored_ms` is when the last batch was stored, by
+    `jumps.rising_ms`: no earlier entry has a later timestamp. `missed` counts the messages that the source's retention
+    deleted before the mirror read them.
     """
 
     site: str

@@ -1,14 +1,17 @@
 """Translates a consumer group's position from the source to the target, where messages have other offsets.
 
 At every site, the messages of one origin are ordered by their visible time at that origin. The source therefore reports
-a timestamp for each origin, and the target advances the group's cursor over the messages that are older. In doubt, both
-leave a message unfinished: it may be delivered twice, but is never skipped.
+a timestamp for each origin, and the target advances the group's cursor over the messages that are older. Where the
+origin's time has stepped back, a later message seems older, so the reported checkpoints also end before the first
+unfinished message. In doubt, both leave a message unfinished: it may be delivered twice, but is never skipped.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
+
+from msgspec.structs import replace
 
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.in_flight import entries_at, watermark_of
@@ -36,39 +39,45 @@ def finished(draft: Draft, stream: Stream, group: str, site: str, own: tuple[Che
     prefix = keys.mirror_position_key(stream[root].topic_id, root, "")
     copied = [each for _, each in draft.range(prefix, keys.end_of(prefix), SITES_MAX, MirrorPosition)]
     before_time_ms = dict.fromkeys([site, *(each.site for each in copied)], ALL_MS)
+    checkpoints = {**{each.site: each.checkpoints for each in copied}, site: own}
     for number, queue in stream.items():
         cursor = cursors[number]
         watermark = max(watermark_of(draft, *cursor) if cursor else 0, queue.first_offset)
         queue_id = keys.queue_id_of(queue.topic_id, number)
         retried = _retried(draft, *cursor, range(watermark, queue.redriven_until), site, copied) if cursor else ()
-        for origin, time_ms in (*_oldest_unfinished(draft, queue_id, watermark, site, copied), *retried):
+        for origin, time_ms in retried:
             before_time_ms[origin] = min(before_time_ms[origin], time_ms)
-    checkpoints = {**{each.site: each.checkpoints for each in copied}, site: own}
+        for first in _oldest_unfinished(draft, queue_id, number, watermark, site, copied):
+            before_time_ms[first.site] = min(before_time_ms[first.site], first.visible_time_ms)
+            checkpoints[first.site] = tuple(
+                replace(each, offset=min(each.offset, first.end_offset - 1)) if each.queue == first.queue else each
+                for each in checkpoints[first.site]
+            )
     return [Finished(group, origin, time_ms, checkpoints[origin]) for origin, time_ms in before_time_ms.items()]
 
 
 def _oldest_unfinished(
-    draft: Draft, queue_id: bytes, watermark: int, site: str, copied: Sequence[MirrorPosition]
-) -> Iterator[tuple[str, int]]:
-    """Yield each origin that may have messages at or after `watermark`, and a lower bound of their visible times."""
+    draft: Draft, queue_id: bytes, number: int, watermark: int, site: str, copied: Sequence[MirrorPosition]
+) -> Iterator[Origin]:
+    """Yield the first message of each origin at or after `watermark`, with the time 0 if the scan did not reach it."""
     sought: set[str] = set()
     for count, entry in enumerate(entries_at(draft, queue_id, watermark)):
         if count == 0:
-            yield site, entry.visible_ms
+            yield Origin(site, number, watermark + 1, entry.visible_ms)
             sought = {each.site for each in copied if each.stored_ms >= entry.visible_ms}
         origin = entry.source.origin
         if origin is not None and origin.site in sought and entry.redrive is None:
             sought.remove(origin.site)
-            yield origin.site, origin.visible_time_ms
+            yield origin
         if not sought or count == ENTRIES_MAX:
-            yield from [(each, 0) for each in sought]
+            yield from [Origin(each, 0, 1, 0) for each in sought]
             return
 
 
 def _retried(
     draft: Draft, cursor_id: bytes, cursor: CursorState, offsets: range, site: str, copied: Sequence[MirrorPosition]
 ) -> Iterator[tuple[str, int]]:
-    """Like `_oldest_unfinished`, for the group's retries among `offsets`. The watermark has passed their originals."""
+    """Yield the origins and visible times of the group's retries among `offsets`. Their originals count as finished."""
     origins = {each.site for each in copied}
     for count, entry in enumerate(entries_at(draft, cursor_id[:12], offsets.start) if offsets else ()):
         if entry.first_offset >= offsets.stop:

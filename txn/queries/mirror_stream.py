@@ -1,7 +1,7 @@
 """Reads a stream at the source of a mirror.
 
-The queues of a stream are merged by visible time, then by queue number. A split moves a key only to a higher queue
-number, so the merge preserves key order. It also means that a target stores messages in order of visible time.
+The queues of a stream are merged by visible time, then by queue number, so a target stores messages in order of visible
+time. All messages from before a split come first, which preserves key order even if the shard's time has stepped back.
 """
 
 from __future__ import annotations
@@ -55,20 +55,20 @@ def stream_of(draft: Draft, topic: str, topic_id: int, root: int) -> Stream:
     return found
 
 
-def resume(draft: Draft, stream: Stream, known: Sequence[Checkpoint]) -> tuple[dict[int, Checkpoint], int]:
+def resume(draft: Draft, stream: Stream, known: Sequence[Checkpoint], now_ms: int) -> tuple[dict[int, Checkpoint], int]:
     """Return the checkpoint to read from for each queue, and how many unread messages retention has deleted.
 
     The view must be linearizable: a stale replica looks like a cluster that was restored from a backup.
     """
     found = {each.queue: each if each.queue in stream else _rewound(each, 0, 0) for each in known}
-    missed = 0
+    missed, epoch = 0, (draft.get(keys.EPOCH, EpochState) or EpochState()).epoch
     for number, queue in stream.items():
         checkpoint = found.get(number, Checkpoint(number, 0 if known else queue.first_offset))
         queue_id = keys.queue_id_of(queue.topic_id, number)
         if checkpoint.offset <= queue.first_offset:
             missed += queue.first_offset - checkpoint.offset
             checkpoint = replace(checkpoint, offset=queue.first_offset)
-            if 0 < checkpoint.visible_time_ms < (draft.get(keys.EPOCH, EpochState) or EpochState()).epoch:
+            if 0 < checkpoint.visible_time_ms < epoch:
                 # The source was restored, and retention has since deleted the entries that show what it lost.
                 checkpoint = _rewound(checkpoint, queue.first_offset, 0)
         elif (
@@ -76,8 +76,10 @@ def resume(draft: Draft, stream: Stream, known: Sequence[Checkpoint]) -> tuple[d
             or _visible_ms(draft, queue_id, checkpoint.offset - 1) != checkpoint.visible_time_ms
         ):
             # The source was restored, or the topic recreated, so offsets have changed. Continue by time instead:
-            # messages up to the checkpoint's time are already replicated, and later ones are new.
-            offset = offset_at(draft, queue_id, queue, checkpoint.visible_time_ms + 1)
+            # messages up to the checkpoint's time are already replicated, and later ones are new. If that time is
+            # still to come, the source's time was ahead, and everything since the restore is new.
+            new_ms = epoch if epoch and checkpoint.visible_time_ms > now_ms else checkpoint.visible_time_ms + 1
+            offset = offset_at(draft, queue_id, queue, new_ms)
             last_ms = _visible_ms(draft, queue_id, offset - 1) if offset > queue.first_offset else 0
             checkpoint = _rewound(checkpoint, offset, last_ms)
         found[number] = checkpoint
@@ -96,7 +98,13 @@ def _visible_ms(draft: Draft, queue_id: bytes, offset: int) -> int:
 def runs_after(draft: Draft, stream: Stream, checkpoints: dict[int, Checkpoint], limit: int) -> list[Run]:
     """Return the next `limit` runs of a stream."""
     queues = [_runs(draft, queue.topic_id, number, checkpoints[number].offset) for number, queue in stream.items()]
-    return list(islice(merge(*queues), limit))
+
+    def order(run: Run) -> tuple[int, int, int]:
+        split = stream[run.queue].split
+        later_splits = sum(run.end_offset <= offset for offset in split.offsets) if split else 0
+        return -later_splits, run.visible_ms, run.queue
+
+    return list(islice(merge(*queues, key=order), limit))
 
 
 def _runs(draft: Draft, topic_id: int, number: int, offset: int) -> Iterator[Run]:

@@ -83,7 +83,7 @@ class MirrorSource:
     async def _read(self, shard: Shard, topic: TopicInfo, request: Read, described: SourceTopic) -> Page:
         await self._cluster.query_slice.pause()
         draft, stream = reading(shard.view), find_stream(shard, topic, request.queue)
-        checkpoints, missed = mirror_stream.resume(draft, stream, request.checkpoints)
+        checkpoints, missed = mirror_stream.resume(draft, stream, request.checkpoints, shard.clock_ms)
         runs = mirror_stream.runs_after(draft, stream, checkpoints, RUNS_MAX + 1)
         batches, passed = await self._load(shard, runs[:RUNS_MAX], request.record_bytes_max or PAGE_BYTES_MAX)
         for run in runs[:passed]:

@@ -38,6 +38,11 @@ class Site(Shard):
         self.now_ms += after_ms
         self.do(c.Publish(Identity(key, sequence, self.now_ms), "", "", (batch(key),)))
 
+    def step(self, step_ms):
+        command = c.StepTime(self.now_ms, self.now_ms + step_ms)
+        self.now_ms += step_ms
+        self.do(command)
+
     def stream(self):
         return mirror_stream.stream_of(reading(self.view), "t", 1, 0)
 
@@ -46,7 +51,7 @@ class Site(Shard):
 
     def read(self, source, limit=100):
         position, draft = self.position(source), reading(source.view)
-        ends, missed = mirror_stream.resume(draft, source.stream(), position.checkpoints)
+        ends, missed = mirror_stream.resume(draft, source.stream(), position.checkpoints, source.now_ms)
         copies = []
         for run in mirror_stream.runs_after(draft, source.stream(), ends, limit):
             ends[run.queue] = replace(ends[run.queue], offset=run.end_offset, visible_time_ms=run.visible_ms)
@@ -214,6 +219,60 @@ def test_a_restore_is_noticed_after_retention_has_passed_the_checkpoint(sites):
     restored.do(c.TrimQueue("t", 1, 0, 3, 10))
     tokyo.pull(restored)
     assert tokyo.messages(unfinished=True)[-2:] == [(1, 3), (1, 5)]
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_a_step_back_of_the_origin_finishes_no_message(sites, is_copy):
+    paris, tokyo = sites
+    paris.step(60_000)
+    paris.publish(1, 3)
+    paris.step(-60_000)
+    paris.publish(2, 4)
+    tokyo.pull(paris)
+    active, standby = (tokyo, paris) if is_copy else (paris, tokyo)
+    active.consume()
+    active.consume()
+    standby.pull(active)
+    assert ids(standby.consume()) == [(1, 3)]
+    standby.pull(active)
+    assert standby.messages(unfinished=True) == [(2, 4)]
+
+
+def test_a_step_back_of_the_active_site_finishes_no_copy():
+    paris, tokyo = Site("paris"), Site("tokyo")
+    tokyo.step(60_000)
+    tokyo.publish(2, 1)
+    tokyo.step(-60_000)
+    paris.publish(1, 1)
+    pull_all((tokyo, paris))
+    assert (1, 1) in paris.messages(unfinished=True)
+
+
+def test_a_key_that_moves_after_a_step_back_is_copied_in_order():
+    paris, tokyo = Site("paris"), Site("tokyo")
+    paris.step(60_000)
+    for key in range(4):
+        paris.publish(key, 1)
+    paris.step(-60_000)
+    paris.grow()
+    for key in range(4):
+        paris.publish(key, 2)
+    tokyo.pull(paris)
+    assert [sequence for _, sequence in tokyo.messages()] == [1] * 4 + [2] * 4
+
+
+def test_a_restored_source_is_continued_from_a_checkpoint_that_is_ahead(sites):
+    paris, tokyo = sites
+    restored = deepcopy(paris)
+    paris.step(60_000)
+    paris.publish(1, 3)
+    tokyo.pull(paris)
+    draft = Draft(restored.view, 0, 0, metadata_shard=False)
+    draft.put(keys.EPOCH, EpochState(restored.now_ms + 1))
+    restored.view.fold(draft.effects())
+    restored.publish(1, 4)
+    tokyo.pull(restored)
+    assert tokyo.messages() == [(1, sequence) for sequence in range(1, 5)]
 
 
 def test_a_dropped_queue_leaves_no_position(sites):
