@@ -13,7 +13,7 @@ from tallymq.txn.epochs.repairs import Repairs
 from tallymq.txn.epochs.shard import PAGE, StoppedShard
 from tallymq.txn.metadata import webhook
 from tallymq.txn.metadata.versioning import raise_version
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import DropMqttServer, RaiseVersion
 from tallymq.txn.model.state import CursorState
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
@@ -43,7 +43,8 @@ def _raise_tokens(shard: StoppedShard) -> None:
     """
     for key, cursor in shard.scan(keys.CURSORS, CursorState):
         with shard.edit() as draft:
-            draft.put(key, replace(recalled(cursor), lease_last=max(cursor.lease_last, first_token(shard.epoch))))
+            token = max(cursor.lease_last, first_token(jumps.rising_ms(draft)))
+            draft.put(key, replace(recalled(cursor), lease_last=token))
 
 
 def _end_mqtt_connections(shard: StoppedShard) -> None:

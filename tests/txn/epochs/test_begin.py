@@ -17,7 +17,9 @@ from tallymq.txn.model.commands import (
     OpenMqttSession,
     PutLayout,
     PutNode,
+    RaiseVersion,
     SaveMqttSession,
+    StepTime,
 )
 from tallymq.txn.model.layout import AddedShard, Layout
 from tallymq.txn.model.outcomes import Done, Rejection
@@ -79,6 +81,15 @@ def test_lease_tokens_continue_above_those_of_the_lost_history(epoch):
     begin_epoch(shard, epoch=epoch)
     assert max(tokens) < do(shard, "lease g pay/0").runs[0].lease < 1 << 63
     assert do(shard, f"acknowledge g pay/0 {tokens[0]}:1-1").results == (Rejection.LEASE_LOST,)
+
+
+def test_lease_tokens_continue_after_a_step_back():
+    shard = shard_after(TOPIC, "ensure pay/0", "group g", "publish 1:1 pay/0*9")
+    shard.apply(RaiseVersion(14), StepTime(2 * EPOCH, shard.now_ms))
+    do(shard, "lease g pay/0 records=1 lease=1d")
+    lost_token = do(deepcopy(shard), "lease g pay/0 records=1").runs[0].lease
+    begin_epoch(shard)
+    assert lost_token < do(shard, "lease g pay/0").runs[0].lease
 
 
 def test_a_handle_of_the_lost_history_decides_nothing_at_its_reused_index():
