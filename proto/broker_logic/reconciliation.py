@@ -146,7 +146,7 @@ class Scanner:
             stop_offset=queue.next_offset if request.with_keys else max(now.cursor.next_offset, queue.redriven_until),
             end_offset=queue.next_offset,
             floor_offset=now.watermark,
-            floor_time_ms=lookup.visible_ms(self._view(), topic_id, request.queue, now.watermark) or time_ms,
+            floor_time_ms=lookup.earliest_visible_ms(self._view(), topic_id, request.queue, now.watermark) or time_ms,
             time_ms=time_ms,
             redriven_until_offset=queue.redriven_until,
         )

@@ -5,7 +5,8 @@ import itertools
 import pytest
 from msgspec.structs import replace
 
-from tallymq.txn.maintenance.time_steps import GRACE_MS, JUMPS_MAX
+from tallymq.proto.broker_logic.reconciliation import Scan, Scanner
+from tallymq.txn.maintenance.time_steps import GRACE_MS, JUMPS_MAX, PAGE
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.draft import Draft, reading
@@ -61,6 +62,12 @@ def visible(shard):
     return lookup.queue(shard.view, "t", 0).next_offset
 
 
+def floor_time_ms(shard):
+    scanner = Scanner(lambda: shard.view, bytes, Scan("g", "t", 0, offset=1 << 60))
+    list(scanner.run(1, shard.now_ms))
+    return scanner.scanned.floor_time_ms
+
+
 def test_a_jump_does_not_count_towards_retention(shard):
     shard.do(c.Publish(*frame(shard)))
     wait(shard, DAY_MS)
@@ -103,6 +110,49 @@ def test_a_delay_that_a_jump_ends_waits_for_a_correction(shard, is_undone):
     assert visible(shard) == 0
     wait(shard, 1)
     assert visible(shard) == 1
+
+
+def test_delays_keep_their_order_across_a_jump(shard):
+    frames = [frame(shard, shard.now_ms + due_ms) for due_ms in (HOUR_MS, DAY_MS + 1_000, DAY_MS + GRACE_MS + 1)]
+    shard.apply(*[c.Publish(*each) for each in frames])
+    step(shard, DAY_MS)
+    wait(shard, 1_000)
+    wait(shard, GRACE_MS)
+    assert [run.sequence for run in lookup.browse(shard.view, "t", 0, 0, 9)] == [each[0].sequence for each in frames]
+
+
+def test_a_jump_postpones_no_delay_that_it_has_not_passed(shard):
+    step(shard, DAY_MS)
+    shard.do(c.Publish(*frame(shard, shard.now_ms + 1_000)))
+    wait(shard, 1_000)
+    assert visible(shard) == 1
+
+
+@pytest.mark.parametrize(("back_ms", "earlier_leases"), [(20_000, 0), (DAY_MS, PAGE)])
+def test_a_lease_from_after_a_step_back_is_not_moved(shard, back_ms, earlier_leases):
+    for _ in range(earlier_leases):
+        shard.do(c.Publish(*frame(shard)))
+        assert shard.do(c.Lease("g", "t", 0, 1, 10, 1_000, HOUR_MS, False)).runs
+    command = c.StepTime(shard.now_ms, shard.now_ms - back_ms)
+    shard.now_ms -= back_ms
+    shard.apply(command, c.Publish(*frame(shard)))
+    assert lease(shard)
+    wait(shard)
+    wait(shard, 29_999)
+    assert lookup.group_queue(shard.view, "g", "t", 0).leased == earlier_leases + 1
+
+
+def test_pruning_is_held_back_by_a_backlog_behind_a_timestamp_that_is_ahead(shard):
+    step(shard, DAY_MS)
+    shard.do(c.Publish(*frame(shard)))
+    step(shard, -DAY_MS)
+    stepped_ms = shard.now_ms
+    wait(shard, HOUR_MS)
+    shard.do(c.Publish(*frame(shard)))
+    assert floor_time_ms(shard) == stepped_ms
+    (run,) = shard.do(c.Lease("g", "t", 0, 1, 1, 1_000, 30_000, False)).runs
+    shard.do(c.Acknowledge("g", (c.LeasedRange("t", 0, run.lease, 0, 1),)))
+    assert floor_time_ms(shard) == shard.now_ms
 
 
 @pytest.mark.parametrize("is_recorded", [False, True])

@@ -17,7 +17,7 @@ from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import CheckSent, RecordChecks, StepTime
 from tallymq.txn.model.draft import Draft, decode, encode
 from tallymq.txn.model.outcomes import Done
-from tallymq.txn.model.state import ClockState, CursorState, HalfState, InFlightRange, Jump, Mark
+from tallymq.txn.model.state import CursorState, DelayedState, HalfState, InFlightRange, Jump, Mark
 from tallymq.txn.model.types import Struct
 from tallymq.txn.mqtt import layout, sessions
 
@@ -25,7 +25,7 @@ JUMPS_MAX = 64
 GRACE_MS = 30_000
 """Delayed messages that a jump has made due wait this long, in which clocks that booted wrong are usually corrected."""
 PAGE = 256
-"""Keys that one firing of a RESCHEDULE timer visits."""
+"""The most keys of one kind that an entry visits after a step back."""
 
 _CONTINUATIONS = frozenset(
     {keys.Timer.HOLD_QUEUE, keys.Timer.INDEX_DELAYED, keys.Timer.RESET, keys.Timer.POSTPONED, keys.Timer.RESCHEDULE}
@@ -34,10 +34,14 @@ _CONTINUATIONS = frozenset(
 
 
 class _Rescheduling(Struct, frozen=True):
-    """A RESCHEDULE timer's work: times from `since_ms` on move back by `back_ms`, in the keys from `start` on."""
+    """A RESCHEDULE timer's work: times from `since_ms` on move back by `back_ms`, in the keys from `start` on.
+
+    `from_ms` is the shard's time just before the step.
+    """
 
     since_ms: int
     back_ms: int
+    from_ms: int
     phase: int = 0
     start: bytes = b""
 
@@ -50,6 +54,7 @@ def step(draft: Draft, command: StepTime) -> Done:
     recorded, highest_ms = list(state.jumps), state.highest_ms
     if highest_ms:
         highest_ms += (command.from_ms - state.to_ms) // 2
+    state = replace(state, from_ms=command.from_ms, to_ms=command.to_ms)
     if command.to_ms >= command.from_ms:
         recorded.append(Jump(draft.index, command.from_ms, command.to_ms))
         if len(recorded) > JUMPS_MAX:
@@ -57,8 +62,10 @@ def step(draft: Draft, command: StepTime) -> Done:
     else:
         highest_ms, back_ms = max(highest_ms, command.from_ms), command.from_ms - command.to_ms
         since_ms = _undo(recorded, back_ms) or command.to_ms
-        draft.put_timer(draft.stamped_ms, keys.Timer.RESCHEDULE, encode(_Rescheduling(since_ms, back_ms)))
-    draft.put(keys.CLOCK, ClockState(tuple(recorded), command.from_ms, command.to_ms, highest_ms))
+        state = replace(state, back_index=draft.index, lowest_ms=min(state.lowest_ms or command.to_ms, command.to_ms))
+        # The scan begins in this entry, because it cannot always tell work that is scheduled after the step.
+        reschedule(draft, encode(_Rescheduling(since_ms, back_ms, command.from_ms)))
+    draft.put(keys.CLOCK, replace(state, jumps=tuple(recorded), highest_ms=highest_ms))
     return Done()
 
 
@@ -85,8 +92,7 @@ def postpone(draft: Draft, key: bytes) -> bool:
     """Set a due timer for later if only a jump has made it due and its work cannot be undone. Return whether it was."""
     due_ms, timer, rest = keys.timer_parts(key)
     if timer == keys.Timer.DELAYED:
-        last = jumps.state_of(draft).jumps[-1]
-        later_ms = last.to_ms + min(due_ms - last.from_ms, GRACE_MS) if last.from_ms < due_ms <= last.to_ms else 0
+        later_ms = _delayed_until_ms(draft, due_ms, rest)
         timer, rest = keys.Timer.POSTPONED, key
     elif timer in (keys.Timer.HALF, keys.Timer.FORGET_DELAYED_IDS):
         later_ms = jumps.postponed_ms(draft, due_ms)
@@ -99,6 +105,19 @@ def postpone(draft: Draft, key: bytes) -> bool:
     return True
 
 
+def _delayed_until_ms(draft: Draft, due_ms: int, rest: bytes) -> int:
+    """Return when the last jump lets a DELAYED timer fire, or 0. The result keeps a queue's order of due times."""
+    last = jumps.state_of(draft).jumps[-1]
+    if not last.from_ms < due_ms <= last.to_ms + GRACE_MS:
+        return 0
+    if due_ms > last.to_ms:
+        # Earlier timers have had their turn, so an earlier delayed message of this queue is a postponed one.
+        start, end = keys.delayed_key(rest[:12], 0, 0, 0), keys.delayed_key(rest[:12], due_ms, *keys.half_name(rest))
+        if not draft.range(start, end, 1, DelayedState):
+            return 0
+    return last.to_ms + min(due_ms - last.from_ms, GRACE_MS)
+
+
 def restore(draft: Draft, key: bytes) -> None:
     """Set the timer that a POSTPONED timer stands for."""
     due_ms, timer, rest = keys.timer_parts(key)
@@ -106,20 +125,19 @@ def restore(draft: Draft, key: bytes) -> None:
 
 
 def reschedule(draft: Draft, rest: bytes) -> None:
-    """Move one page of scheduled work back, and set a timer for the next page."""
+    """Move scheduled work back. After a full page, set a timer for the rest."""
     work = decode(rest, _Rescheduling)
-    prefix, kind, move = _PHASES[work.phase]
-    # Timers that were due before the step, or soon after it, are the only ones that can be continuations.
-    end = keys.due_before(prefix, draft.stamped_ms + work.back_ms + GRACE_MS) if prefix == keys.TIMERS else None
-    page = draft.range(work.start or prefix, end or keys.end_of(prefix), PAGE, kind)
-    for key, _ in page:
-        move(draft, key, work)
-    if len(page) == PAGE:
-        work = replace(work, start=page[-1][0] + b"\0")
-    else:
-        work = replace(work, phase=work.phase + 1, start=b"")
-    if work.phase < len(_PHASES):
-        draft.put_timer(draft.stamped_ms, keys.Timer.RESCHEDULE, encode(work))
+    for phase, (prefix, kind, move) in enumerate(_PHASES[work.phase :], work.phase):
+        start = work.start if work.start.startswith(prefix) else prefix
+        # Timers that were due before the step, or soon after it, are the only ones that can be continuations.
+        end = keys.due_before(prefix, draft.stamped_ms + work.back_ms + GRACE_MS) if prefix == keys.TIMERS else None
+        page = draft.range(start, end or keys.end_of(prefix), PAGE, kind)
+        for key, _ in page:
+            move(draft, key, work)
+        if len(page) == PAGE:
+            rest = encode(replace(work, phase=phase, start=page[-1][0] + b"\0"))
+            draft.put_timer(draft.stamped_ms, keys.Timer.RESCHEDULE, rest)
+            return
 
 
 def _moved_ms(time_ms: int, work: _Rescheduling) -> int:
@@ -130,7 +148,9 @@ def _move_range(draft: Draft, key: bytes, work: _Rescheduling) -> None:
     in_flight, cursor_id = draft.get(key, InFlightRange), key[1:-8]
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
     assert in_flight is not None, "the key was just read"
-    if in_flight.due_ms >= work.since_ms and cursor is not None:
+    # A lease that seems to have ended long before the step was granted or extended after it.
+    is_new = in_flight.lease and in_flight.due_ms < work.from_ms - GRACE_MS
+    if in_flight.due_ms >= work.since_ms and cursor is not None and not is_new:
         delete_range(draft, cursor_id, keys.number_at(key, -8), in_flight)
         moved = replace(in_flight, due_ms=_moved_ms(in_flight.due_ms, work))
         put_range(draft, cursor_id, bits.unpack(in_flight.outstanding), moved)

@@ -24,9 +24,13 @@ def expire(draft: Draft, command: Expire) -> Expired:
     limit = max(command.limit, 1)
     due = draft.range(keys.TIMERS, keys.due_before(keys.TIMERS, draft.stamped_ms), limit, Mark)
     handled, has_jumps = 0, bool(jumps.state_of(draft).jumps)
+    has_restored = False
     for key, _ in due:
-        if handled >= limit:
+        # A restored timer is missing from `due`, and must fire before the later ones.
+        is_postponed = keys.timer_parts(key)[1] == keys.Timer.POSTPONED
+        if handled >= limit or (has_restored and not is_postponed):
             break
+        has_restored = is_postponed
         handled += 1 if has_jumps and time_steps.postpone(draft, key) else _fire(draft, key, limit - handled)
     return Expired(handled, next_timer_ms(draft))
 

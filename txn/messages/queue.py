@@ -128,7 +128,8 @@ def _append(
 def offset_at(draft: Draft, queue_id: bytes, queue: QueueState, time_ms: int) -> int:
     """Return the first offset that became visible at or after a time, or the queue's next offset if there is none.
 
-    A shard's timestamps never decrease, so this is a binary search: 24 reads for ten million messages.
+    This is a binary search: 24 reads for ten million messages. It may stop early, at a message that was stamped before
+    the shard's time stepped back.
     """
     until = keys.end_of(keys.ENTRIES + queue_id)
     low, high = queue.first_offset, queue.next_offset

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.state import ClockState
+from tallymq.txn.model.state import ClockState, QueueEntry
 
 UNDOABLE_MS_MIN = 24 * 60 * 60 * 1000
 """A leader may undo a jump for this long, or for as long as the jump itself if that is longer."""
@@ -57,6 +57,13 @@ def undoable_ms(draft: Draft, now_ms: int) -> int:
 def certain_ms(draft: Draft, now_ms: int) -> int:
     """Return the time that has been reached even if all recent jumps are undone."""
     return now_ms - undoable_ms(draft, now_ms)
+
+
+def earliest_ms(draft: Draft, entry: QueueEntry) -> int:
+    """Return a lower bound of the visible times of a queue entry and all that follow it."""
+    state = state_of(draft)
+    may_precede_step = entry.source.reference.index < state.back_index
+    return min(entry.visible_ms, state.lowest_ms) if may_precede_step else entry.visible_ms
 
 
 def rising_ms(draft: Draft) -> int:

@@ -333,12 +333,15 @@ class ClockState(Struct, frozen=True):
     """The jumps that were not undone, oldest first, and the last step.
 
     `highest_ms` is what `jumps.rising_ms` had reached at that step; 0 if the time has never stepped back.
+    `back_index` is the entry of the last step back, and `lowest_ms` the lowest time that any step back has reached.
     """
 
     jumps: tuple[Jump, ...] = ()
     from_ms: int = 0
     to_ms: int = 0
     highest_ms: int = 0
+    back_index: int = 0
+    lowest_ms: int = 0
 
 
 class FenceState(Struct, frozen=True):

@@ -20,7 +20,7 @@ from tallymq.txn.maintenance.trimming import is_held as _is_held
 from tallymq.txn.maintenance.trimming import trim_until as _trim_until
 from tallymq.txn.maintenance.trimming import watermarks
 from tallymq.txn.messages.body import is_body_needed, needed_bodies
-from tallymq.txn.model import bits, keys
+from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.answers import (
     DeadLetterInfo,
     GroupInfo,
@@ -429,6 +429,13 @@ def visible_ms(view: View, topic_id: int, queue: int, offset: int) -> int | None
     """Return when the message at a retained offset became visible, or None if the queue ends before it."""
     entry = next(entries_at(reading(view), keys.queue_id_of(topic_id, queue), offset), None)
     return None if entry is None else entry.visible_ms
+
+
+def earliest_visible_ms(view: View, topic_id: int, queue: int, offset: int) -> int | None:
+    """Like `visible_ms`, but no later than any message that follows, even if the shard's time has stepped back."""
+    draft = reading(view)
+    entry = next(entries_at(draft, keys.queue_id_of(topic_id, queue), offset), None)
+    return None if entry is None else jumps.earliest_ms(draft, entry)
 
 
 def next_timer_ms(view: View) -> int:
