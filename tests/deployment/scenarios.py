@@ -112,7 +112,10 @@ def chart_with_a_node_down(engine):
     cluster, link = chart(engine), 'tallymq_peer_connected{peer="tallymq-1"}'
     wait_for("the hook's consent", lambda: cluster.check_upgrade().returncode == 0, TIMEOUT_S)
     secret = cluster.secrets.pop("tallymq-check")
-    assert "needs a credential" in cluster.check_upgrade().stderr
+    probed = cluster.check_upgrade()
+    assert (probed.returncode, "needs a credential" in probed.stderr) == (0, True), probed.stderr
+    cluster.secrets["tallymq-check"] = {"credential": "mistyped"}
+    assert "may not be stopped" in cluster.check_upgrade().stderr
     cluster.secrets["tallymq-check"] = secret
     cluster.pods["tallymq-1"].wait_until("its link", lambda: f"{link} 1.0" in scrape(engine, cluster, "tallymq"))
     cluster.pods["tallymq-1"].stop()

@@ -32,7 +32,6 @@ def test_only_an_answer_without_reasons_or_with_too_few_voters_admits_a_stop():
         return json.dumps({"ok": not checks, "reasons": [{"check": check, "message": check} for check in checks]})
 
     reasons_in = SCRIPT["reasons_in"]
-    assert reasons_in(answer(), "") == reasons_in(answer("redundancy"), "") == []
-    assert reasons_in(answer("redundancy", "quorum", "unknown"), "") == ["quorum", "unknown"]
-    assert "denied" in reasons_in("", "denied")[0]
-    assert reasons_in('{"error": {}}', "")
+    assert reasons_in(answer()) == reasons_in(answer("redundancy")) == []
+    assert reasons_in(answer("redundancy", "quorum", "unknown")) == ["quorum", "unknown"]
+    assert reasons_in("") is reasons_in('{"error": {}}') is None

@@ -23,6 +23,7 @@ HEALTHY, DOWN, SILENT = "is healthy", "is down", "does not answer"
 ATTEMPTS = 3
 """A leadership transfer can cause a refusal that lasts only a moment."""
 UNCHANGED = "Nothing was changed. `--no-hooks` skips this check."
+ACCESS_HINT = "The hook must reach port 7070, and with authorization it needs a credential: see the runbook."
 SECRET = Path("/etc/tallymq/check")
 
 
@@ -65,15 +66,15 @@ def cli_environment() -> dict[str, str]:
     return environment
 
 
-def reasons_in(output: str, errors: str) -> list[str]:
-    """Return the reasons against a stop, from what the command printed. A command that gave no answer is one.
+def reasons_in(output: str) -> list[str] | None:
+    """Return the reasons against a stop that the command printed, or None if it gave no answer.
 
     Shards with too few voters stop at every restart, so they cannot be a reason to wait.
     """
     try:
         return [each["message"] for each in json.loads(output)["reasons"] if each["check"] != "redundancy"]
     except (ValueError, KeyError):
-        return [f"{(errors or output).strip()} With authorization, the hook needs a credential: see the runbook."]
+        return None
 
 
 def why_not_stop(servers: str, node: str) -> str:
@@ -81,9 +82,13 @@ def why_not_stop(servers: str, node: str) -> str:
     command = ["tallymq", "--server", servers, "-o", "json", "node", "ok-to-stop", node]
     for _ in range(ATTEMPTS):
         ran = subprocess.run(command, env=cli_environment(), capture_output=True, text=True, check=False)  # noqa: S603
-        if not (reasons := reasons_in(ran.stdout, ran.stderr)):
+        if (reasons := reasons_in(ran.stdout)) == []:
             return ""
-    return f"{node} may not be stopped. {' '.join(reasons)}\n"
+        if reasons is None and not any(SECRET.glob("*")):
+            # An installation from before 0.4.0 may admit the hook to the probes alone, and must stay upgradable.
+            sys.stderr.write(f"Warning: {node} was only probed. {(ran.stderr or ran.stdout).strip()} {ACCESS_HINT}\n")
+            return ""
+    return f"{node} may not be stopped. {' '.join(reasons or [(ran.stderr or ran.stdout).strip(), ACCESS_HINT])}\n"
 
 
 def stop_objection(urls: list[str]) -> str:
