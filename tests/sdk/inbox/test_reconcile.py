@@ -61,7 +61,8 @@ def test_repair_delivers_exactly_the_lost_messages_to_their_group_only(receiver,
     for message in receiver.tally.receive(receiver.name, group="other", limit=11, idle_timeout_s=60):
         others.append(message.json())
         message.ack()
-    assert (sorted(others), receiver.tally.admin.describe_group("other").lag) == (list(range(11)), 0)
+    assert sorted(others) == list(range(11))
+    assert list(receiver.tally.receive(receiver.name, group="other", idle_timeout_s=0.2)) == []
     receiver.lose(ids[2])
     assert receiver.reconcile(repair=True).repaired == 1
 
