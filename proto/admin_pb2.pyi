@@ -2471,10 +2471,12 @@ class TransferShardReply(_message.Message):
     def __init__(self, steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., leader: _Optional[str] = ...) -> None: ...
 
 class SyncShardTimeRequest(_message.Message):
-    __slots__ = ("shard",)
+    __slots__ = ("shard", "caller_time_ms")
     SHARD_FIELD_NUMBER: _ClassVar[int]
+    CALLER_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     shard: int
-    def __init__(self, shard: _Optional[int] = ...) -> None: ...
+    caller_time_ms: int
+    def __init__(self, shard: _Optional[int] = ..., caller_time_ms: _Optional[int] = ...) -> None: ...
 
 class SyncShardTimeReply(_message.Message):
     __slots__ = ("ahead_ms", "behind_ms")

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from tallymq._base.formats import duration_text, size_text, time_text
-from tallymq._cluster.shard_time import shards_off
+from tallymq._cluster.shard_time import clocks_off, shards_off
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 
@@ -460,6 +460,11 @@ def _access(cluster_view: Survey) -> Iterator[Finding]:
 
 
 def _clocks(cluster_view: Survey) -> Iterator[Finding]:
+    if ahead_ms := clocks_off(cluster_view):
+        side = "ahead of" if ahead_ms > 0 else "behind"
+        message = f"The nodes' clocks are {duration_text(abs(ahead_ms))} {side} the clock of this machine."
+        action = "If this machine is right, correct the nodes' clocks: delayed messages come at the wrong time."
+        yield Finding("clocks", NOTICE, cluster_view.cluster, message, action)
     responding = sorted(cluster_view.responding, key=lambda answer: answer.clock_ahead_ms)
     if len(responding) < 2:
         return

@@ -1,4 +1,4 @@
-"""Compares each shard's time with the nodes' clocks."""
+"""Compares the nodes' clocks with each shard's time, and with the clock of this machine."""
 
 from __future__ import annotations
 
@@ -8,6 +8,15 @@ from tallymq._cluster.survey import Survey
 
 OFF_MS_MAX = 10_000
 """The same threshold as the alert TallyMQShardTimeOff. A node reports its shards a moment after its clock."""
+CLOCKS_OFF_MS_MAX = 60_000
+"""Beyond this, `tallymq shard sync-time` does not trust the nodes' clocks either."""
+
+
+def clocks_off(cluster_view: Survey) -> int:
+    """Return how far most nodes' clocks are ahead of this machine's; negative if behind, and 0 if they are close."""
+    clocks_ms = [answer.clock_ahead_ms for answer in cluster_view.responding] or [0]
+    ahead_ms = min(max(0, median_low(clocks_ms)), median_high(clocks_ms))
+    return round(ahead_ms / 1_000) * 1_000 if abs(ahead_ms) > CLOCKS_OFF_MS_MAX else 0
 
 
 def shards_off(cluster_view: Survey) -> dict[int, int]:

@@ -434,11 +434,13 @@ class MembershipOperations(Caller):
 
         Raises:
             UnknownShard: There is no such shard.
+            Refused: The nodes' clocks are over a minute away from this machine's clock. Nothing was changed.
 
         Example:
             tally.admin.sync_shard_time(0)
         """
-        reply = await self._call(built(pb.SyncShardTimeRequest, shard=shard), pb.SyncShardTimeReply, timeout_s)
+        request = built(pb.SyncShardTimeRequest, shard=shard, caller_time_ms=time.time_ns() // 1_000_000)
+        reply = await self._call(request, pb.SyncShardTimeReply, timeout_s)
         return reply.behind_ms - reply.ahead_ms
 
     @operation

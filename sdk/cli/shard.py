@@ -169,7 +169,8 @@ def transfer(run: Run, number: int, name: str, dry_run: bool, yes: bool) -> None
 def sync_time(run: Run, numbers: tuple[int, ...], yes: bool) -> None:
     """Set the time of each SHARD to that of the nodes' clocks, when `cluster health` says that it is off.
 
-    Make sure that the clocks are right first: a step ahead ends leases and delivers delayed messages.
+    Make sure that the clocks are right first. A step ahead ends leases and delivers delayed messages. After a step too
+    far back, pruned inboxes reject new messages. The command fails unless this machine's clock agrees with the nodes'.
     """
     confirm("Are the nodes' clocks right?", yes=yes)
     items: list[Item] = [{"shard": number, "step_ms": run.writer.sync_shard_time(number)} for number in numbers]

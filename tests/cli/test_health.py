@@ -434,3 +434,16 @@ def test_a_wrong_clock_of_the_leader_is_not_blamed_on_its_shards() -> None:
     whole.answers[0].report.time_ms += DAY_MS
     whole.answers[0].clock_ahead_ms += DAY_MS
     assert found(examine(whole, {}, NOW_MS)) == [("clocks", "problem", "n2, n1")]
+
+
+def test_clocks_that_are_all_wrong_are_a_notice() -> None:
+    """The machine that asks may be the one that is wrong."""
+    whole = well()
+    for answer in whole.answers:
+        answer.clock_ahead_ms -= DAY_MS
+    (finding,) = examine(whole, {}, NOW_MS).findings
+    assert (finding.check, finding.severity, "behind the clock of this" in finding.message) == (
+        "clocks",
+        "notice",
+        True,
+    )

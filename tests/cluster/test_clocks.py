@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tallymq import Tally
+from tallymq import Refused, Tally
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.support.nodes import CALL_S, Cluster, as_toml
 from tests.support.operating import Operated
@@ -29,7 +29,7 @@ def set_clocks(nodes, ahead_s):
 
 
 @contextmanager
-def started(folder, count):
+def started(folder, count, ahead_s=0):
     """Yield a cluster whose first node has the CA key, and a client. The topic `t` has a message with a request id."""
     with Cluster.create(folder, count, SETTINGS) as cluster:
         for node in cluster.nodes:
@@ -42,7 +42,7 @@ def started(folder, count):
         if count > 1:
             file = cluster.nodes[0].folder / "node.toml"
             file.write_text(f"peer_ca_key = {as_toml(str(folder / 'certs' / 'ca-key.pem'))}\n{file.read_text()}")
-        set_clocks(cluster.nodes, 0)
+        set_clocks(cluster.nodes, ahead_s)
         cluster.start()
         with Tally(cluster.url) as tally:
             tally.admin.create_topic("t")
@@ -94,7 +94,8 @@ def received(tally, count):
 
 
 def clock_actions(tally):
-    return [each.action for each in tally.admin.cluster_health().findings if each.check == "clocks"]
+    findings = tally.admin.cluster_health().findings
+    return [each.action for each in findings if (each.check, each.severity) == ("clocks", "problem")]
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.soak)])
@@ -130,17 +131,24 @@ def test_a_cluster_that_was_off_for_a_week_goes_by_its_clocks(tmp_path):
 @pytest.mark.soak
 def test_health_names_the_command_that_corrects_a_shard(tmp_path):
     """The clocks were a day ahead since the cluster was created, so no shard knows of a jump."""
-    with started(tmp_path, 1) as (cluster, tally):
+    with started(tmp_path, 1, DAY_S) as (cluster, tally):
         set_clocks(cluster.nodes, -DAY_S)
-        (action,) = wait_for("the finding", lambda: clock_actions(tally))
+        wait_for("the finding", lambda: clock_actions(tally))
+        with pytest.raises(Refused, match="behind the caller's clock"):
+            tally.admin.sync_shard_time(0)
+        set_clocks(cluster.nodes, 0)
+        wait_for(
+            "the correction", lambda: all(each.subject != "tests" for each in tally.admin.cluster_health().findings)
+        )
+        (action,) = clock_actions(tally)
         assert "`tallymq shard sync-time 0 1 2 3`" in action
         assert cluster.nodes[0].gauge('tallymq_shard_time_ahead_seconds{shard="0"}') > DAY_S - 60
         command = ["shard", "sync-time", "0", "1", "2", "3", "--yes", "-o", "json"]
         steps = json.loads(Operated(tmp_path, cluster).tallymq(*command).stdout)
         assert [round(each["step_ms"] / 1_000 / DAY_S) for each in steps] == [-1] * 4
         assert clock_actions(tally) == []
-        restart(cluster.nodes, -DAY_S)
-        wait_time(cluster, -DAY_S)
+        restart(cluster.nodes, 0)
+        wait_time(cluster, 0)
         post(cluster.nodes[0], "after")
         assert received(tally, 2) == ["after", "first"]
 

@@ -179,6 +179,7 @@ def operations() -> Iterator[tuple[str, str, Make]]:
     yield "ReplaceNode", "TEXT_TOO_LONG", lambda _: replacing(zone="é" * 32)
     yield "ResizeCluster", "OUT_OF_RANGE", lambda _: A.ResizeClusterRequest(shard_count=4_097)
     yield "SyncShardTime", "OUT_OF_RANGE", lambda _: A.SyncShardTimeRequest(shard=4_096)
+    yield "SyncShardTime", "OUT_OF_RANGE", lambda _: A.SyncShardTimeRequest(shard=0, caller_time_ms=1)
     yield "SyncShardTime", "UNKNOWN_SHARD", lambda _: A.SyncShardTimeRequest(shard=4)
     yield "TransferShard", "OUT_OF_RANGE", lambda _: A.TransferShardRequest(shard=4_096, node="n")
     yield "TransferShard", "UNKNOWN_SHARD", lambda _: A.TransferShardRequest(shard=4, node="n")

@@ -414,7 +414,7 @@ class Admin(AccessHandlers):
         return pb.TransferShardReply(steps=map(replies.step, steps), leader=leader)
 
     async def sync_shard_time(self, request: pb.SyncShardTimeRequest, principal: Principal) -> pb.SyncShardTimeReply:
-        step_ms = await self._call(MembershipAdmin.sync_shard_time, principal, request.shard)
+        step_ms = await self._call(MembershipAdmin.sync_shard_time, principal, request.shard, request.caller_time_ms)
         return pb.SyncShardTimeReply(ahead_ms=max(-step_ms, 0), behind_ms=max(step_ms, 0))
 
     async def resize_cluster(self, request: pb.ResizeClusterRequest, principal: Principal) -> pb.ResizeClusterReply:

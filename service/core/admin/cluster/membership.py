@@ -59,6 +59,8 @@ from tallymq.txn.model.layout import Layout
 from tallymq.txn.model.types import MACHINE_VERSION_14, NodeStage, OperationKind, OperationStage
 from tallymq.txn.queries import lookup
 
+CALLER_APART_MS_MAX = 60_000
+"""A shard adopts no clocks that are further than this from the clock of the operator who vouches for them."""
 TOKEN_LIFETIME_MS_DEFAULT = 3_600_000
 NUMBER_MAX = (1 << 63) - 1
 TEXT_BYTES_MAX = 1_024
@@ -198,13 +200,19 @@ class MembershipAdmin:
             await self._transfer(shard, node)
         return steps, self._cluster.node if dry_run else node
 
-    async def sync_shard_time(self, principal: Principal, number: int) -> int:
-        """Step a shard's time to that of most of its replicas' clocks. Return the step."""
+    async def sync_shard_time(self, principal: Principal, number: int, caller_time_ms: int = 0) -> int:
+        """Step a shard's time to that of most replicas' clocks, if the caller's clock agrees. Return the step."""
         check_range(number, 0, SHARDS_MAX - 1, "shard")
         led = self._cluster.shards.get(number)
         if led is None:
             raise Refused(Error.UNKNOWN_SHARD, f"shard {number}")
         self._cluster.require_leader(led)
+        if caller_time_ms and abs(apart_ms := led.clock_ms + led.clock.error_ms - caller_time_ms) > CALLER_APART_MS_MAX:
+            side = "ahead of" if apart_ms > 0 else "behind"
+            message = (
+                f"The nodes' clocks are {abs(apart_ms) // 1_000} s {side} the caller's clock. Nothing was changed."
+            )
+            raise Refused(Error.OUT_OF_RANGE, message=message, hint="Correct whichever clocks are wrong first.")
         await require_version(self._cluster, led, MACHINE_VERSION_14)
         await about_to_change(led)
         # This records any earlier step, which would keep the shard from taking another.
