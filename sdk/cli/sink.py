@@ -35,6 +35,12 @@ from tallymq.cli.values import duration, valid_text
 )
 @click.option("--expect-rows", type=click.IntRange(0), metavar="N", help="Each statement must match so many rows.")
 @click.option("--retry", is_flag=True, help="Retry what the database refuses, before it becomes a dead letter.")
+@click.option("--time-zone", metavar="NAME", help="The zone of columns and times that have none.  [default: UTC]")
+@click.option(
+    "--time-unit",
+    type=click.Choice(["s", "ms", "us", "ns"]),
+    help="What a number counts that stands for a time. One for a date then counts days.  [default: refuse it]",
+)
 @click.option("--start-at", default="earliest", show_default=True, help="For a new group: also latest, or a time.")
 @click.option("--tags", metavar="TAGS", help="Only messages with these tags, `a || b`.")
 @click.option("--where", metavar="SQL", help="Only messages whose headers meet this condition.")
@@ -55,6 +61,8 @@ def sink(
     columns: str,
     expect_rows: int | None,
     retry: bool,
+    time_zone: str | None,
+    time_unit: str | None,
     lease: int,
     inbox_keep: int | None,
     listen_http: str,
@@ -74,6 +82,7 @@ def sink(
     from tallymq.sink.handler import Sink
     from tallymq.sink.running import check, run_sink
     from tallymq.sink.targets import Statements, Table
+    from tallymq.sink.times import TimeOptions, zone_named
 
     urls = urls or [os.environ.get(URL_VARIABLE, "")]
     if len(urls) > 1 or not is_url(urls[0]) or is_url(topic):
@@ -82,11 +91,14 @@ def sink(
         raise click.UsageError("Give either --sql or --into.")
     if columns and not into:
         raise click.UsageError("--columns goes with --into.")
+    zone = None if time_zone is None else zone_named(time_zone)
+    if time_zone is not None and zone is None:
+        raise click.UsageError(f"--time-zone: {time_zone!r} is not the name of a zone, such as Europe/Berlin or UTC.")
     with usage_errors(), listening(listen_http) as listener:
         url = without_driver(urls[0])
         database, driver = Database(url), driver_of(url)
         target = Statements(driver, sql) if sql else Table(driver, into, columns)
-        handler = Sink(driver, target, group, expect_rows, retries=retry)
+        handler = Sink(driver, target, group, expect_rows, retries=retry, times=TimeOptions(zone, time_unit))
         check(database, handler)
         keep = None if inbox_keep is None else timedelta(milliseconds=inbox_keep)
         with run.client(inbox=driver.source, inbox_keep=keep) as client, logging_to_stderr(database, "tallymq.sink"):

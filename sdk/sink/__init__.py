@@ -1,6 +1,7 @@
 """The implementation of `tallymq sink`, which applies a topic's messages to a database. Internal.
 
-    message --(fields, values)--> parameters --(targets)--> statements --(handler, drivers)--> database
+    database --(catalogs)--> column types --(targets, templates, destinations)--> a plan of typed statements
+    message --(fields)--> values --(values: times, numbers, conversions)--> parameters --(handler, drivers)--> database
 
 A sink is a batch handler of an ordinary consumer. Applying each message once and in key order is the job of the inbox.
 """

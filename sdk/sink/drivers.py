@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
+from datetime import timedelta, timezone, tzinfo
 from typing import Any, Protocol
 
 from tallymq._db import errors, urls
@@ -14,6 +16,8 @@ from tallymq._db.sources.by_url import mysql_source
 from tallymq._db.steps import text
 from tallymq._optional import load
 from tallymq.exceptions import ConfigurationError
+from tallymq.sink import catalogs
+from tallymq.sink.column_types import Columns, ColumnType
 from tallymq.sink.templates import Template
 
 Rows = Sequence[Sequence[object]]
@@ -22,14 +26,16 @@ CHECK_S = 5
 """How long a check waits for a lock."""
 IDLE_S = 30
 """PostgreSQL ends the transaction of a sink that is frozen for so long, which frees its rows for the others."""
-_BASE_TYPE = "(SELECT typname FROM pg_type WHERE oid = COALESCE(NULLIF(t.typbasetype, 0), t.oid))"
-"""The name of PostgreSQL's type `t`, or for a domain that of its base type."""
 _FOUND_ROWS = 2
 """MySQL's client flag to count the rows that an UPDATE matched, and not only those that it changed."""
 _MULTI_STATEMENTS = 1 << 16
 _PACKET_CHARACTERS_MAX = 256 * 1024
-_MYSQL_WRONG_VALUE = 1292
-_MYSQL_BAD_DATA = {1265, 1292, 1364, 1365, 1366, 1411, 1644, 1690, 3140, 3141, 3819, 4025}
+_MYSQL_CHANGED_VALUE = {1264, 1265, 1292, 1366, 1406}
+"""The warnings for a value that was cut, clamped or misread."""
+_MYSQL_MODES_OFF = ("EMPTY_STRING_IS_NULL", "TIME_ROUND_FRACTIONAL", "TIME_TRUNCATE_FRACTIONAL", "ORACLE")
+"""These change values, or what BEGIN means. The other modes of the syntax stay, for the user's statements."""
+_MARIADB_OFFSET_MINUTES_MAX = 13 * 60
+_MYSQL_BAD_DATA = {1265, 1292, 1364, 1365, 1366, 1367, 1411, 1416, 1644, 1690, 3140, 3141, 3157, 3819, 4025}
 """Wrong or missing values, SIGNAL and CHECK constraints, some of which the drivers raise as OperationalError."""
 _MYSQL_TARGET = re.compile(
     r"\b(?:UPDATE|INSERT|REPLACE|DELETE)(?:\s+(?:LOW_PRIORITY|IGNORE|INTO|FROM)\b)*\s+(?:`?(\w+)`?\.)?`?(\w+)",
@@ -42,12 +48,23 @@ class Driver(Protocol):
 
     dialect: str
     source: Source
+    keeps_types: bool
+    """Whether the types that a transaction has read cannot change until it ends."""
 
-    def columns(self, db: Any, table: str) -> dict[str, str]:
-        """Return the names and types of a table's columns, in order."""
+    def columns(self, db: Any, table: str) -> Columns:
+        """Return the current columns of a table."""
 
-    def check(self, db: Any, template: Template) -> list[str]:
-        """Compile a statement without running it. Return the types of its parameters, if the database infers them."""
+    def parameter_types(self, db: Any, template: Template) -> tuple[ColumnType, ...]:
+        """Return the current types of a statement's parameters, if the database infers them."""
+
+    def begin_check(self, db: Any) -> None:
+        """Limit how long a connection that only checks statements waits for a lock."""
+
+    def check(self, db: Any, template: Template) -> None:
+        """Compile a statement without running it."""
+
+    def known_zone(self, db: Any, zone: tzinfo) -> AbstractContextManager[tzinfo]:
+        """Give the session an unambiguous time zone for a batch, and yield it. `zone` is that of the sink."""
 
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         """Prepare a batch's transaction. With `is_exclusive`, keep it from deadlocking with others of this lock."""
@@ -78,66 +95,93 @@ def is_bad_data(error: Exception) -> bool:
 
 class _PostgreSql:
     dialect = "postgresql"
+    keeps_types = True
 
     def __init__(self, url: urls.DatabaseUrl) -> None:
         load("psycopg", "RawCursor", purpose="A sink on PostgreSQL", install="psycopg[binary]")
         from psycopg import RawCursor
 
         self._cursor: Any = RawCursor
+        self._catalog = catalogs.PostgreSqlCatalog()
         self.source = source_of(url.text)
 
-    def columns(self, db: Any, table: str) -> dict[str, str]:
-        sql = (
-            f"SELECT attname, {_BASE_TYPE} FROM pg_attribute JOIN pg_type t ON t.oid = atttypid "  # noqa: S608 - a constant
-            "WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
-        )
-        return dict(db.execute(sql, [table]).fetchall())
+    def columns(self, db: Any, table: str) -> Columns:
+        return self._catalog.columns(db, table)
 
-    def check(self, db: Any, template: Template) -> list[str]:
+    def parameter_types(self, db: Any, template: Template) -> tuple[ColumnType, ...]:
+        return self._catalog.parameters(db, template.sql)
+
+    def begin_check(self, db: Any) -> None:
+        db.execute(f"SET LOCAL lock_timeout = '{CHECK_S}s'")
+
+    def check(self, db: Any, template: Template) -> None:
         from psycopg import DataError, IntegrityError
-        from psycopg.errors import error_from_result
 
-        types: list[str] = []
         # Unlike preparing, EXPLAIN checks the rights too. A domain or a function may refuse its NULLs.
         with contextlib.suppress(DataError, IntegrityError), db.transaction(force_rollback=True):
-            db.execute(f"SET LOCAL lock_timeout = '{CHECK_S}s'")
-            if (prepared := db.pgconn.prepare(b"", template.sql.encode())).error_message:
-                raise error_from_result(prepared)
-            described = db.pgconn.describe_prepared(b"")
-            oids = [described.param_type(each) for each in range(described.nparams)]
-            sql = f"SELECT t.oid, {_BASE_TYPE} FROM pg_type t WHERE t.oid = ANY(%s::oid[])"  # noqa: S608 - a constant
-            names = dict(db.execute(sql, [oids]).fetchall())
-            types = [names[each] for each in oids]
+            self.parameter_types(db, template)
             if "CALL" not in template.words[:1]:
                 self._cursor(db).execute(f"EXPLAIN {template.sql}", [None] * len(template.parameters))
-        return types
+
+    def known_zone(self, db: Any, zone: tzinfo) -> AbstractContextManager[tzinfo]:
+        db.execute("SELECT set_config('timezone', %s, true)", [str(zone)])
+        return contextlib.nullcontext(zone)
 
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         take = "pg_advisory_xact_lock" if is_exclusive else "pg_advisory_xact_lock_shared"
-        db.execute(f"SELECT set_config('idle_in_transaction_session_timeout', '{IDLE_S}s', true), {take}({lock})")
+        # The interval style decides what the sign in '-1 day 02:00' applies to.
+        db.execute(
+            f"SELECT set_config('idle_in_transaction_session_timeout', '{IDLE_S}s', true), "
+            f"set_config('intervalstyle', 'postgres', true), {take}({lock})"
+        )
 
     def run(self, db: Any, template: Template, rows: Rows, *, counts: bool) -> list[int]:
         with self._cursor(db) as cursor:
-            cursor.executemany(template.sql, rows, returning=counts)
+            cursor.executemany(template.versioned_sql, rows, returning=counts)
             return _row_counts(cursor) if counts else []
 
 
 class _MySql:
     dialect = "mysql"
+    keeps_types = False
 
     def __init__(self, url: urls.DatabaseUrl) -> None:
         # Without strict mode, a value that does not fit is cut.
-        settings = "SET sql_mode = CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_ALL_TABLES')"
+        modes = "CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_ALL_TABLES', 'ERROR_FOR_DIVISION_BY_ZERO')"
+        for mode in _MYSQL_MODES_OFF:
+            # An empty replacement could count as NULL.
+            modes = f"REPLACE({modes}, '{mode}', 'STRICT_ALL_TABLES')"
+        settings = f"SET @tallymq_zone = @@time_zone, sql_mode = {modes}"
         self.source = mysql_source(url, client_flag=_FOUND_ROWS | _MULTI_STATEMENTS, init_command=settings)
 
-    def columns(self, db: Any, table: str) -> dict[str, str]:
-        with db.cursor() as cursor:
-            cursor.execute(f"SHOW COLUMNS FROM {table}")
-            return {text(row[0]): text(row[1]) for row in cursor.fetchall()}
+    def columns(self, db: Any, table: str) -> Columns:
+        return catalogs.mysql_columns(db, table)
 
-    def check(self, db: Any, template: Template) -> list[str]:
+    def parameter_types(self, _db: Any, _template: Template) -> tuple[ColumnType, ...]:
+        return ()
+
+    @contextlib.contextmanager
+    def known_zone(self, db: Any, _zone: tzinfo) -> Iterator[tzinfo]:
+        """Fix the session at its present offset, so that NOW() stays the same and no hour is skipped or repeated."""
+        with db.cursor() as cursor:
+            cursor.execute("SELECT TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), NOW())")
+            minutes = min(int(cursor.fetchall()[0][0]), _MARIADB_OFFSET_MINUTES_MAX)
+            cursor.execute(
+                f"SET time_zone = '{'-' if minutes < 0 else '+'}{abs(minutes) // 60}:{abs(minutes) % 60:02}'"
+            )
+        try:
+            yield timezone(timedelta(minutes=minutes))
+        finally:
+            # If the connection is broken, the batch fails with its own error.
+            with contextlib.suppress(Exception), db.cursor() as cursor:
+                cursor.execute("SET time_zone = @tallymq_zone")
+
+    def begin_check(self, db: Any) -> None:
         with db.cursor() as cursor:
             cursor.execute(f"SET SESSION lock_wait_timeout = {CHECK_S}")
+
+    def check(self, db: Any, template: Template) -> None:
+        with db.cursor() as cursor:
             cursor.execute("PREPARE tallymq_sink FROM %s", ["?".join(template.parts)])
             target = _MYSQL_TARGET.search(template.sql)
             sql = (
@@ -147,7 +191,6 @@ class _MySql:
             if target and cursor.execute(sql, target.groups()):
                 message = f"Table {target[2]} cannot roll back, so a message could be applied twice."
                 raise ConfigurationError(message, hint="Convert it to InnoDB.")
-        return []
 
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         """Do nothing: InnoDB finds a deadlock at once."""
@@ -162,7 +205,7 @@ class _MySql:
             # Outside a strict INSERT or UPDATE, 'abc' = 0 is true with a warning, so a DELETE could match every row.
             only_warns = not {"DELETE", "SELECT", "IGNORE"}.isdisjoint(template.words)
             ending = "\n; SHOW WARNINGS" if only_warns else ""
-            for sql in _joined(cursor.mogrify(template.sql, row) + ending for row in rows):
+            for sql in _joined(_with_values(cursor, template, row) + ending for row in rows):
                 cursor.execute(sql)
                 found += _checked_row_counts(cursor) if only_warns else _row_counts(cursor)
         # MySQL counts an upsert's existing row twice.
@@ -172,6 +215,7 @@ class _MySql:
 
 class _Sqlite:
     dialect = "sqlite"
+    keeps_types = True
 
     def __init__(self, url: urls.DatabaseUrl) -> None:
         plain = source_of(url.text)
@@ -183,14 +227,20 @@ class _Sqlite:
 
         self.source = Source(connect)
 
-    def columns(self, db: Any, table: str) -> dict[str, str]:
-        db.execute(f"SELECT 1 FROM {table} LIMIT 0")  # noqa: S608 - a checked name; the pragma ignores a missing table
-        name = re.sub(r"(?i)^\W?main\W?\.", "", table)
-        return {row[1]: row[2] for row in db.execute(f"PRAGMA table_info({name})")}
+    def columns(self, db: Any, table: str) -> Columns:
+        return catalogs.sqlite_columns(db, table)
 
-    def check(self, db: Any, template: Template) -> list[str]:
+    def parameter_types(self, _db: Any, _template: Template) -> tuple[ColumnType, ...]:
+        return ()
+
+    def begin_check(self, db: Any) -> None:
+        """Do nothing: the connection has a timeout."""
+
+    def check(self, db: Any, template: Template) -> None:
         db.execute(f"EXPLAIN {template.sql}", [None] * len(template.parameters)).fetchall()
-        return []
+
+    def known_zone(self, _db: Any, zone: tzinfo) -> AbstractContextManager[tzinfo]:
+        return contextlib.nullcontext(zone)
 
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         """Do nothing: SQLite has one writer."""
@@ -203,6 +253,16 @@ class _Sqlite:
                 # sqlite3 has no count for a statement that begins with WITH.
                 found.append(cursor.rowcount if cursor.rowcount >= 0 else db.execute("SELECT changes()").fetchone()[0])
         return found
+
+
+def _with_values(cursor: Any, template: Template, row: Sequence[object]) -> str:
+    """Return a MySQL statement with its values. mysqlclient cannot put arbitrary bytes into text."""
+    if not any(isinstance(each, bytes) for each in row):
+        return str(cursor.mogrify(template.sql, row))
+    literals = [
+        f" _binary X'{each.hex()}'" if isinstance(each, bytes) else cursor.mogrify("%s", [each]) for each in row
+    ]
+    return "".join(part + literal for part, literal in zip(template.parts, [*literals, ""], strict=True))
 
 
 def _row_counts(cursor: Any) -> list[int]:
@@ -219,7 +279,7 @@ def _checked_row_counts(cursor: Any) -> Iterator[int]:
         yield cursor.rowcount
         cursor.nextset()
         for level, code, reason in cursor.fetchall():
-            if (text(level), code) == ("Warning", _MYSQL_WRONG_VALUE):
+            if text(level) == "Warning" and code in _MYSQL_CHANGED_VALUE:
                 raise cursor.connection.DataError(code, reason)
         if not cursor.nextset():
             return

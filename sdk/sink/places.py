@@ -43,7 +43,7 @@ def beside(words: Sequence[str], span: Span) -> set[str]:
 
 def has_default(words: Sequence[str], place: int) -> bool:
     """Return whether a token is inside a function that replaces NULL."""
-    return any(word in _DEFAULTS and _items(words, at + 2)[-1][1] > place for at, word in enumerate(words[:place]))
+    return any(word in _DEFAULTS and items(words, at + 2)[-1][1] > place for at, word in enumerate(words[:place]))
 
 
 def table(dialect: str, words: Sequence[str]) -> Span:
@@ -67,11 +67,11 @@ def inserted(dialect: str, words: Sequence[str], columns: Sequence[str]) -> dict
     words, at = [*words, "", ""], table(dialect, words)[1]
     at += 2 * (words[at] == "AS")
     if words[at] == "(":
-        names = _items(words, at + 1)
-        columns, at = [_unquoted(words[start]) for start, _end in names], names[-1][1] + 1
-    rows = [_items(words, at + 1)] if "SELECT" in words[at : at + 1] else []
+        names = items(words, at + 1)
+        columns, at = [unquoted(words[start]) for start, _end in names], names[-1][1] + 1
+    rows = [items(words, at + 1)] if "SELECT" in words[at : at + 1] else []
     while words[at : at + 2] in (["VALUES", "("], ["VALUE", "("], [",", "("]):
-        rows.append(_items(words, at + 2))
+        rows.append(items(words, at + 2))
         at = rows[-1][-1][1] + 1
     # Only PostgreSQL lets a row omit the last columns. Elsewhere a short row has a * or skips an invisible column.
     rows = [row for row in rows if len(row) == len(columns) or dialect == "postgresql"]
@@ -82,32 +82,33 @@ def equated(words: Sequence[str], start: int, end: int) -> str:
     """Return the column in `column = value`, or an empty string. In a subquery it could be another table's."""
     before = {"SET", "UPDATE", ",", *(() if "SELECT" in words else ("WHERE", "AND", "OR"))}
     is_whole = set(words[end : end + 1]) <= {*_ENDS, "AND", "OR"}
-    return _unquoted(words[start - 2]) if is_whole and words[start - 1] == "=" and words[start - 3] in before else ""
+    return unquoted(words[start - 2]) if is_whole and words[start - 1] == "=" and words[start - 3] in before else ""
 
 
 def upserted(words: Sequence[str], column: str) -> Iterator[Span]:
     """Yield where an upsert reads a column's new value: excluded.x, VALUES(x), or through MySQL's row alias."""
     rows = {"EXCLUDED", *re.findall(r"\) AS (\w+) ON DUPLICATE", " ".join(words))}
     for at, word in enumerate(words):
-        if _unquoted(word) == column:
+        if unquoted(word) == column:
             if words[at - 1] == "." and words[at - 2] in rows:
                 yield at - 2, at + 1
             elif words[at - 1] == "(" and words[at - 2] in ("VALUES", "VALUE"):
                 yield at - 2, at + 2
 
 
-def _items(words: Sequence[str], start: int) -> list[Span]:
+def items(words: Sequence[str], start: int) -> list[Span]:
     """Split the list that begins at `start` at its commas."""
-    items, depth = [], 0
+    found, depth = [], 0
     for at, word in enumerate(words[start:], start):
         if depth == 0 and (word in _ENDS or not word):
-            items.append((start, at))
+            found.append((start, at))
             if word != ",":
-                return items
+                return found
             start = at + 1
         depth += (word in ("(", "[")) - (word in (")", "]"))
-    return [*items, (start, len(words))]
+    return [*found, (start, len(words))]
 
 
-def _unquoted(word: str) -> str:
+def unquoted(word: str) -> str:
+    """Return a name without its quotes."""
     return word.strip('"`[]')

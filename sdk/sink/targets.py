@@ -2,22 +2,40 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
+import logging
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from tallymq.exceptions import ConfigurationError
+from tallymq.sink.column_types import Columns, ColumnType
 from tallymq.sink.drivers import Driver
 from tallymq.sink.fields import Field, document_of
 from tallymq.sink.templates import Template, parse
-from tallymq.sink.values import Parameter, kind_of
+from tallymq.sink.times import TimeOptions
+from tallymq.sink.values import Parameter
 from tallymq.types import Message, Reject
+
+log = logging.getLogger("tallymq.sink")
 
 SHAPES_MAX = 256
 """How many INSERTs are cached, one for each list of fields that bodies have."""
 _NAME = r'(?:\w+|"[^"%?]+"|`[^`%?]+`)'
 Bound = tuple[Template, list[object]]
+
+
+class Plan(Protocol):
+    """The statements for one state of the tables' types. It never changes, so the workers share it."""
+
+    @property
+    def uses_session_zone(self) -> bool:
+        """Whether the database may convert a parameter by the session's time zone."""
+
+    def bind(self, message: Message, times: TimeOptions, /) -> list[Bound]:
+        """Return the statements of a message with their parameters. Raises Reject."""
 
 
 class Target(Protocol):
@@ -26,8 +44,23 @@ class Target(Protocol):
     def check(self, db: Any, /) -> None:
         """Raise ConfigurationError or the driver's error if no message could be applied. It changes no row."""
 
-    def bind(self, message: Message, db: Any, /) -> list[Bound]:
-        """Return the statements of a message with their parameters. Raises Reject."""
+    def plan(self, db: Any, /) -> Plan:
+        """Read the types, and return the plan for them. Plans are equal if their types are."""
+
+
+@dataclass(frozen=True)
+class _StatementsPlan:
+    types: tuple[tuple[Columns, tuple[ColumnType, ...]], ...]
+    """For each statement, its table's columns and its parameters' inferred types."""
+    templates: Sequence[Template] = dataclasses.field(compare=False)
+
+    @property
+    def uses_session_zone(self) -> bool:
+        return any(each.uses_session_zone for each in self.templates)
+
+    def bind(self, message: Message, times: TimeOptions) -> list[Bound]:
+        document = document_of(message) if any(each.reads_body for each in self.templates) else None
+        return [(each, each.values(message, document, times)) for each in self.templates]
 
 
 class Statements:
@@ -37,21 +70,35 @@ class Statements:
         self._driver = driver
         self._statements = statements
         self._templates = [parse(driver.dialect, sql) for sql in statements]
-        self._reads_body = any(each.reads_body for each in self._templates)
+        self._plan_for = functools.lru_cache(1)(self._new_plan)
 
     def check(self, db: Any) -> None:
         """Have the database compile the statements, and read the types of their parameters."""
-        typed = []
-        for sql, template in zip(self._statements, self._templates, strict=True):
-            types = self._driver.check(db, template)
-            columns = self._driver.columns(db, template.table) if template.table else {}
-            typed.append(parse(self._driver.dialect, sql, columns, types))
-        self._templates = typed
+        for template in self._templates:
+            self._driver.check(db, template)
+        self.plan(db)
 
-    def bind(self, message: Message, _db: Any) -> list[Bound]:
-        """Return all statements."""
-        document = document_of(message) if self._reads_body else None
-        return [(each, each.values(message, document)) for each in self._templates]
+    def plan(self, db: Any) -> Plan:
+        """Return the plan that runs all statements for each message."""
+        inferred = [self._driver.parameter_types(db, each) for each in self._templates]
+        tables = {each.table for each in self._templates if each.table}
+        columns = {table: self._driver.columns(db, table) for table in sorted(tables)}
+        return self._plan_for(
+            tuple(zip((columns.get(each.table, ()) for each in self._templates), inferred, strict=True))
+        )
+
+    def _new_plan(self, types: tuple[tuple[Columns, tuple[ColumnType, ...]], ...]) -> Plan:
+        templates = [parse(self._driver.dialect, sql, *each) for sql, each in zip(self._statements, types, strict=True)]
+        if untyped := sorted({name for each in templates for name in each.untyped}):
+            # In SQLite, a cast to a time or to JSON would make a number of the text.
+            remedy = "state its type with CAST" if self._driver.dialect == "mysql" else "cast it to TEXT or NUMERIC"
+            log.warning(
+                "The statements do not show the type of :%s. Such a value is passed unchecked, and the database may "
+                "misread it. Assign it directly to a column, or %s",
+                ", :".join(untyped),
+                remedy,
+            )
+        return _StatementsPlan(types, templates)
 
 
 class Table:
@@ -63,58 +110,65 @@ class Table:
         self._driver = driver
         self._name = name
         self._chosen = [_assignment(each) for each in columns.split(",")] if columns else []
-        self._columns: dict[str, str] = {}
-        self._fixed: Template | None = None
-        self._insert_fields = functools.lru_cache(SHAPES_MAX)(
-            lambda names: self._insert([(name, Field(name, (name,), is_optional=True)) for name in names])
-        )
+        self._plan_for = functools.lru_cache(1)(functools.partial(_TablePlan, driver.dialect, name, self._chosen))
 
     def check(self, db: Any) -> None:
         """Read the columns, and have the database compile an INSERT."""
-        self._read_columns(db)
-        if self._chosen:
-            try:
-                self._fixed = self._insert(self._chosen)
-            except Reject as error:
-                raise ConfigurationError(f"--columns: {error}.", hint=f"It has {', '.join(self._columns)}.") from None
         defaults = "() VALUES ()" if self._driver.dialect == "mysql" else "DEFAULT VALUES"
-        self._driver.check(db, self._fixed or parse(self._driver.dialect, f"INSERT INTO {self._name} {defaults}"))
+        fixed = self.plan(db).fixed
+        self._driver.check(db, fixed or parse(self._driver.dialect, f"INSERT INTO {self._name} {defaults}"))
 
-    def bind(self, message: Message, db: Any) -> list[Bound]:
+    def plan(self, db: Any) -> _TablePlan:
+        """Return the plan that inserts a row for each message."""
+        return self._plan_for(self._driver.columns(db, self._name))
+
+
+@dataclass
+class _TablePlan:
+    """Raises ConfigurationError if a chosen column is missing."""
+
+    dialect: str
+    table: str
+    chosen: Sequence[tuple[str, Field]]
+    columns: Columns
+
+    def __post_init__(self) -> None:
+        self._types = dict(self.columns)
+        self.uses_session_zone = self.dialect == "mysql" and any(each.kind == "instant" for _, each in self.columns)
+        self._insert_fields = functools.lru_cache(SHAPES_MAX)(
+            lambda names: self._insert([(name, Field(name, (name,), is_optional=True)) for name in names])
+        )
+        try:
+            self.fixed = self._insert(self.chosen) if self.chosen else None
+        except Reject as error:
+            raise ConfigurationError(f"--columns: {error}.", hint=f"It has {', '.join(self._types)}.") from None
+
+    def bind(self, message: Message, times: TimeOptions) -> list[Bound]:
         """Return the INSERT of the chosen columns, or else of the body's fields."""
-        template = self._fixed
+        template = self.fixed
         document = document_of(message) if template is None or template.reads_body else None
         if template is None:
             if not isinstance(document, dict) or not document:
                 raise Reject("the body is not a JSON object with fields")
-            try:
-                template = self._insert_fields(tuple(sorted(document)))
-            except Reject:
-                # The column may be new.
-                self._read_columns(db)
-                template = self._insert_fields(tuple(sorted(document)))
-        return [(template, template.values(message, document))]
-
-    def _read_columns(self, db: Any) -> None:
-        if (columns := self._driver.columns(db, self._name)) != self._columns:
-            self._columns = columns
-            self._insert_fields.cache_clear()
+            template = self._insert_fields(tuple(sorted(document)))
+        return [(template, template.values(message, document, times))]
 
     def _insert(self, assignments: Sequence[tuple[str, Field]]) -> Template:
-        dialect = self._driver.dialect
         fields = {self._column(name): field for name, field in assignments}
-        quote = "`" if dialect == "mysql" else '"'
+        quote = "`" if self.dialect == "mysql" else '"'
         columns = [quote + name.replace(quote, quote * 2) + quote for name in fields]
         if len(fields) < len(assignments):
             raise Reject("two fields are for the same column")
-        parts = [f"INSERT INTO {self._name} ({', '.join(columns)}) VALUES (", *[", "] * (len(columns) - 1), ")"]  # noqa: S608 - checked names
-        parameters = [Parameter(dialect, field, kind=kind_of(self._columns[name])) for name, field in fields.items()]
-        return Template(dialect, parts, parameters)
+        parts = [f"INSERT INTO {self.table} ({', '.join(columns)}) VALUES (", *[", "] * (len(columns) - 1), ")"]  # noqa: S608 - checked names
+        parameters = [
+            Parameter(self.dialect, field, type=self._types[name], column=name) for name, field in fields.items()
+        ]
+        return Template(self.dialect, parts, parameters)
 
     def _column(self, name: str) -> str:
-        found = [name] if name in self._columns else [each for each in self._columns if each.lower() == name.lower()]
+        found = [name] if name in self._types else [each for each in self._types if each.lower() == name.lower()]
         if len(found) != 1:
-            raise Reject(f"{self._name} has no column {name[:64]!r}")
+            raise Reject(f"{self.table} has no column {name[:64]!r}")
         return found[0]
 
 

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import functools
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
+
+import xxhash
 
 from tallymq.exceptions import ConfigurationError
 from tallymq.sink import places
+from tallymq.sink.column_types import MOMENTS, UNKNOWN, Columns, ColumnType
+from tallymq.sink.destinations import Destination, Destinations
 from tallymq.sink.fields import FIELD, Field
-from tallymq.sink.values import Parameter, kind_of
+from tallymq.sink.times import TimeOptions
+from tallymq.sink.values import Parameter
 from tallymq.types import Message
 
 _VERBS = {
@@ -26,7 +32,7 @@ _SYNTAX = {
     "sqlite": (_COMMENT, rf"{_QUOTED}|\[[^]]*]", r"\?"),
 }
 """The comments, quoted texts and positional parameters of each dialect."""
-_ARITHMETIC, _COMPARISONS = {"+", "-", "*", "/", "%"}, {"<", ">", "<=", ">=", "BETWEEN"}
+_ARITHMETIC, _COMPARISONS = {"+", "-", "*", "/", "%"}, {"<", ">", "<=", ">=", "<>", "<=>", "BETWEEN"}
 
 
 class Template:
@@ -34,6 +40,11 @@ class Template:
 
     `table` is the one that it changes, if that is known.
     """
+
+    untyped: Sequence[str] = ()
+    """The fields that stand where the statement does not show their type."""
+    uses_session_zone = False
+    """Whether the database converts a parameter by the session's time zone."""
 
     def __init__(
         self,
@@ -52,20 +63,25 @@ class Template:
         else:
             self.sql = "?".join(parts)
 
-    def values(self, message: Message, document: object) -> list[object]:
+    def values(self, message: Message, document: object, times: TimeOptions) -> list[object]:
         """Return the parameters for a message. Raises Reject."""
-        return [each.value(message, document) for each in self.parameters]
+        return [each.value(message, document, times) for each in self.parameters]
+
+    @functools.cached_property
+    def versioned_sql(self) -> str:
+        """The text, which differs for other types. A statement that PostgreSQL has prepared keeps its first types."""
+        return f"{self.sql}\n-- {xxhash.xxh64_hexdigest(repr([each.type for each in self.parameters]).encode())}"
 
 
-def parse(dialect: str, sql: str, columns: Mapping[str, str] | None = None, types: Sequence[str] = ()) -> Template:
+def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnType] = ()) -> Template:
     """Return the template of one statement. Raises ConfigurationError.
 
-    `columns` has the types of its table's columns, and `types` those of its parameters if the database infers them.
+    `columns` are those of its table, and `types` those of its parameters if the database infers them.
     """
     comment, quoted, positional = _SYNTAX[dialect]
     pattern = (
         rf"(?P<comment>{comment})|{quoted}|(?<!\w):(?P<field>{FIELD})|(?P<positional>{positional})"
-        r"|\w[\w$]*|::|->>?|[<>]=|\S"
+        r"|\w[\w$]*|::|->>?|<=>|<>|[<>!]=|\S"
     )
     tokens = [each for each in re.finditer(pattern, sql, re.DOTALL) if not each["comment"]]
     if tokens and tokens[-1][0] == ";":
@@ -75,8 +91,8 @@ def parse(dialect: str, sql: str, columns: Mapping[str, str] | None = None, type
         raise ConfigurationError("--sql takes one statement.", hint="Repeat --sql for each.")
     if not words or words[0] not in _VERBS[dialect]:
         raise ConfigurationError(f"On this database, --sql begins with one of {', '.join(_VERBS[dialect])}.")
-    declared, inferred = {name.upper(): each for name, each in (columns or {}).items()}, iter(types)
-    inserted = places.inserted(dialect, words, list(declared)) if declared else {}
+    destinations = Destinations(dialect, words, {name.upper(): each for name, each in columns})
+    inferred, found = iter(types), []
     parts, parameters, end = [], [], 0
     for place, token in enumerate(tokens):
         if token["positional"]:
@@ -84,10 +100,10 @@ def parse(dialect: str, sql: str, columns: Mapping[str, str] | None = None, type
         if re.fullmatch(f"['\"]:{FIELD}['\"]", token[0]):
             raise ConfigurationError(f"{token[0]} is a constant text.", hint="Write a parameter without quotes.")
         if token["field"]:
-            span = places.wrapped(words, place, place + 1)
-            parameter = _parameter(dialect, Field.parse(token["field"]), words, place, inserted.get(span))
-            column = inserted.get(span) or places.equated(words, *span)
-            parameters.append(replace(parameter, kind=kind_of(next(inferred, declared.get(column, "")))))
+            inserted_as = destinations.inserted.get(places.wrapped(words, place, place + 1))
+            parameter = _parameter(dialect, Field.parse(token["field"]), words, place, inserted_as)
+            found.append(destinations.of(place))
+            parameters.append(_typed(parameter, found[-1], next(inferred, None)))
             parts.append(sql[end : token.start()])
             end = token.end()
     # On SQLite, the text '-5' would pass `:amount > 0`, and then be added as a number.
@@ -97,7 +113,31 @@ def parse(dialect: str, sql: str, columns: Mapping[str, str] | None = None, type
         for each in parameters
     ]
     table = "".join(each[0] for each in tokens[slice(*places.table(dialect, words))])
-    return Template(dialect, [*parts, sql[end:]], parameters, words, table)
+    template = Template(dialect, [*parts, sql[end:]], parameters, words, table)
+    pairs = list(zip(parameters, found, strict=True))
+    template.uses_session_zone = any(_uses_session_zone(*each) for each in pairs)
+    if dialect != "postgresql":
+        template.untyped = [each.field.name for each, where in pairs if where.type is None and not each.is_number]
+    return template
+
+
+def _uses_session_zone(parameter: Parameter, destination: Destination) -> bool:
+    if parameter.dialect == "mysql":
+        return parameter.type.kind == "instant"
+    if destination.type is None:
+        return parameter.dialect == "postgresql" and parameter.type.kind in MOMENTS
+    # PostgreSQL needs the zone only between two types, as in COALESCE(:at?, now()) for a column without a zone.
+    kinds = {parameter.type.kind, destination.type.kind}
+    return "instant" in kinds and len(kinds & MOMENTS) > 1
+
+
+def _typed(parameter: Parameter, destination: Destination, inferred: ColumnType | None) -> Parameter:
+    declared = destination.type or UNKNOWN
+    if inferred is None:
+        return replace(parameter, type=declared, column=destination.column, is_conditional=destination.is_conditional)
+    # An inferred type lacks the column's length and scale.
+    is_same = destination.column and re.sub(r"\(.*?\)", "", declared.name) == inferred.name
+    return replace(parameter, type=replace(declared, oid=inferred.oid) if is_same else inferred)
 
 
 def _parameter(dialect: str, field: Field, words: Sequence[str], place: int, inserted_as: str | None) -> Parameter:

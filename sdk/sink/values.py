@@ -1,34 +1,22 @@
-"""Converts a field's value to the parameter that a database takes without changing it."""
+"""Converts a field's value to the parameter that keeps its meaning in its place of a statement."""
 
 from __future__ import annotations
 
 import re
-import sys
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
+from functools import partial
 
-import msgspec
-
+from tallymq.sink import conversions, numbers
+from tallymq.sink.column_types import NUMBERS, TIMES, UNKNOWN, ColumnType, Unfit
 from tallymq.sink.fields import Field
+from tallymq.sink.times import TimeOptions, sqlite_time, time_text
 from tallymq.types import Message, Reject
 
-EXPONENT_MAX = 308
-"""Decimals are written out in full, so 1e999999999 would take a gigabyte."""
-_NUMBER = re.compile(r"[-+]?\d+(?:\.\d+)?(?:[eE][-+]?\d{1,9})?", re.ASCII)
-_NOT_FINITE = re.compile(r"\s*[-+]?(?:nan|inf|infinity)\s*", re.IGNORECASE)
-_encode = msgspec.json.Encoder(decimal_format="number").encode
-_KINDS = {
-    # TINYINT(1) is MySQL's BOOLEAN.
-    "integer": r"(?!tinyint\(1\))(?:unsigned )?(?:tiny|small|medium|big ?)?int(?:eger|\d+)?",
-    "number": r"numeric|number|decimal|real|double|float\d?",
-    "text": r"\w*(?:char|character|text|clob)",
-}
-
-
-def kind_of(sql_type: str) -> str:
-    """Return "integer", "number" or "text" for the name of such a type, or else an empty string."""
-    return next((kind for kind, names in _KINDS.items() if re.match(rf"(?:{names})(?:$|[ (])", sql_type.lower())), "")
+_SQLITE_NUMERAL = re.compile(r"\s*[-+]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?\s*", re.ASCII)
+"""The text that SQLite turns into a number, in any column whose type it does not know."""
+_NAME_CHARACTERS_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,21 +31,114 @@ class Parameter:
     """Whether it stands beside < or >."""
     is_matched: bool = False
     """Whether a WHERE clause tests it for equality with a column."""
-    kind: str = ""
-    """What `kind_of` returns for the type of its place."""
+    type: ColumnType = UNKNOWN
+    """The type of its place."""
+    column: str = ""
+    """The column that stores the value, or adds it to a sum, if that is known."""
+    is_conditional: bool = False
+    """Whether CASE, IF or NULLIF may keep the value from its column."""
 
     @property
     def is_number(self) -> bool:
         """Whether it takes only numbers."""
-        return self.is_operand or self.kind in ("integer", "number")
+        return self.type.kind in NUMBERS or (self.is_operand and self.type.kind in ("", "text", "other"))
 
-    def value(self, message: Message, document: object) -> object:
+    def value(self, message: Message, document: object, times: TimeOptions) -> object:
         """Return what to bind. Raises Reject."""
         value = self.field.read(message, document)
-        if type(value) is not int and self.is_number:
-            value = self._number(value)
-        if value is None or isinstance(value, (str, bytes)):
+        if value is None or (isinstance(value, bytes) and not self.is_number):
             return value
+        try:
+            if not self.field.is_in_body:
+                return self._property(value, times)
+            return value if self.is_conditional and self._is_left_out(value) else self._bound(value, self.type, times)
+        except Unfit as error:
+            raise Reject(self.described(str(error))) from None
+
+    def described(self, cause: str) -> str:
+        """Return a reason that names the field and the type."""
+        suffix = f" (type {self.type.name[:_NAME_CHARACTERS_MAX]})" if self.type.name else ""
+        return f"field {self.field.name} {cause}{suffix}"
+
+    def _property(self, value: object, times: TimeOptions) -> object:
+        kind = self.type.kind
+        if isinstance(value, datetime):
+            is_converted = kind in TIMES and (self.dialect != "sqlite" or times.zone)
+            has_offset = self.dialect == "postgresql" or is_converted
+            value = (value if has_offset else value.replace(tzinfo=None)).isoformat(" ", "milliseconds")
+            if self.is_number:
+                return value
+        elif self.field.name == "@body" and kind in ("json", "text or json"):
+            return value
+        elif self.field.name == "@body" and kind == "binary" and self.dialect != "sqlite":
+            return str(value).encode()
+        return self._bound(value, self.type, times)
+
+    def _is_left_out(self, value: object) -> bool:
+        """Return whether to bind a value as it is, since the condition may be there to handle it."""
+        if isinstance(value, bool):
+            return self.type.kind in NUMBERS and not self.is_operand
+        # If text without digits does reach such a column, MySQL refuses it.
+        pattern = r"\D*" if self.dialect == "mysql" else ""
+        is_word = isinstance(value, str) and re.fullmatch(pattern, value) is not None
+        return is_word and not self.is_operand and self.type.kind in NUMBERS | TIMES | {"boolean", "year"}
+
+    def _bound(self, value: object, place: ColumnType, times: TimeOptions) -> object:
+        kind = place.kind
+        if kind in NUMBERS or self.is_number:
+            return self._number(numbers.number_of(value, kind, self.dialect), place)
+        if place.element is not None:
+            return self._collection(value, place.kind, place.element, times)
+        if kind in TIMES:
+            if self.dialect != "sqlite":
+                return time_text(value, kind, self.dialect, times)
+            if (text := sqlite_time(value, kind, times)) is not None:
+                return text
+        elif convert := conversions.BY_KIND.get(kind):
+            return convert(value, place, self.dialect)
+        elif (kind == "text" and type(value) is not int) or (kind == "other" and self.dialect != "sqlite"):
+            return conversions.as_text(value)
+        if self.dialect == "sqlite" and self.column and kind not in ("", "text"):
+            self._check_affinity(value, place)
+        return self._plain(value)
+
+    def _number(self, value: object, place: ColumnType) -> object:
+        if not isinstance(value, (int, Decimal)):
+            return value
+        if place.kind == "float" and (self.dialect == "postgresql" or not self.is_operand):
+            return numbers.double(value, place, self.dialect)
+        if place.kind == "integer" and isinstance(value, Decimal):
+            # SQLite keeps a fraction in an integer column. MySQL would round it.
+            must_be_whole = self.dialect == "postgresql" or (self.dialect == "mysql" and self.column)
+            if must_be_whole or Decimal(numbers.in_full(value)) == int(value):
+                value = Decimal(numbers.whole(value))
+        if place.is_generated and self.column and not self.is_operand and value == 0:
+            raise Unfit("is 0, which AUTO_INCREMENT would replace")
+        if place.kind == "text" and isinstance(value, Decimal):
+            return numbers.in_full(value)
+        if self.dialect == "sqlite" and self.column and place.kind in NUMBERS and not self.is_operand:
+            return numbers.sqlite_number(value, place)
+        return self._plain(value)
+
+    def _collection(self, value: object, kind: str, element: ColumnType, times: TimeOptions) -> object:
+        """Convert the value for an array or a range of PostgreSQL, which may also be that type's own text."""
+        convert = partial(self._bound, place=element, times=times)
+        if isinstance(value, list) and kind == "array":
+            return conversions.array_literal(value, element, convert)
+        if not isinstance(value, str):
+            raise Unfit("is not an array" if kind == "array" else "is not the text of a range")
+        return conversions.with_converted_items(value, convert) if element.kind in TIMES else value
+
+    def _check_affinity(self, value: object, place: ColumnType) -> None:
+        if isinstance(value, str) and _SQLITE_NUMERAL.fullmatch(value):
+            if not re.fullmatch(r"-?(?:0|[1-9]\d*)(?:\.\d+)?", value):
+                raise Unfit("is text that SQLite would turn into a number outside a TEXT column")
+            value = Decimal(value)
+        if isinstance(value, (int, Decimal)):
+            numbers.sqlite_number(value, place)
+
+    def _plain(self, value: object) -> object:
+        """Return the parameter for a place that needs no conversion, or whose type is unknown."""
         if isinstance(value, int):
             if self.dialect == "postgresql":
                 # As text, a value takes the type of its place, and is refused if it does not fit.
@@ -65,41 +146,9 @@ class Parameter:
             if self.dialect == "mysql" and self.is_matched and not self.is_operand:
                 # Text and a number are compared as floats: 7 would match '007', and a long id its neighbours.
                 return f"{value:d}"
-            return value if value.bit_length() < 64 else self._decimal(Decimal(value))
-        if isinstance(value, Decimal):
-            return self._decimal(value)
-        if isinstance(value, datetime):
-            return (value if self.dialect == "postgresql" else value.replace(tzinfo=None)).isoformat(
-                " ", "milliseconds"
-            )
-        return _encode(value).decode()
-
-    def _number(self, value: object) -> object:
-        """In a sum, NULL or NaN would erase a balance, MySQL takes text for a float, and SQLite takes "abc" for 0."""
-        if isinstance(value, (Decimal, datetime)) or value is None:
-            return value
-        if isinstance(value, str):
-            if _NUMBER.fullmatch(value) and (self.dialect != "postgresql" or self.kind == "integer"):
-                return Decimal(value)
-            # PostgreSQL checks the type itself, which may be a date or an interval.
-            if self.dialect == "postgresql" and not _NOT_FINITE.fullmatch(value):
+            if value.bit_length() < 64:
                 return value
-        raise Reject(f"field {self.field.name} is not a number")
-
-    def _decimal(self, value: Decimal) -> object:
-        if abs(value.adjusted()) >= EXPONENT_MAX:
-            raise Reject(f"field {self.field.name} is out of range")
-        if self.kind == "text":
-            return f"{value:f}"
-        if self.kind == "integer" and value == int(value):
-            value = Decimal(int(value))
-        if self.dialect == "mysql":
-            return value
-        if self.dialect == "sqlite":
-            # It has no decimals. Text keeps all digits, but counts as greater than any number.
-            _sign, digits, exponent = value.as_tuple()
-            if exponent == 0 and abs(value) < 2**63:
-                return int(value)
-            if self.is_compared or len(digits) <= sys.float_info.dig:
-                return float(value)
-        return f"{value:f}"
+            value = Decimal(value)
+        if isinstance(value, Decimal):
+            return numbers.decimal(value, self.dialect, is_compared=self.is_compared)
+        return conversions.as_text(value)

@@ -175,6 +175,22 @@ def test_a_sink_warns_if_its_group_finished_messages_only_elsewhere(shop, start,
     wait_for("the warning", lambda: "its own --group" in (tmp_path / "log").read_text())
 
 
+@pytest.mark.long
+def test_the_command_converts_times_by_its_options(shop, start, cluster, topic, tmp_path):
+    shop.do("ALTER TABLE item ADD seen DATETIME")
+    sql = "INSERT INTO item (seen, note) VALUES (:seen, upper(:note))"
+    with Tally(cluster.url) as tally:
+        for seen in (1_000, "private"):
+            tally.publish(topic, {"seen": seen, "note": ""})
+        start(topic, "--sql", sql, "--time-zone", "Asia/Tokyo", "--time-unit", "ms")
+        wait_for("both outcomes", lambda: shop.count("item") and tally.admin.describe_group(topic).dead_letters)
+        (dead,) = tally.admin.list_dead_letters(topic, topic)
+    assert shop.ask("SELECT seen FROM item") == [("1970-01-01 09:00:01",)]
+    assert dead.reason == "field seen is not a date or a time in ISO 8601 (type DATETIME)"
+    log = (tmp_path / "log").read_text()
+    assert (log.count("the type of :note."), "private" in log) == (1, False)
+
+
 def test_sqlite_enforces_foreign_keys(shop):
     shop.do("ALTER TABLE item ADD owner REFERENCES wallet ON DELETE CASCADE")
     with pytest.raises(Reject, match="FOREIGN KEY"):
@@ -203,6 +219,7 @@ def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare):
         ((), "either --sql or --into"),
         (("--sql", "UPDATE wallet SET typo = :a"), "typo"),
         (("--into", "typo"), "typo"),
+        (("--into", "item", "--time-zone", "../Mars"), "not the name of a zone"),
         (("--into", "item; DROP TABLE item"), "not a table name"),
         (("--into", "item", "--columns", "typo"), "no column 'typo'"),
     ]

@@ -6,14 +6,16 @@ from datetime import UTC, datetime
 import pytest
 
 from tallymq import ConfigurationError, Reject
+from tallymq.sink.column_types import type_named
 from tallymq.sink.fields import document_of
 from tallymq.sink.templates import parse
+from tallymq.sink.times import TimeOptions
 from tests.sdk.adapters import delivered
 
 
 def values(sql, body, dialect="postgresql", **facts):
     message = replace(delivered(1, 0), body=body, **facts)
-    return parse(dialect, f"UPDATE {sql}").values(message, document_of(message))
+    return parse(dialect, f"UPDATE {sql}").values(message, document_of(message), TimeOptions())
 
 
 @pytest.mark.parametrize(
@@ -70,14 +72,21 @@ def test_null_needs_a_question_mark():
             "main.t",
             ["text", "", "integer"],
         ),
-        ("WITH x AS (SELECT (replace(1, 2, 3))) INSERT INTO t SELECT :a, :a", "t", ["integer", "text"]),
+        ("WITH x AS (SELECT (replace(1, 2, 3))) INSERT INTO t SELECT :a, :a, 1", "t", ["integer", "text"]),
         ("UPDATE [t] SET n = COALESCE(:a?, n), n = :a IS TRUE WHERE s = :a", "[t]", ["integer", "", "text"]),
+        ("UPDATE t x SET x.d = CASE WHEN :a IS NULL THEN d ELSE :a END", "t", ["", "timestamp"]),
+        ("UPDATE t SET d = IIF(:a, :a, MAX(d, :a)), s = NULLIF(:a, :a)", "t", ["", "timestamp", "", "text", ""]),
+        ("UPDATE t SET n = t.n - :a, n = n + :a * 100, n = ROUND(:a)", "t", ["integer", "", "decimal"]),
+        ("DELETE FROM t WHERE t.d < :a OR :a >= d OR d BETWEEN :a AND :a OR d NOT IN (1, :a)", "t", ["timestamp"] * 5),
+        ("DELETE FROM t WHERE other.d < :a OR f(d) < :a OR n - d < :a OR d < :a || 'x'", "t", [""] * 4),
+        ("DELETE FROM t WHERE n IN (SELECT 1 FROM u WHERE d < :a) AND d < :a", "t", ["", "timestamp"]),
         ("DELETE FROM t WHERE n IN (SELECT 1 FROM other WHERE n = :a)", "t", [""]),
     ],
 )
 def test_a_parameter_has_the_type_of_its_column(sql, table, kinds):
-    template = parse("sqlite", sql, {"n": "BIGINT", "s": "VARCHAR(8)"})
-    assert (template.table, [each.kind for each in template.parameters]) == (table, kinds)
+    declared = {"n": "BIGINT", "s": "VARCHAR(8)", "d": "DATETIME"}
+    template = parse("sqlite", sql, tuple((name, type_named("sqlite", each)) for name, each in declared.items()))
+    assert (template.table, [each.type.kind for each in template.parameters]) == (table, kinds)
 
 
 def test_values_come_from_the_body_and_the_properties():

@@ -1,0 +1,179 @@
+"""Converts a JSON value for the types that are neither numbers nor times. Each function raises Unfit."""
+
+from __future__ import annotations
+
+import base64
+import re
+import uuid
+from collections.abc import Callable
+from decimal import Decimal
+
+import msgspec
+
+from tallymq.sink import numbers
+from tallymq.sink.column_types import ColumnType, Unfit
+
+json_text: Callable[[object], bytes] = msgspec.json.Encoder(decimal_format="number").encode
+_BOOLEANS = dict.fromkeys(("true", "t", "yes", "y", "on"), 1) | dict.fromkeys(("false", "f", "no", "n", "off"), 0)
+_MYSQL_BYTES = re.compile(r"base64:type\d+:((?:[A-Za-z0-9+/]{4}\n?)*+(?:[A-Za-z0-9+/]{2,3}={1,2})?)")
+"""What MySQL's JSON_OBJECT writes for a binary value."""
+_POSTGRESQL_ESCAPES = re.compile(r"(?:[^\\\0]|\\\\|\\[0-3][0-7]{2})*+")
+_UUID = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+_LABEL = re.compile(r"'((?:[^']|'')*+)'")
+_DIMENSIONS_MAX = 6
+
+
+def as_text(value: object) -> str:
+    """Return a string as it is, a number with all its digits, and anything else as JSON."""
+    if isinstance(value, str):
+        return value
+    return numbers.in_full(value) if isinstance(value, Decimal) else json_text(value).decode()
+
+
+def _json(value: object, column: ColumnType, dialect: str) -> object:
+    if dialect == "sqlite" and (isinstance(value, Decimal) or type(value) is int):
+        # SQLite gives a column that is declared as JSON numeric affinity.
+        return numbers.sqlite_number(value, column)
+    pending = [value] if dialect == "mysql" and column.name == "json" else []
+    while pending:
+        each = pending.pop()
+        if isinstance(each, (list, dict)):
+            pending += each.values() if isinstance(each, dict) else each
+        elif isinstance(each, (int, Decimal)) and not numbers.fits_double(each):
+            raise Unfit("has a number with more digits than MySQL keeps in JSON")
+    return json_text(value).decode()
+
+
+def _text_or_json(value: object, _column: ColumnType, _dialect: str) -> object:
+    """Take what is right for both types. If the column is JSON, its constraint refuses other strings."""
+    if isinstance(value, str):
+        try:
+            msgspec.json.decode(value, type=msgspec.Raw)
+        except (msgspec.DecodeError, RecursionError):
+            return value
+        raise Unfit("is a string of JSON, and a view or the user's rights hide whether the column is JSON")
+    return as_text(value)
+
+
+def _boolean(value: object, _column: ColumnType, dialect: str) -> object:
+    if isinstance(value, str):
+        if dialect == "postgresql":
+            return value
+        value = _BOOLEANS.get(value.strip().lower(), value.strip())
+    try:
+        # MySQL's BOOLEAN is a small integer, and some tables use it as one.
+        number = int(value) if isinstance(value, bool) else numbers.whole(value)
+    except Unfit:
+        raise Unfit("is not a boolean") from None
+    if number.bit_length() >= 64:
+        raise Unfit("is not a boolean")
+    return str(number) if dialect == "postgresql" else number
+
+
+def _binary(value: object, column: ColumnType, dialect: str) -> object:
+    if isinstance(value, dict) and value.keys() == {"type", "data"} and value["type"] == "Buffer":
+        data = value["data"]
+        if not isinstance(data, list) or not all(type(each) is int and 0 <= each < 256 for each in data):
+            raise Unfit("is a Buffer whose data are not bytes")
+        return bytes(data)
+    if isinstance(value, str):
+        if re.fullmatch(r"\\x(?:[0-9a-fA-F]{2})*+", value):
+            return bytes.fromhex(value[2:])
+        if encoded := _MYSQL_BYTES.fullmatch(value):
+            try:
+                return base64.b64decode(encoded[1])
+            except ValueError:
+                raise Unfit("is not valid base64") from None
+        if column.sizes == (16,) and dialect == "mysql" and _UUID.fullmatch(value):
+            return uuid.UUID(value).bytes
+        if dialect == "postgresql" and _POSTGRESQL_ESCAPES.fullmatch(value):
+            return value
+    # SQLite keeps any value in a BLOB column as it is.
+    if dialect == "sqlite":
+        return numbers.decimal(Decimal(value), dialect) if isinstance(value, (int, Decimal)) else as_text(value)
+    return as_text(value).encode()
+
+
+def _bit(value: object, column: ColumnType, dialect: str) -> object:
+    width = next(iter(column.sizes), 0)
+    if isinstance(value, dict) or (isinstance(value, str) and value.startswith("base64:")):
+        if not isinstance(data := _binary(value, column, "sqlite"), bytes):
+            raise Unfit("is not a string of bits")
+        value = int.from_bytes(data)
+    if dialect == "postgresql":
+        is_count = isinstance(value, int) and 0 <= value < 2 ** max(width, 1) and "varying" not in column.name
+        return f"{value:0{width}b}" if is_count else as_text(value)
+    if isinstance(value, str):
+        if not re.fullmatch(f"[01]{{{width}}}", value):
+            raise Unfit("is not a string of as many bits as the column has")
+        return int(value, 2)
+    if (number := int(value) if isinstance(value, bool) else numbers.whole(value)) < 0:
+        raise Unfit("is negative")
+    return number
+
+
+def _label(value: object, column: ColumnType, _dialect: str) -> object:
+    """MySQL takes a number for a position in an ENUM or a bit mask of a SET, and so a numeral that is no label."""
+    if column.kind == "set" and isinstance(value, list):
+        if any("," in as_text(each) for each in value):
+            raise Unfit("has an element with a comma")
+        value = ",".join(map(as_text, value))
+    text = as_text(value)
+    if re.fullmatch(r"\s*[-+]?\d+\s*", text) and text.rstrip() not in _LABEL.findall(column.name):
+        raise Unfit("is not one of the labels")
+    return text
+
+
+def _year(value: object, _column: ColumnType, _dialect: str) -> object:
+    # MySQL would guess the century of 27.
+    if not 1901 <= (year := numbers.whole(value)) <= 2155:
+        raise Unfit("is not a year from 1901 to 2155")
+    return year
+
+
+def _hstore(value: object, _column: ColumnType, _dialect: str) -> object:
+    if not isinstance(value, dict):
+        return as_text(value)
+    return ",".join(f"{_quoted(key)}=>{'NULL' if each is None else _quoted(each)}" for key, each in value.items())
+
+
+def array_literal(
+    values: list[object], element: ColumnType, convert: Callable[[object], object], depth: int = 1
+) -> str:
+    """Return PostgreSQL's text for an array. A nested list is a further dimension, except in an array of JSON."""
+    if depth > _DIMENSIONS_MAX:
+        raise Unfit("has too many dimensions")
+
+    def item(value: object) -> str:
+        if isinstance(value, list) and element.kind not in ("json", "array"):
+            return array_literal(value, element, convert, depth + 1)
+        return "NULL" if value is None else _quoted(convert(value))
+
+    return "{" + ",".join(map(item, values)) + "}"
+
+
+def with_converted_items(literal: str, convert: Callable[[object], object]) -> str:
+    """Convert each time in PostgreSQL's text for a range, a multirange or an array."""
+
+    def item(found: re.Match[str]) -> str:
+        return found[0] if found[0].strip().lower() in ("", "null", "empty") else _quoted(convert(found[0].strip('"')))
+
+    return re.sub(r'"[^"]*"|[^][{}(),"]+', item, literal)
+
+
+def _quoted(value: object) -> str:
+    text = f"\\x{value.hex()}" if isinstance(value, bytes) else as_text(value)
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+BY_KIND: dict[str, Callable[[object, ColumnType, str], object]] = {
+    "json": _json,
+    "text or json": _text_or_json,
+    "boolean": _boolean,
+    "binary": _binary,
+    "bit": _bit,
+    "enum": _label,
+    "set": _label,
+    "year": _year,
+    "hstore": _hstore,
+}
