@@ -18,12 +18,12 @@ from tallymq.raftlog.errors import DirectoryRefused
 from tallymq.raftlog.membership import Configuration, Place, encode_configuration, initial_configuration
 from tallymq.raftlog.node.opening import Opened
 from tallymq.raftlog.node.shard_builder import initial_places, wall_ms
-from tallymq.raftlog.offline.storage import checkpoint, despite_stalls, drop_other_generations, replica_of, sync, write
+from tallymq.raftlog.offline.storage import checkpoint, drop_other_generations, replica_of, sync, write
 from tallymq.raftlog.settings import METADATA_SHARD, HostSettings
 from tallymq.raftlog.storage import keys
 from tallymq.raftlog.storage.empty_ranges import EmptyRanges
 from tallymq.raftlog.storage.epoch_file import EPOCH_MAX, EpochRecord, write_epoch
-from tallymq.raftlog.storage.store import Pair, Store
+from tallymq.raftlog.storage.store import Pair, Store, despite_stalls
 from tallymq.raftlog.wal.payloads import Base
 from tallymq.txn.epochs.begin import begin
 from tallymq.txn.epochs.nodes import Survivor

@@ -6,10 +6,10 @@ import secrets
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import NamedTuple
 
 from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.apply.state_format import check_format
+from tallymq.raftlog.errors import BodyDamaged
 from tallymq.raftlog.offline.storage import drop_other_generations, replica_of, sync, write
 from tallymq.raftlog.settings import HostSettings
 from tallymq.raftlog.storage import keys
@@ -17,20 +17,38 @@ from tallymq.raftlog.storage.data_directory import DataDirectory, owner_of
 from tallymq.raftlog.storage.disk import RealDisk
 from tallymq.raftlog.storage.rocks import RocksStore
 from tallymq.raftlog.storage.store import Store
+from tallymq.raftlog.wal.dropped_entries import DroppedEntries, load_dropped
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
-from tallymq.raftlog.wal.payloads import Base
+from tallymq.raftlog.wal.payloads import Base, has_lost
 from tallymq.txn.messages.body import needed_bodies
 
 PAGE = 1_024
 UNSYNCED_BYTES_MAX = 8 << 20
 
 
-class Source(NamedTuple):
-    """The open storage of a stopped node."""
+class Source:
+    """The open storage of a stopped node. A shard's entries include those that a reset dropped from its log."""
 
-    node: str
-    log: NodeLog
-    store: Store
+    def __init__(self, node: str, log: NodeLog, store: Store) -> None:
+        self.node, self.log, self.store = node, log, store
+        self._dropped: dict[int, DroppedEntries] = {}
+        for shard in range(log.shard_count):
+            dropped = self._readable_dropped(shard)
+            if dropped.position > self.position(shard):
+                self._dropped[shard] = dropped
+
+    def _readable_dropped(self, shard: int) -> DroppedEntries:
+        state = self.log.shard_state(shard)
+        if not has_lost(state.storage_id):
+            return DroppedEntries(0, 0, [])
+        applied = max(self.replica(shard).applied_index, state.base_index)
+        dropped = load_dropped(self.store, shard, state.storage_id, applied, self.log.term_at(shard, applied) or 0)
+        for count, location in enumerate(dropped.locations):
+            try:
+                self.log.open_body(shard, applied + 1 + count, location).read(location.length)
+            except BodyDamaged:
+                return dropped._replace(locations=dropped.locations[:count])
+        return dropped
 
     def replica(self, shard: int) -> Replica:
         """Return a shard's state."""
@@ -38,8 +56,27 @@ class Source(NamedTuple):
 
     def position(self, shard: int) -> tuple[int, int]:
         """Return the term and index of a shard's last entry. As in an election, the highest is the most up to date."""
+        if shard in self._dropped:
+            return self._dropped[shard].position
         state = self.log.shard_state(shard)
         return state.last_term, state.last_index
+
+    def last_index(self, shard: int) -> int:
+        """Return the index of a shard's last entry."""
+        return self.position(shard)[1]
+
+    def term_of(self, shard: int, index: int) -> int:
+        """Return the term of an unapplied entry."""
+        if shard in self._dropped:
+            return self._dropped[shard].location_of(index).term
+        return self.log.term_at(shard, index) or 0
+
+    def read_entry(self, shard: int, index: int) -> bytes:
+        """Return the payload of an unapplied entry."""
+        if shard in self._dropped:
+            location = self._dropped[shard].location_of(index)
+            return self.log.open_body(shard, index, location).read(location.length)
+        return self.log.read_entry(shard, index)
 
 
 @contextmanager
@@ -68,10 +105,18 @@ def open_source(folder: Path, settings: HostSettings) -> Iterator[Source]:
 
 
 def catch_up(own: Source, other: Source, shard: int) -> None:
-    """Bring a shard up to a more recent replica. The old state stays in use until the new one is complete."""
+    """Bring a shard up to its most recent replica. The old state stays in use until the new one is complete.
+
+    If `other` is `own`, this returns the dropped entries to the log.
+    """
     if other.replica(shard).applied_index > own.replica(shard).applied_index:
         drop_other_generations(own.store, own.replica(shard))
-        _copy_bodies(own, other, shard)
+        try:
+            _copy_bodies(own, other, shard)
+        except BodyDamaged as error:
+            raise BodyDamaged(
+                f"The data directory of {other.node} cannot be merged: {error}. Run the command again without it."
+            ) from error
         _copy_state(own, other, shard)
     _copy_entries(own, other, shard)
 
@@ -106,13 +151,13 @@ def _copy_state(own: Source, other: Source, shard: int) -> None:
 
 def _copy_entries(own: Source, other: Source, shard: int) -> None:
     unsynced_bytes = 0
-    for index in range(own.replica(shard).applied_index + 1, other.log.shard_state(shard).last_index + 1):
-        term, own_term = other.log.term_at(shard, index) or 0, own.log.term_at(shard, index)
+    for index in range(own.replica(shard).applied_index + 1, other.last_index(shard) + 1):
+        term, own_term = other.term_of(shard, index), own.log.term_at(shard, index)
         if own_term == term:
             continue
         if own_term is not None:
             own.log.append_truncate(shard, index)
-        payload = other.log.read_entry(shard, index)
+        payload = other.read_entry(shard, index)
         own.log.append_entry(shard, index, term, (payload,))
         unsynced_bytes += len(payload)
         if unsynced_bytes >= UNSYNCED_BYTES_MAX:

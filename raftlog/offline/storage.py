@@ -2,25 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from tallymq.raftlog.apply.replica import Replica
-from tallymq.raftlog.errors import StoreFailed
 from tallymq.raftlog.snapshot.stage import sweep
-from tallymq.raftlog.storage.store import Pair, Store
+from tallymq.raftlog.storage.store import Pair, Store, despite_stalls
 from tallymq.raftlog.wal.log import NodeLog
-
-ATTEMPTS_MAX = 100
-
-
-def despite_stalls(store: Store, attempt: Callable[[], bool]) -> None:
-    """Repeat a write until the store accepts it. Raises StoreFailed."""
-    for _ in range(ATTEMPTS_MAX):
-        if attempt():
-            return
-        # A flush waits for the end of a write stall.
-        store.flush()
-    raise StoreFailed("The store accepts no writes.")
 
 
 def write(store: Store, pairs: Sequence[Pair]) -> None:

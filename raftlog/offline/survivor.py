@@ -73,8 +73,7 @@ class Remains:
             write_epoch(settings.data_directory, EpochRecord(epoch, unfinished="recover", is_merging=True))
             check_format(self._opened.store, STATE_FORMAT_MAX)
             for shard, source in enumerate(self._newest):
-                if source is not self._own:
-                    catch_up(self._own, source, shard)
+                catch_up(self._own, source, shard)
             epoch = new_epoch(max(epoch, *(each.last_ms for each in self.shards)))
         # The other copy of a duplicated directory stays in the old epoch.
         note_duplicate(settings.data_directory, "")
@@ -129,8 +128,8 @@ def _most_recent(sources: Sequence[Source], shard: int) -> Source:
 def _unapplied(source: Source, shard: int) -> Iterator[tuple[int, bytes]]:
     """Yield the entries that the stored state lacks, without the empty ones. They may be uncommitted."""
     state = source.log.shard_state(shard)
-    for index in range(max(source.replica(shard).applied_index, state.base_index) + 1, state.last_index + 1):
-        if payload := source.log.read_entry(shard, index):
+    for index in range(max(source.replica(shard).applied_index, state.base_index) + 1, source.last_index(shard) + 1):
+        if payload := source.read_entry(shard, index):
             yield index, payload
 
 
@@ -140,7 +139,7 @@ def _remains_of(source: Source, shard: int, topics: dict[str, tuple[int, ...]]) 
         if not is_configuration(payload):
             last_ms = max(last_ms, decode_entry(index, payload).stamped_ms)
     names = sorted(name for name, shards in topics.items() if shard in shards)
-    return ShardRemains(shard, source.node, source.log.shard_state(shard).last_index, last_ms, names)
+    return ShardRemains(shard, source.node, source.last_index(shard), last_ms, names)
 
 
 class _Metadata:

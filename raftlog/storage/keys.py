@@ -22,6 +22,7 @@ _STAGE = b"\x05"
 _CONFIGURATION = b"\x06"
 _FIRST_LOCATION = b"\x07"
 _SCRUB = b"\x08"
+_DROPPED_ENTRIES = b"\x09"
 _STATE = b"\x10"
 
 STATE_PREFIX_LENGTH = 1 + _SHARD_GENERATION.size
@@ -81,6 +82,11 @@ def first_location_key(shard: int) -> bytes:
 def scrub_key() -> bytes:
     """Return the key of the scrub's progress; see `maintenance.scrubbing`."""
     return _SCRUB
+
+
+def dropped_entries_key(shard: int) -> bytes:
+    """Return the key of the entries that a shard's last reset dropped; see `wal.dropped_entries`."""
+    return _DROPPED_ENTRIES + shard.to_bytes(2, "big")
 
 
 def encode_index(index: int, storage_id: int = 0) -> bytes:

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Protocol
+
+from tallymq.raftlog.errors import StoreFailed
+
+ATTEMPTS_MAX = 100
 
 Pair = tuple[bytes, bytes | None]
 """A key and its new value; None deletes the key."""
@@ -54,3 +58,13 @@ class Store(Protocol):
 
     def close(self) -> None:
         """Close; idempotent."""
+
+
+def despite_stalls(store: Store, attempt: Callable[[], bool]) -> None:
+    """Repeat a write until the store accepts it. Blocks. Raises StoreFailed."""
+    for _ in range(ATTEMPTS_MAX):
+        if attempt():
+            return
+        # A flush waits for the end of a write stall.
+        store.flush()
+    raise StoreFailed("The store accepts no writes.")

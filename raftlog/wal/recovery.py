@@ -17,6 +17,7 @@ from tallymq.raftlog.storage.keys import checkpoint_key, scrub_key
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.checkpoint import BEGINNING, Checkpoint, decode_checkpoint
 from tallymq.raftlog.wal.damage import DamagedLogReader
+from tallymq.raftlog.wal.dropped_entries import save_dropped
 from tallymq.raftlog.wal.group_commits import GroupCommitIndex
 from tallymq.raftlog.wal.high_mark import Extent, HighMark
 from tallymq.raftlog.wal.payloads import Base, Position, SegmentStart, encode_segment
@@ -81,7 +82,7 @@ def recover(
 
     Raises:
         LogDamaged: Synced data is missing and cannot be restored. Nothing was changed.
-        LogFull: There is no space for a new segment.
+        LogFull, StoreFull: There is no space for a new segment, or to record the entries that a reset drops.
         DirectoryFormatUnknown: A later version wrote the log.
     """
     value, mark = store.get(checkpoint_key()), HighMark(disk)
@@ -107,13 +108,12 @@ def recover(
     elif not mark.is_valid and reader.end.segment:
         LOG.warning("the log's end cannot be checked: its high mark is lost, or an earlier version wrote the log")
     _rewrite_unsynced(segments, reader.synced, reader.end)
-    _remove(disk, segments, [number for number in segments.numbers() if number < checkpoint.first_segment])
-    # Newest first, so that a crash never leaves a gap in the segment numbers.
-    _remove(disk, segments, [number for number in reversed(segments.numbers()) if number > reader.end.segment])
+    _remove_outside(disk, segments, checkpoint.first_segment, reader.end.segment)
     # Free the preallocated tail first: a full disk may have no other space for the new segment, which records where
     # this one ends. The checks above showed that the removed bytes are not part of the log.
     if reader.end.segment in segments and not loss:
         mark.shrink_segment(segments, reader.end.segment, round_up(reader.end.offset))
+    save_dropped(store, shards, replay.dropped)
     try:
         end, crc, file, capacity = _open_segment(disk, segments, reader, mark.extent.segment, segment_bytes, draw_salt)
         mark.start_segment(end, Extent(end.segment, capacity, max(mark.extent.shard_count, count_shards(shards))))
@@ -316,6 +316,13 @@ def _between(data: bytes, offset: int, gaps: Sequence[int]) -> Iterator[tuple[in
         start = gap + BLOCK_BYTES
     if start < offset + len(data):
         yield start, data[start - offset :]
+
+
+def _remove_outside(disk: Disk, segments: Segments, first: int, last: int) -> None:
+    """Delete the segments before `first` and after `last`."""
+    _remove(disk, segments, [number for number in segments.numbers() if number < first])
+    # Newest first, so that a crash never leaves a gap in the segment numbers.
+    _remove(disk, segments, [number for number in reversed(segments.numbers()) if number > last])
 
 
 def _remove(disk: Disk, segments: Segments, surplus: list[int]) -> None:

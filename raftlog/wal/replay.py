@@ -23,6 +23,7 @@ from tallymq.raftlog.storage.keys import (
 from tallymq.raftlog.storage.locations import Location, decode_location
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.checkpoint import Checkpoint
+from tallymq.raftlog.wal.dropped_entries import DroppedEntries, entries_after
 from tallymq.raftlog.wal.group_commits import GroupCommitIndex, GroupCommitStart
 from tallymq.raftlog.wal.payloads import Base, Position, decode_base, decode_loss
 from tallymq.raftlog.wal.reader import ScannedRecord
@@ -40,6 +41,7 @@ class Replay:
         self.entries = 0
         self.frozen: set[int] = set()
         self.lost: dict[int, Base] = {}
+        self.dropped: dict[int, DroppedEntries] = {}
         # Error messages for shards with non-contiguous entries. A later `LOSS` clears the error, because a checkpoint
         # taken after the reset does not describe the time before it.
         self._contradictions: dict[int, str] = {}
@@ -181,7 +183,7 @@ class Replay:
         return self._shards
 
     def _reset(self, number: int, log: ShardLog) -> None:
-        """Keep the shard's applied state, all of which is committed, and discard its log."""
+        """Keep the shard's applied state, all of which is committed, and drop its unapplied entries."""
         generation = log.base.generation
         applied = decode_applied(self._store.get(applied_key(number, generation)))
         later = applied_key(number, generation + 1), applied_key(number, GENERATION_MAX)
@@ -190,6 +192,7 @@ class Replay:
             raise self._mismatch(number, applied)
         term = log.base.term if applied == log.base.index else self._applied_term(number, applied)
         base = Base(applied, term, generation, self._configuration(number, log.base, applied))
+        self.dropped[number] = entries_after(log, applied, term)
         log.set_base(base, 0)
         log.start_after(applied, term)
         self.lost[number] = base

@@ -142,6 +142,11 @@ class SimulatedStore(MemoryStore):
         """The number of batches that a crash may lose."""
         return len(self._undo)
 
+    def flush(self) -> None:
+        """Flush at once, as a start does. Like RocksDB, this waits for the end of a stall."""
+        self.stalled = False
+        self.flushed(self.unflushed)
+
     def flushed(self, batches: int) -> None:
         """Complete a flush of the oldest `batches` unflushed batches. Raises StoreFull if the disk is full."""
         self.point("before flush")

@@ -18,6 +18,7 @@ from tallymq.raftlog.errors import (
     LogWriteFailed,
     RaftLogError,
     ShardStopped,
+    StoreFull,
     SyncFailed,
 )
 from tallymq.raftlog.maintenance.disk_space import SpaceStatus
@@ -123,7 +124,7 @@ class Node(Machine):
         except Crash as crash:
             self.world.crashed(self, str(crash))
             return
-        except LogFull:
+        except (LogFull, StoreFull):
             self.world.crashed(self, "no room to start", with_power=False, down_us=START_AGAIN_US)
             return
         except LogDamaged as error:

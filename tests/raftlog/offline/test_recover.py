@@ -8,7 +8,7 @@ from itertools import count
 
 import pytest
 
-from tallymq.raftlog.errors import DirectoryRefused, LogDamaged
+from tallymq.raftlog.errors import BodyDamaged, DirectoryRefused, LogDamaged
 from tallymq.raftlog.node.opening import close, open_node
 from tallymq.raftlog.node.shard_builder import wall_ms
 from tallymq.raftlog.offline.epoch import begin_epoch, holds, new_epoch
@@ -18,8 +18,9 @@ from tallymq.raftlog.settings import Member
 from tallymq.raftlog.storage.epoch_file import read_epoch
 from tallymq.raftlog.storage.rocks import RocksStore
 from tallymq.raftlog.transport.codec import encode_entry
+from tallymq.raftlog.wal.high_mark import HIGH_MARK_FILE
 from tallymq.raftlog.wal.log import NodeLog
-from tallymq.raftlog.wal.records import Kind
+from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind
 from tallymq.txn.model.commands import CreateTopic, EnsureQueue, Publish, PutLayout
 from tallymq.txn.model.layout import Layout
 from tallymq.txn.queries.epoch import epoch_of
@@ -160,7 +161,91 @@ async def test_a_damaged_log_is_discarded_only_on_request(nodes, history):
         recover(nodes[0])
     with open_remains(nodes[0], discard_damaged=True) as remains:
         remains.recover()
-    await assert_serves(nodes[0], [3, 0, 0, 0])
+    await assert_serves(nodes[0], [3, 9, 0, 0])
+
+
+def cut_unused_space(folder):
+    os.truncate(newest_segment(folder), newest_segment(folder).stat().st_size - BLOCK_BYTES)
+
+
+def flip_last_entry(folder):
+    flip(folder, 1, Kind.ENTRY)
+
+
+def fill_and_damage(settings, history, damage):
+    """Write 3 messages on shard 0, and 10 that are never applied on shard 1. Then damage the log, as after a kill."""
+    fill(settings, history, [3, 0, 0, 0])
+    opened = open_node(settings)
+    for index, payload in enumerate(history[1], 1):
+        opened.log.append_entry(1, index, 1, payload)
+        sync(opened.log)
+    mark = settings.data_directory / "log" / HIGH_MARK_FILE
+    before_closing = mark.read_bytes()
+    close(opened)
+    mark.write_bytes(before_closing)
+    damage(settings.data_directory)
+
+
+def start_and_stop(settings):
+    opened = open_node(settings)
+    assert opened.log.shard_state(1).last_index == 0
+    checkpoint(opened.log, opened.store)
+    close(opened)
+
+
+@pytest.mark.parametrize("is_merged", [False, True], ids=["alone", "merged"])
+@pytest.mark.parametrize(("damage", "readable"), [(cut_unused_space, 10), (flip_last_entry, 9)])
+async def test_starts_that_reset_a_replica_take_nothing_from_a_recovery(nodes, history, damage, readable, is_merged):
+    damaged, stale = nodes[:2]
+    fill_and_damage(damaged, history, damage)
+    start_and_stop(damaged)
+    start_and_stop(damaged)
+    if damage is cut_unused_space:
+        # A second reset finds an empty log.
+        newest_segment(damaged.data_directory).unlink()
+        start_and_stop(damaged)
+    with open_remains(damaged) as remains:
+        assert [each.last_index for each in remains.shards] == [4, readable + 1, 0, 0]
+    start_and_stop(damaged)
+    if is_merged:
+        fill(stale, history, [1, 2, 0, 0])
+    survivor, *others = [stale, damaged] if is_merged else [damaged]
+    recover(survivor, *others)
+    await assert_serves(survivor, [3, readable, 0, 0])
+
+
+def test_dropped_entries_count_as_far_as_they_are_still_readable(nodes, history):
+    fill_and_damage(nodes[0], history, cut_unused_space)
+    start_and_stop(nodes[0])
+    flip_last_entry(nodes[0].data_directory)
+    with open_remains(nodes[0]) as remains:
+        assert remains.shards[1].last_index == 10
+
+
+@pytest.mark.parametrize(("term", "applied", "messages"), [(1, 0, 10), (1, 2, 10), (2, 0, 2), (2, 3, 2)])
+async def test_dropped_entries_yield_only_to_a_later_history(nodes, history, term, applied, messages):
+    fill_and_damage(nodes[0], history, cut_unused_space)
+    opened = open_node(nodes[0])
+    for index, payload in enumerate(history[1][:3], 1):
+        opened.log.append_entry(1, index, term, payload)
+    sync(opened.log)
+    replica = replica_of(opened.log, opened.store, 1)
+    for index in range(1, applied + 1):
+        replica.apply(index, term, opened.log.read_entry(1, index))
+    checkpoint(opened.log, opened.store)
+    close(opened)
+    recover(nodes[0])
+    await assert_serves(nodes[0], [3, messages, 0, 0])
+
+
+async def test_a_directory_that_lost_applied_bodies_is_named_and_can_be_left_out(nodes, history):
+    fill(nodes[0], history, [3, 2, 0, 0])
+    fill(nodes[1], history, [3, 9, 0, 0], unapplied=0)
+    flip_last_entry(nodes[1].data_directory)
+    with pytest.raises(BodyDamaged, match=r"of n2 cannot be merged.*again without it"):
+        recover(nodes[0], nodes[1])
+    recover(nodes[0])
+    await assert_serves(nodes[0], [3, 2, 0, 0])
 
 
 async def test_each_shard_comes_from_its_most_recent_replica(nodes, history):
@@ -273,6 +358,10 @@ async def test_a_recovery_that_is_killed_at_any_step_blocks_a_start_and_can_be_r
 ):
     fill(nodes[0], history, [2, 9, 0, 0])
     fill(nodes[1], history, [8, 3, 0, 0])
+    # The reset drops the last two entries of shard 1, which the recovery must return to the log.
+    close(open_node(nodes[0]))
+    newest_segment(nodes[0].data_directory).unlink()
+    close(open_node(nodes[0]))
     images = crash_images(nodes[0], nodes[1], monkeypatch, keeps_writes=keeps_writes)
     assert len(images) >= 7
     for image in images:
