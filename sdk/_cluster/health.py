@@ -6,10 +6,11 @@ A *problem* is an outage, or one failure away from an outage. A *notice* can wai
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from tallymq._base.formats import duration_text, size_text, time_text
+from tallymq._cluster.damage import damaged_nodes, needs_recovery, recovery_advice
 from tallymq._cluster.shard_time import clocks_off, shards_off
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
@@ -87,10 +88,14 @@ def examine(cluster_view: Survey, dead_letters: Mapping[str, int] | None, now_ms
     least = min(to_lose.values(), default=0)
     health.spare_nodes = max(0, least)
     health.tightest_shards = [number for number, left in to_lose.items() if left == least]
+    to_recover = {number for number in spare if needs_recovery(number, cluster_view)}
     health.findings.extend(_nodes(cluster_view))
-    health.findings.extend(_leaders(cluster_view))
-    health.findings.extend(_replicas(cluster_view))
-    health.findings.extend(_quorum(cluster_view, spare))
+    health.findings.extend(_damaged_majority(cluster_view, sorted(to_recover)))
+    health.findings.extend(_leaders(cluster_view, to_recover))
+    health.findings.extend(_replicas(cluster_view, to_recover))
+    health.findings.extend(
+        _quorum(cluster_view, {number: spare[number] for number in spare if number not in to_recover})
+    )
     health.zones = _zones(cluster_view)
     health.findings.extend(_zone_risks(health.zones))
     health.findings.extend(_disks(cluster_view))
@@ -148,9 +153,22 @@ def _nodes(cluster_view: Survey) -> Iterator[Finding]:
         yield Finding("nodes", NOTICE, cluster_view.cluster, message, "Finish the upgrade, a node at a time.")
 
 
-def _leaders(cluster_view: Survey) -> Iterator[Finding]:
+def _damaged_majority(cluster_view: Survey, numbers: Sequence[int]) -> Iterator[Finding]:
+    """Report the shards that need a recovery. The usual advice on leaders and quorums does not apply to them."""
+    if numbers:
+        subject = _numbers(numbers)
+        message = f"No leader for {subject}: nothing can be written there."
+        yield Finding("leaders", PROBLEM, subject, message, "The intact replicas are too few to elect one.")
+        nodes = ", ".join(sorted({node for number in numbers for node in damaged_nodes(number, cluster_view)}))
+        message = f"Damage on {nodes} has left {subject} without a majority of intact replicas."
+        yield Finding("quorum", PROBLEM, subject, message, recovery_advice(cluster_view))
+
+
+def _leaders(cluster_view: Survey, to_recover: Container[int]) -> Iterator[Finding]:
     missing, differing = [], []
     for number in cluster_view.shard_numbers:
+        if number in to_recover:
+            continue
         leader = cluster_view.leader(number)
         if leader is None:
             missing.append(number)
@@ -166,7 +184,7 @@ def _leaders(cluster_view: Survey) -> Iterator[Finding]:
         yield Finding("leaders", PROBLEM, _numbers(differing), message, action)
 
 
-def _replicas(cluster_view: Survey) -> Iterator[Finding]:
+def _replicas(cluster_view: Survey, to_recover: Container[int]) -> Iterator[Finding]:
     unhealthy: dict[tuple[str, str], list[int]] = defaultdict(list)
     late: dict[str, list[int]] = defaultdict(list)
     most: dict[str, int] = defaultdict(int)
@@ -180,7 +198,9 @@ def _replicas(cluster_view: Survey) -> Iterator[Finding]:
     for (node, reason), numbers in unhealthy.items():
         message = f"{node} does not serve {_numbers(numbers)}: {reason.rstrip('.')}."
         action = f"See the log of {node}; the other replicas keep serving."
-        if waiting := [number for number in numbers if cluster_view.leader(number) is None]:
+        if any(number in to_recover for number in numbers):
+            action = f"Keep the data directory of {node}: the recovery needs it."
+        elif waiting := [number for number in numbers if cluster_view.leader(number) is None]:
             action = (
                 f"So that no acknowledged write is lost, the election for {_numbers(waiting)} waits for a majority of "
                 f"intact replicas: start the other nodes, and see the log of {node}."

@@ -14,6 +14,7 @@ from tallymq.admin._nodes import _merge_answers
 from tallymq.admin.cluster import health_of
 from tallymq.cli.cluster import health_item
 from tallymq.proto import admin_pb2 as admin
+from tallymq.raftlog.raft.rejoin import LOST
 
 NOW_MS = 1_795_365_296_123
 DAY_MS = 86_400_000
@@ -104,6 +105,43 @@ def test_a_leaderless_shard_with_a_damaged_replica_is_said_to_wait_for_an_intact
     (finding,) = [each for each in examine(whole, {}, NOW_MS).findings if each.check == "copies"]
     assert finding.message == "n2 does not serve shard 1: this node's replica was damaged."
     assert "the election for shard 1 waits for a majority of intact replicas" in finding.action
+
+
+def damage(whole: Survey, *names: str) -> None:
+    no_leader(whole)
+    for name in names:
+        whole.node(name).shards[1].status.health = LOST
+
+
+@pytest.mark.parametrize(
+    ("damaged", "survivor", "merged"),
+    [(("n1", "n2"), "n3", ("n1", "n2")), (NAMES, "n2", ("n1", "n3"))],
+    ids=["the intact node", "the longest log"],
+)
+def test_a_damaged_majority_gets_the_command_that_recovers_it(
+    damaged: tuple[str, ...], survivor: str, merged: tuple[str, str]
+) -> None:
+    whole = well()
+    damage(whole, *damaged)
+    whole.node("n2").shards[1].status.last_index += 1
+    findings = examine(whole, {}, NOW_MS).findings
+    (finding,) = [each for each in findings if each.check == "quorum"]
+    assert finding.message.startswith(f"Damage on {', '.join(damaged)} has left shard 1 without a majority")
+    assert f"to {survivor}, and run there" in finding.action
+    assert f"`tallymqd recover --merge DATA_OF_{merged[0]} --merge DATA_OF_{merged[1]}`" in finding.action
+    assert "docs/runbooks/lost-majority.md" in finding.action
+    assert not [each for each in findings if "Bring" in each.action or "start the other" in each.action]
+
+
+@pytest.mark.parametrize(("damaged", "advice"), [(("n1",), "Bring nodes back"), (("n1", "n2"), "Start n3 if you can.")])
+def test_a_silent_node_is_to_be_started_before_a_recovery(damaged: tuple[str, ...], advice: str) -> None:
+    whole = well()
+    damage(whole, *damaged)
+    silence(whole, "n3")
+    quorum = [
+        each for each in examine(whole, {}, NOW_MS).findings if (each.check, each.subject) == ("quorum", "shard 1")
+    ]
+    assert quorum[0].action.startswith(advice)
 
 
 def behind(whole: Survey) -> None:
