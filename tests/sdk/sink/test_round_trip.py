@@ -257,8 +257,11 @@ def from_javascript(rows):
 
 
 def differences(db, rows):
-    found = []
-    for row, stored in zip(rows, read(db, f"SELECT {', '.join(TYPES)} FROM t ORDER BY n"), strict=True):
+    found, columns = [], ", ".join(TYPES)
+    if db.dialect == "postgresql":
+        # psycopg 3.2.0 misreads a negative interval of more than 24 hours, unless the days stand apart.
+        columns = columns.replace("span", "justify_hours(span)")
+    for row, stored in zip(rows, read(db, f"SELECT {columns} FROM t ORDER BY n"), strict=True):
         for (name, kind), value in zip(TYPES.items(), stored, strict=True):
             arrived = loaded(value) if name == "doc" and db.dialect != "postgresql" else value
             pair = [None if each is None else kind.canonical(each) for each in (row[name], arrived)]
