@@ -66,6 +66,9 @@ class PostgreSqlCatalog:
             found = ColumnType(name, "array" if element else "range", self._type(db, element or bound, modifier))
         else:
             found = ColumnType(name, type_named("postgresql", short_name).kind if category == "b" else "other")
+        if found.kind == "money":
+            point = re.search(r"0(\D)5", db.execute("SELECT 0.5::money::text").fetchone()[0])
+            found = replace(found, point=point[1] if point else "")
         if len(self._types) >= TYPES_MAX:
             self._types.clear()
         found = self._types[oid, modifier] = replace(found, oid=oid)

@@ -25,7 +25,7 @@ _COMMON = {
 _KINDS = {
     "postgresql": _COMMON
     | {"instant": "timestamptz", "bit": "bit|varbit"}
-    | {name: name for name in ("timestamp", "timetz", "interval", "hstore")},
+    | {name: name for name in ("timestamp", "timetz", "interval", "hstore", "money")},
     "mysql": _COMMON
     | {"instant": "timestamp", "timestamp": "datetime"}
     | {name: name for name in ("bit", "enum", "set", "year")},
@@ -53,6 +53,8 @@ class ColumnType:
     """Whether the column has AUTO_INCREMENT."""
     oid: int = 0
     """Tells apart PostgreSQL's types of one name, and a domain from its base type."""
+    point: str = ""
+    """The decimal point of `money` in the database's locale. It is empty if the currency has no fractions."""
 
     @property
     def sizes(self) -> tuple[int, ...]:

@@ -34,14 +34,20 @@ def _json(value: object, column: ColumnType, dialect: str) -> object:
     if dialect == "sqlite" and (isinstance(value, Decimal) or type(value) is int):
         # SQLite gives a column that is declared as JSON numeric affinity.
         return numbers.sqlite_number(value, column)
-    pending = [value] if dialect == "mysql" and column.name == "json" else []
+    if dialect == "mysql" and column.name == "json":
+        check_mysql_json(value)
+    return json_text(value).decode()
+
+
+def check_mysql_json(document: object) -> None:
+    """Raise Unfit if MySQL would round a number. MariaDB keeps the text of a document."""
+    pending = [document]
     while pending:
         each = pending.pop()
         if isinstance(each, (list, dict)):
             pending += each.values() if isinstance(each, dict) else each
         elif isinstance(each, (int, Decimal)) and not numbers.fits_double(each):
             raise Unfit("has a number with more digits than MySQL keeps in JSON")
-    return json_text(value).decode()
 
 
 def _text_or_json(value: object, _column: ColumnType, _dialect: str) -> object:
@@ -90,7 +96,8 @@ def _binary(value: object, column: ColumnType, dialect: str) -> object:
             return value
     # SQLite keeps any value in a BLOB column as it is.
     if dialect == "sqlite":
-        return numbers.decimal(Decimal(value), dialect) if isinstance(value, (int, Decimal)) else as_text(value)
+        number = Decimal(value) if type(value) is int else value
+        return numbers.decimal(number, dialect) if isinstance(number, Decimal) else as_text(value)
     return as_text(value).encode()
 
 
@@ -129,6 +136,19 @@ def _year(value: object, _column: ColumnType, _dialect: str) -> object:
     if not 1901 <= (year := numbers.whole(value)) <= 2155:
         raise Unfit("is not a year from 1901 to 2155")
     return year
+
+
+def _money(value: object, column: ColumnType, _dialect: str) -> object:
+    """PostgreSQL skips the locale's group separator wherever it stands, so 19.99 or 19,99 could become 1999."""
+    text = as_text(value)
+    if numbers.NUMBER.fullmatch(text):
+        number = Decimal(text)
+        return numbers.in_full(number).replace(".", column.point) if column.point else str(numbers.whole(number))
+    if not re.search(r"\d", text):
+        raise Unfit("is not an amount")
+    if set(re.findall(r"([.,])(?=\d)(?!\d{3}(?!\d)|\d\d,\d)", text)) - {column.point}:
+        raise Unfit("has another decimal point than the database's locale")
+    return text
 
 
 def _hstore(value: object, _column: ColumnType, _dialect: str) -> object:
@@ -175,5 +195,6 @@ BY_KIND: dict[str, Callable[[object, ColumnType, str], object]] = {
     "enum": _label,
     "set": _label,
     "year": _year,
+    "money": _money,
     "hstore": _hstore,
 }

@@ -10,7 +10,7 @@ from functools import partial
 
 from tallymq.sink import conversions, numbers
 from tallymq.sink.column_types import NUMBERS, TIMES, UNKNOWN, ColumnType, Unfit
-from tallymq.sink.fields import Field
+from tallymq.sink.fields import Field, document_of
 from tallymq.sink.times import TimeOptions, sqlite_time, time_text
 from tallymq.types import Message, Reject
 
@@ -50,7 +50,7 @@ class Parameter:
             return value
         try:
             if not self.field.is_in_body:
-                return self._property(value, times)
+                return self._property(message, value, times)
             return value if self.is_conditional and self._is_left_out(value) else self._bound(value, self.type, times)
         except Unfit as error:
             raise Reject(self.described(str(error))) from None
@@ -60,7 +60,7 @@ class Parameter:
         suffix = f" (type {self.type.name[:_NAME_CHARACTERS_MAX]})" if self.type.name else ""
         return f"field {self.field.name} {cause}{suffix}"
 
-    def _property(self, value: object, times: TimeOptions) -> object:
+    def _property(self, message: Message, value: object, times: TimeOptions) -> object:
         kind = self.type.kind
         if isinstance(value, datetime):
             is_converted = kind in TIMES and (self.dialect != "sqlite" or times.zone)
@@ -69,6 +69,8 @@ class Parameter:
             if self.is_number:
                 return value
         elif self.field.name == "@body" and kind in ("json", "text or json"):
+            if self.dialect == "mysql" and self.type.name == "json":
+                conversions.check_mysql_json(document_of(message))
             return value
         elif self.field.name == "@body" and kind == "binary" and self.dialect != "sqlite":
             return str(value).encode()

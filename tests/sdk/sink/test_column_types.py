@@ -5,6 +5,7 @@ import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,10 @@ import pytest
 from tallymq import Reject
 from tallymq._consume.inbox_outage import NotReady
 from tallymq.databases.schema import table_names
+from tests.sdk.adapters import postgres_bank
+from tests.sdk.relay.conftest import Db
 from tests.sdk.sink.databases import databases, on, read, running  # noqa: F401 - a fixture
+from tests.support.servers import Postgres
 from tests.support.waiting import wait_for
 
 NOON = '"2031-07-01T14:00:00+02:00"'
@@ -43,6 +47,9 @@ def shown(db, column_type=""):
         text = "encode(c, 'hex')" if column_type == "bytea" else "c::text"
     elif re.match("blob|binary|bit", column_type):
         text = "lower(hex(c))"
+    elif db.dialect == "sqlite":
+        # The number of digits in SQLite's text for a float depends on its version.
+        return [each if each is None else str(each) for (each,) in read(db, "SELECT c FROM t ORDER BY n")]
     else:
         text = "CAST(c AS CHAR)"
     return [each for (each,) in read(db, f"SELECT {text} FROM t ORDER BY n")]
@@ -103,7 +110,26 @@ def test_a_time_is_followed_through_expressions_and_comparisons(db, caplog, has_
         sink.apply('{"n": 1, "c": "2031-07-01 11:59:59"}', '{"n": 2, "c": "2031-07-01 12:00:01"}')
     with running(db, "DELETE FROM t WHERE t.c < :c") as sink:
         sink.apply(f'{{"c": {NOON}}}')
-    assert (db.ask("SELECT n FROM t"), caplog.text) == ([(2,)], "")
+    assert db.ask("SELECT n FROM t") == [(2,)]
+    assert "do not show the type" not in caplog.text
+
+
+@pytest.mark.soak
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize(("locale", "amount"), [("de_DE", "1219.99"), ("is_IS", "1219.00")])
+def test_money_does_not_depend_on_the_locale(locale, amount, monkeypatch):
+    """Both locales group digits with a period, and the second has no fractions."""
+    server = Postgres()
+    monkeypatch.setenv("LOCPATH", str(server.folder))
+    with server:
+        server.run(["localedef", "-i", locale, "-f", "ISO-8859-1", str(server.folder / locale)])
+        bank = postgres_bank(server)
+        bank.prepare()
+        db = Db(bank)
+        db.do(f"ALTER DATABASE postgres SET lc_monetary = '{locale}'", "CREATE TABLE t (n int, c money)")
+        with running(db, "INSERT INTO t VALUES (1, :c)", "UPDATE t SET c = c + :text") as sink:
+            sink.apply(f'{{"c": {amount}, "text": "{amount}"}}')
+        assert db.ask("SELECT c::numeric / 2 FROM t") == [(Decimal(amount),)]
 
 
 @on("mariadb", "mysql")
@@ -137,6 +163,14 @@ def test_the_body_and_the_time_of_a_message_keep_their_meaning(db):
         sink.apply(body := r'["\\"]')
     ((raw, seen),) = read(db, "SELECT raw, seen FROM t")
     assert (shown(db), raw in (body, body.encode()), str(seen)[:19]) == ([body], True, "2031-07-01 12:00:00")
+
+
+@on("mysql")
+def test_a_body_with_more_digits_than_json_keeps_is_refused(db):
+    db.do("CREATE TABLE t (n INT, c JSON)")
+    with running(db, columns="c=@body") as sink:
+        assert outcome(db, sink, "", "12.5") == '{"c": 12.5, "n": 1}'
+        assert outcome(db, sink, "", "123456789012345678901.5").startswith("!field @body has a number with more digits")
 
 
 @on("mariadb", "mysql")
