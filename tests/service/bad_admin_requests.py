@@ -14,6 +14,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.certificates import named
 from tallymq.raftlog.storage.data_directory import FORMAT_VERSION
 from tallymq.service.auth.tokens import Token
+from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tests.service.bad_requests import LONG, Make, field, varint
 
 A = admin_pb2
@@ -240,6 +241,7 @@ def join_request(**changes: object) -> admin_pb2.JoinRequest:
     plain = {
         "token": NEW, "certificate_request": signing_request(), "client_address": "127.0.0.1:7470",
         "peer_address": "127.0.0.1:7471", "version": "1", "format_version": FORMAT_VERSION,
+        "machine_version": STATE_MACHINE_VERSION,
     }  # fmt: skip
     return A.JoinRequest(**plain | changes)
 

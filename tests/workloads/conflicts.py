@@ -34,8 +34,10 @@ def run(folder: Path, transactions: int) -> Conflicts:
                 lambda: business.ways.total() >= transactions or business.failures,
                 DEADLINE_S + transactions / RATE_MIN,
             )
+            business.end()
+            # While the client runs: it is the only relay of the messages that a slow cluster has sent to the outbox.
+            wait_stored(database)
         paid = dict(read(database, "SELECT id, payments FROM account"))
-        wait_stored(database)
         arrived.wait_for_the_end(paid)
     wrong = [f"a business failed: {error!r}" for error in business.failures] + arrived.wrong(paid)
     if sum(paid.values()) != business.ways.total():

@@ -140,13 +140,13 @@ async def test_a_single_node_whose_log_lost_its_end_starts_only_after_a_recovery
         with open_remains(settings, discard_damaged=True) as remains:
             remains.recover()
         close(open_node(settings))
-        return
-    with open_remains(settings) as remains:
-        assert remains.shards[1].last_index == 5
-    with pytest.raises(LogDamaged, match="an earlier start found it too short"):
-        open_node(settings)
-    recover(settings)
-    await assert_serves(settings, [3, 4, 0, 0])
+    else:
+        with open_remains(settings) as remains:
+            assert remains.shards[1].last_index == 5
+        with pytest.raises(LogDamaged, match="an earlier start found it too short"):
+            open_node(settings)
+        recover(settings)
+        await assert_serves(settings, [3, 4, 0, 0])
 
 
 async def test_a_damaged_log_is_discarded_only_on_request(nodes, history):
