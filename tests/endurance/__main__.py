@@ -31,6 +31,8 @@ SETTINGS = {
     "ballast_bytes": 0,
     "dead_letters_kept_ms": 30_000,
     "audit_records_max": 100,
+    # Each new tenant gets a share of the audit log, so the count alone would level the keys off only after hours.
+    "audit_kept_ms": 120_000,
     "scrub_interval_ms": 120_000,
     "balance_interval_ms": 30_000,
     # The run shares its machine, and elections are not its subject.

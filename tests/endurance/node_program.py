@@ -20,7 +20,18 @@ def shrink_store() -> None:
     rocks._options = small
 
 
+def grow_interned_strings() -> None:
+    """Give Python's table of interned strings room for the whole run.
+
+    pathlib interns the name of each new file. The table does not reuse the places of freed strings until it is rebuilt,
+    and the first rebuild doubles it. That is one step of about 1 MiB at any time of the run, which looks like a leak.
+    """
+    names = [sys.intern(f"name-{number}") for number in range(100_000)]
+    names.clear()
+
+
 if __name__ == "__main__":
+    grow_interned_strings()
     limits.shrink(limits.NODE)
     shrink_store()
     from tallymq.service.entry import main
