@@ -22,7 +22,7 @@ from tests.support.waiting import wait_for
 from tests.workloads.publishing import browse_all
 
 PAGE = (ROOT / "docs/runbooks/lost-majority.md").read_text(encoding="utf-8")
-(INSPECT, RECOVER, START), (MERGE,), (*ADDITIONS, HEALTH), (LIST, SHOW, COMMIT) = (
+(INSPECT, RECOVER, START), (MERGE,), _, (*ADDITIONS, HEALTH), (LIST, SHOW, COMMIT) = (
     [line.partition("#")[0] for line in block.splitlines()] for block in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 )
 SMALL = {"ballast_bytes": 0}

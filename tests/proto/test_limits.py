@@ -374,6 +374,7 @@ RANGES = {
     "SubscribeStart.start_at_time_ms": (0, validation.TIME_MS_MAX),
     "FetchRequest.start_at_time_ms": (0, validation.TIME_MS_MAX),
     "JoinGroupRequest.start_at_time_ms": (0, validation.TIME_MS_MAX),
+    "SyncShardTimeRequest.caller_time_ms": (0, validation.TIME_MS_MAX),
     "ListGroupsRequest.limit": (0, validation.LIMIT_MAX),
     "ListDeadLettersRequest.limit": (0, validation.LIMIT_MAX),
     **{f"{name}.limit": (0, validation.LIMIT_MAX) for name in SELECTIONS},

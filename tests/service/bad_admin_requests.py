@@ -211,7 +211,7 @@ def unary_calls() -> Iterator[MethodDescriptor]:
 def joining() -> Iterator[tuple[str, str, Make]]:
     for name, changes in (
         ("MISSING_FIELD", {"token": ""}), ("TEXT_TOO_LONG", {"token": "t" * 513}), ("TOKEN_UNKNOWN", {"token": "t"}),
-        ("TOKEN_UNKNOWN", {}), ("MISSING_FIELD", {"certificate_request": ""}),
+        ("TOKEN_UNKNOWN", {"machine_version": STATE_MACHINE_VERSION}), ("MISSING_FIELD", {"certificate_request": ""}),
         ("TEXT_TOO_LONG", {"certificate_request": "c" * 16_385}), ("MALFORMED_REQUEST", {"certificate_request": "c"}),
         ("MALFORMED_REQUEST", {"token": NEW.replace("node-4", "node-5")}),
         ("MISSING_FIELD", {"client_address": ""}), ("MALFORMED_REQUEST", {"client_address": "here"}),
@@ -241,7 +241,6 @@ def join_request(**changes: object) -> admin_pb2.JoinRequest:
     plain = {
         "token": NEW, "certificate_request": signing_request(), "client_address": "127.0.0.1:7470",
         "peer_address": "127.0.0.1:7471", "version": "1", "format_version": FORMAT_VERSION,
-        "machine_version": STATE_MACHINE_VERSION,
     }  # fmt: skip
     return A.JoinRequest(**plain | changes)
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
+    TIME_MS_MAX,
     TOKEN_LIFETIME_MS_MAX,
     TOKEN_LIFETIME_MS_MIN,
     ZONE_BYTES_MAX,
@@ -203,6 +204,7 @@ class MembershipAdmin:
     async def sync_shard_time(self, principal: Principal, number: int, caller_time_ms: int = 0) -> int:
         """Step a shard's time to that of most replicas' clocks, if the caller's clock agrees. Return the step."""
         check_range(number, 0, SHARDS_MAX - 1, "shard")
+        check_range(caller_time_ms, 0, TIME_MS_MAX, "caller_time_ms")
         led = self._cluster.shards.get(number)
         if led is None:
             raise Refused(Error.UNKNOWN_SHARD, f"shard {number}")
