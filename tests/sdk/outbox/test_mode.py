@@ -91,8 +91,10 @@ def test_both_kinds_of_django_block_use_the_outbox(project, place):  # noqa: F81
 
 
 @pytest.mark.long
-def test_a_key_keeps_its_order_across_clients_of_both_modes(cluster, topic, path, monkeypatch):
+def test_a_key_keeps_its_order_across_clients_of_both_modes(cluster, path, monkeypatch):
     """No client polls by itself here, so every row is found through a wake-up or by a lingering relay."""
+    # On any other topic, the next client's row may pass a half message whose decision is still on its way.
+    topic = cluster.create_topic("both-modes", order="key").name
     monkeypatch.setattr(relay, "PAUSE_S", FOR_EVER_S * 10)
     monkeypatch.setattr(relay, "LINGER_S", 0.02)
     with contextlib.ExitStack() as stack:
