@@ -12,24 +12,27 @@ CLOCKS_OFF_MS_MAX = 60_000
 """Beyond this, `tallymq shard sync-time` does not trust the nodes' clocks either."""
 
 
+def _ahead_of_clocks_ms(ahead_ms: float, cluster_view: Survey) -> float:
+    """Return how far a time is ahead of most nodes' clocks, given how far it is ahead of this machine's clock."""
+    clocks_ms = [answer.clock_ahead_ms for answer in cluster_view.responding] or [0]
+    # If the two medians differ, either may be the wrong one.
+    return ahead_ms - min(max(ahead_ms, median_low(clocks_ms)), median_high(clocks_ms))
+
+
 def clocks_off(cluster_view: Survey) -> int:
     """Return how far most nodes' clocks are ahead of this machine's; negative if behind, and 0 if they are close."""
-    clocks_ms = [answer.clock_ahead_ms for answer in cluster_view.responding] or [0]
-    ahead_ms = min(max(0, median_low(clocks_ms)), median_high(clocks_ms))
+    ahead_ms = -_ahead_of_clocks_ms(0, cluster_view)
     return round(ahead_ms / 1_000) * 1_000 if abs(ahead_ms) > CLOCKS_OFF_MS_MAX else 0
 
 
 def shards_off(cluster_view: Survey) -> dict[int, int]:
     """Return how far each shard whose time is off is ahead of most clocks; negative if it is behind."""
-    clocks_ms = [answer.clock_ahead_ms for answer in cluster_view.responding]
     found = {}
     for number in cluster_view.shard_numbers:
         if (leader := cluster_view.leader(number)) is None or not leader[1].time_ms:
             continue
         answer, report = leader
-        ahead_ms = report.time_ms - answer.report.time_ms + answer.clock_ahead_ms
-        # If the two medians differ, either may be the wrong one.
-        off_ms = ahead_ms - min(max(ahead_ms, median_low(clocks_ms)), median_high(clocks_ms))
+        off_ms = _ahead_of_clocks_ms(report.time_ms - answer.report.time_ms + answer.clock_ahead_ms, cluster_view)
         if abs(off_ms) - answer.clock_error_ms > OFF_MS_MAX:
             found[number] = round(off_ms / 1_000) * 1_000
     return found
