@@ -26,7 +26,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The tests start hundreds of programs. Without cached bytecode each of them would compile all of TallyMQ.
 export PYTHONDONTWRITEBYTECODE :=
 # The programs that .ci/provision installs.
-export PATH := $(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(CURDIR)/build/go-toolchain/bin:$(PATH):/usr/local/go/bin
+export PATH := $(CURDIR)/build/buf/bin:$(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(CURDIR)/build/go-toolchain/bin:$(PATH):/usr/local/go/bin
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
@@ -269,13 +269,16 @@ PROTOC := build/protoc-$(PROTOC_VERSION)
 $(PROTOC): | .venv/installed
 	@PYTHONSAFEPATH= $(BIN)/pip install -qq --no-deps --target $@ grpcio-tools==$(PROTOC_VERSION)
 
-# The virtual path tallymq/proto makes the stubs import each other as tallymq.proto.*; a file without a service has no
-# use for the second pair of stubs.
+# The stubs come from copies in the folder tallymq/proto. They therefore import each other as tallymq.proto.*, and do
+# not collide with an application's own admin.proto in protobuf's registry. A file without a service has no use for the
+# second pair of stubs.
 define generate
-	rm -rf build/stubs && mkdir -p build/stubs
-	PATH="$(CURDIR)/$(BIN):$$PATH" PYTHONPATH=$(PROTOC) $(BIN)/python -m grpc_tools.protoc -Itallymq/proto=proto \
+	rm -rf build/stubs && mkdir -p build/stubs/source/tallymq/proto
+	for proto in proto/*.proto; do \
+		sed -E 's|^import "([a-z]+\.proto)"|import "tallymq/proto/\1"|' "$$proto" >build/stubs/source/tallymq/"$$proto"; done
+	PATH="$(CURDIR)/$(BIN):$$PATH" PYTHONPATH=$(PROTOC) $(BIN)/python -m grpc_tools.protoc -Ibuild/stubs/source \
 		--python_out=build/stubs --pyi_out=build/stubs --grpc_python_out=build/stubs \
-		--mypy_grpc_out=quiet:build/stubs proto/*.proto
+		--mypy_grpc_out=quiet:build/stubs build/stubs/source/tallymq/proto/*.proto
 	for proto in proto/*.proto; do name=$$(basename "$$proto" .proto); \
 		grep -q '^service ' "$$proto" || rm build/stubs/tallymq/proto/"$$name"_pb2_grpc.py*; done
 endef

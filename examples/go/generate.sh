@@ -8,10 +8,10 @@ cd "$(dirname "$0")"
 options=module=example.com/tallymq
 files=
 for name in broker messaging admin; do
-    options="$options,Mtallymq/proto/$name.proto=example.com/tallymq/tallymqv1"
-    files="$files tallymq/proto/$name.proto"
+    options="$options,M$name.proto=example.com/tallymq/tallymqv1"
+    files="$files $name.proto"
 done
 if [ -n "${PYTHON:-}" ]; then set -- "$PYTHON" -m grpc_tools.protoc; else set -- protoc; fi
-"$@" -Itallymq/proto=../../proto \
+"$@" -I../../proto \
     --plugin="protoc-gen-go=$(go tool -n protoc-gen-go)" --go_out="$options:." \
     --plugin="protoc-gen-go-grpc=$(go tool -n protoc-gen-go-grpc)" --go-grpc_out="$options:." $files

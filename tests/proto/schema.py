@@ -16,7 +16,7 @@ def public_schema() -> dict[str, FileDescriptorProto]:
     """Each public file, by its name."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "schema.bin"
-        arguments = ["-Itallymq/proto=proto", "--include_source_info", f"--descriptor_set_out={path}",
+        arguments = ["-Iproto", "--include_source_info", f"--descriptor_set_out={path}",
                      "proto/messaging.proto", "proto/admin.proto"]  # fmt: skip
         command = [sys.executable, "-P", "-m", "grpc_tools.protoc", *arguments]
         subprocess.run(command, cwd=ROOT, check=True, timeout=120, stdin=subprocess.DEVNULL)

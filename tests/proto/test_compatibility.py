@@ -8,7 +8,7 @@ from google.protobuf.descriptor_pb2 import DescriptorProto, EnumDescriptorProto,
 from tests.proto import fingerprint
 from tests.proto.schema import comments_of, public_schema
 
-DOCUMENTED = ("tallymq/proto/messaging.proto", "tallymq/proto/admin.proto")
+DOCUMENTED = ("messaging.proto", "admin.proto")
 
 
 def test_nothing_a_client_relies_on_has_changed_or_gone() -> None:
