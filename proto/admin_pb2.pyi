@@ -387,7 +387,7 @@ class GroupSettings(_message.Message):
     def __init__(self, attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ...) -> None: ...
 
 class Group(_message.Message):
-    __slots__ = ("name", "settings", "queues", "consumers", "topic_settings", "default_settings", "options", "topic_options", "resets", "lags")
+    __slots__ = ("name", "settings", "queues", "consumers", "topic_settings", "default_settings", "options", "topic_options", "resets", "lags", "handler_conflicts")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
@@ -398,6 +398,7 @@ class Group(_message.Message):
     TOPIC_OPTIONS_FIELD_NUMBER: _ClassVar[int]
     RESETS_FIELD_NUMBER: _ClassVar[int]
     LAGS_FIELD_NUMBER: _ClassVar[int]
+    HANDLER_CONFLICTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     settings: GroupSettings
     queues: _containers.RepeatedCompositeFieldContainer[GroupQueue]
@@ -408,7 +409,8 @@ class Group(_message.Message):
     topic_options: _containers.RepeatedCompositeFieldContainer[GroupTopicOptions]
     resets: _containers.RepeatedCompositeFieldContainer[GroupReset]
     lags: _containers.RepeatedCompositeFieldContainer[GroupLag]
-    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ..., topic_settings: _Optional[_Iterable[_Union[GroupTopicSettings, _Mapping]]] = ..., default_settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., options: _Optional[_Union[GroupOptions, _Mapping]] = ..., topic_options: _Optional[_Iterable[_Union[GroupTopicOptions, _Mapping]]] = ..., resets: _Optional[_Iterable[_Union[GroupReset, _Mapping]]] = ..., lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ...) -> None: ...
+    handler_conflicts: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.HandlerConflict]
+    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ..., topic_settings: _Optional[_Iterable[_Union[GroupTopicSettings, _Mapping]]] = ..., default_settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., options: _Optional[_Union[GroupOptions, _Mapping]] = ..., topic_options: _Optional[_Iterable[_Union[GroupTopicOptions, _Mapping]]] = ..., resets: _Optional[_Iterable[_Union[GroupReset, _Mapping]]] = ..., lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ...) -> None: ...
 
 class GroupTopicSettings(_message.Message):
     __slots__ = ("topic", "settings")
@@ -1943,7 +1945,7 @@ class GetNodeReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[_Union[NodeStatus, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "stalled_replicas", "blocked_keys")
+    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "stalled_replicas", "blocked_keys", "handler_conflicts")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1970,6 +1972,7 @@ class NodeReport(_message.Message):
     DISK_FIELD_NUMBER: _ClassVar[int]
     STALLED_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_KEYS_FIELD_NUMBER: _ClassVar[int]
+    HANDLER_CONFLICTS_FIELD_NUMBER: _ClassVar[int]
     version: str
     time_ms: int
     uptime_ms: int
@@ -1996,7 +1999,8 @@ class NodeReport(_message.Message):
     disk: DiskStatus
     stalled_replicas: _containers.RepeatedCompositeFieldContainer[StalledReplica]
     blocked_keys: _containers.RepeatedCompositeFieldContainer[BlockedKey]
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ...) -> None: ...
+    handler_conflicts: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.HandlerConflict]
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ...) -> None: ...
 
 class DiskStatus(_message.Message):
     __slots__ = ("sync_ms", "pending_sync_ms", "syncs")

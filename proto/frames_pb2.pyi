@@ -163,20 +163,22 @@ class Check(_message.Message):
     def __init__(self, check: _Optional[int] = ..., half: _Optional[_Union[_messaging_pb2.HalfBatch, _Mapping]] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., in_doubt_bits: _Optional[bytes] = ..., topic: _Optional[str] = ..., prepared_time_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., records: _Optional[bytes] = ...) -> None: ...
 
 class SubscribeReply(_message.Message):
-    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases")
+    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases", "handler_conflict")
     CORRELATION_FIELD_NUMBER: _ClassVar[int]
     DELIVERY_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     MORE_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     OPEN_LEASES_FIELD_NUMBER: _ClassVar[int]
+    HANDLER_CONFLICT_FIELD_NUMBER: _ClassVar[int]
     correlation: int
     delivery: Delivery
     lease: _messaging_pb2.LeaseReply
     refusal: _messaging_pb2.Refusal
     more_deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
     open_leases: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.LeasedRange]
-    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[_messaging_pb2.LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[_messaging_pb2.Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[_messaging_pb2.LeasedRange, _Mapping]]] = ...) -> None: ...
+    handler_conflict: _messaging_pb2.HandlerConflict
+    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[_messaging_pb2.LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[_messaging_pb2.Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[_messaging_pb2.LeasedRange, _Mapping]]] = ..., handler_conflict: _Optional[_Union[_messaging_pb2.HandlerConflict, _Mapping]] = ...) -> None: ...
 
 class Delivery(_message.Message):
     __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "origin")

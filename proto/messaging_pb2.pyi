@@ -490,7 +490,7 @@ class SubscribeRequest(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., start: _Optional[_Union[SubscribeStart, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., acknowledge: _Optional[_Union[AcknowledgeRequest, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledgeRequest, _Mapping]] = ..., extend: _Optional[_Union[ExtendRequest, _Mapping]] = ..., release: _Optional[_Union[ReleaseRequest, _Mapping]] = ...) -> None: ...
 
 class SubscribeStart(_message.Message):
-    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where", "accepts_more_deliveries", "accepts_open_leases")
+    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where", "accepts_more_deliveries", "accepts_open_leases", "handler")
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
@@ -504,6 +504,7 @@ class SubscribeStart(_message.Message):
     WHERE_FIELD_NUMBER: _ClassVar[int]
     ACCEPTS_MORE_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     ACCEPTS_OPEN_LEASES_FIELD_NUMBER: _ClassVar[int]
+    HANDLER_FIELD_NUMBER: _ClassVar[int]
     consumer_group: str
     topic: str
     consumer: int
@@ -517,7 +518,32 @@ class SubscribeStart(_message.Message):
     where: str
     accepts_more_deliveries: bool
     accepts_open_leases: bool
-    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., accepts_more_deliveries: bool = ..., accepts_open_leases: bool = ...) -> None: ...
+    handler: Handler
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., accepts_more_deliveries: bool = ..., accepts_open_leases: bool = ..., handler: _Optional[_Union[Handler, _Mapping]] = ...) -> None: ...
+
+class Handler(_message.Message):
+    __slots__ = ("name", "code_digest")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CODE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    code_digest: str
+    def __init__(self, name: _Optional[str] = ..., code_digest: _Optional[str] = ...) -> None: ...
+
+class HandlerConflict(_message.Message):
+    __slots__ = ("consumer_group", "topic", "handlers", "duration_ms", "is_lasting", "message")
+    CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    HANDLERS_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_LASTING_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    consumer_group: str
+    topic: str
+    handlers: _containers.RepeatedCompositeFieldContainer[Handler]
+    duration_ms: int
+    is_lasting: bool
+    message: str
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., handlers: _Optional[_Iterable[_Union[Handler, _Mapping]]] = ..., duration_ms: _Optional[int] = ..., is_lasting: bool = ..., message: _Optional[str] = ...) -> None: ...
 
 class Credit(_message.Message):
     __slots__ = ("records", "record_bytes")
@@ -528,20 +554,22 @@ class Credit(_message.Message):
     def __init__(self, records: _Optional[int] = ..., record_bytes: _Optional[int] = ...) -> None: ...
 
 class SubscribeReply(_message.Message):
-    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases")
+    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases", "handler_conflict")
     CORRELATION_FIELD_NUMBER: _ClassVar[int]
     DELIVERY_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     MORE_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     OPEN_LEASES_FIELD_NUMBER: _ClassVar[int]
+    HANDLER_CONFLICT_FIELD_NUMBER: _ClassVar[int]
     correlation: int
     delivery: Delivery
     lease: LeaseReply
     refusal: Refusal
     more_deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
     open_leases: _containers.RepeatedCompositeFieldContainer[LeasedRange]
-    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ...) -> None: ...
+    handler_conflict: HandlerConflict
+    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., handler_conflict: _Optional[_Union[HandlerConflict, _Mapping]] = ...) -> None: ...
 
 class Delivery(_message.Message):
     __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "origin")
