@@ -4,6 +4,9 @@ Each server has a row, with the first and the last time that a client saw it. Re
 rows along. A successor holds the old server's heartbeats up to a transaction, and was first seen after it. A copy lacks
 those heartbeats, or was in use already while the old server still ran the transaction.
 
+A PostgreSQL server gets a new row whenever it starts. A MySQL server keeps its row, so when it becomes the primary
+again after a failback, its first time is reset.
+
 The rows are in `tallymq_relay`, which every release has created, under names that no producer group can have. `token`
 is the first time and `until_ms` the last. SQLite has no failover, and no such rows.
 
@@ -18,6 +21,7 @@ import xxhash
 
 from tallymq._db.identity import Identity, Stamp, identify
 from tallymq._db.steps import Plain, Rows, Statement, begin, is_readable, number, text
+from tallymq._db.tables import is_forbidden
 from tallymq.databases import schema
 
 HEARTBEAT_S = 60.0
@@ -28,6 +32,10 @@ _CLOCK_MS = schema.CLOCK_MS | {"mysql": "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(
 _SERVER = "server"
 _FOREIGN = "foreign"
 _ADOPTED = "adopted"
+_MYSQL_APPLIERS = (
+    "SELECT COUNT(*) FROM performance_schema.replication_applier_status "
+    "WHERE service_state = 'ON' AND LEFT(channel_name, 17) <> 'group_replication'"
+)
 
 
 def identify_primary(dialect: str) -> Generator[Statement, Rows, Identity]:
@@ -46,6 +54,9 @@ def heartbeat(dialect: str) -> Generator[Statement, Rows, Identity]:
         return (yield from identify(dialect))
     yield from begin(dialect)
     found = yield from identify(dialect)
+    if (yield from _has_returned(dialect, found.stamp)):
+        sql = f"UPDATE tallymq_relay SET token = {_CLOCK_MS[dialect]}, until_ms = token WHERE producer_group = ?"  # noqa: S608 - constants
+        yield Statement(sql, [_row_of(found.stamp)])
     yield from _touch(dialect, _SERVER, _row_of(found.stamp))
     yield Statement("COMMIT")
     return found
@@ -64,19 +75,51 @@ def holds(dialect: str, stamp: Stamp, prepared_ms: int) -> Generator[Statement, 
         "FROM tallymq_relay AS later WHERE later.owner = ? AND later.token > named.until_ms AND later.token <= ?)",
         [_row_of(stamp), prepared_ms - GAP_MS_MAX, _SERVER, prepared_ms],
     )
-    return bool(found.rows) and not (yield from _ran_beside(own, stamp))
+    if not found.rows:
+        return False
+    return not (yield from ran_beside(own, stamp.text)) or (yield from _has_returned(dialect, own))
 
 
-def _ran_beside(own: Stamp, named: Stamp) -> Generator[Statement, Rows, bool]:
-    """Return whether the named server's heartbeats went on after this one's began, as logical replication shows.
+def ran_beside(own: Stamp, stamp_text: str) -> Generator[Statement, Rows, bool]:
+    """Return whether another server's heartbeats reached this one after its own had begun.
 
-    A MySQL server keeps its row, so a failback to it looks the same.
+    Either this database is a copy that logical replication keeps current, or a failback was not recorded.
     """
     sql = (
         "SELECT 1 FROM tallymq_relay AS own, tallymq_relay AS named WHERE own.producer_group = ? "
         "AND named.producer_group = ? AND own.token <= named.until_ms"
     )
-    return bool((yield Statement(sql, [_row_of(own), _row_of(named)])).rows)
+    return bool((yield Statement(sql, [_row_of(own), f"{_SERVER} {stamp_text[:16]} {stamp_text[16:]}"])).rows)
+
+
+def _has_returned(dialect: str, own: Stamp) -> Generator[Statement, Rows, bool]:
+    """Return whether this MySQL server is the primary again, and no heartbeat has recorded that yet.
+
+    The evidence is that of a first promotion: another server took over after this one's last heartbeat, and this one
+    has stopped replicating. Without the second condition, two primaries that replicate each other would each count as
+    the other's successor in turn. A server that has run beside an older one is a copy, and never returns.
+    """
+    sql = (
+        "SELECT 1 FROM tallymq_relay AS own, tallymq_relay AS later WHERE own.producer_group = ? "
+        "AND later.owner = own.owner AND later.token > own.until_ms AND NOT EXISTS (SELECT 1 FROM tallymq_relay "
+        "AS older WHERE older.owner = own.owner AND older.token < own.token AND older.until_ms >= own.token)"
+    )
+    if dialect != "mysql" or not (yield Statement(sql, [_row_of(own)])).rows:
+        return False
+    return not (yield from _may_be_replicating())
+
+
+def _may_be_replicating() -> Generator[Statement, Rows, bool]:
+    """Return whether the server applies another one's binary log. MySQL tells that only to a role with the right."""
+    on_mariadb = yield Statement("SHOW GLOBAL STATUS LIKE 'Slaves_running'")
+    if on_mariadb.rows:
+        return number(on_mariadb.rows[0][1]) > 0
+    try:
+        return number((yield Statement(_MYSQL_APPLIERS)).rows[0][0]) > 0
+    except Exception as error:
+        if not is_forbidden(error):
+            raise
+        return True
 
 
 def note_foreign(dialect: str, group: str, stamp: Stamp) -> Plain:

@@ -61,7 +61,7 @@ class Ownership:
         log.error(
             "Transaction %s of group %s ran in another database than database= (or checker=), and waits for a client "
             "of that one. Give each database and each copy its own group. If this database has replaced that one, "
-            "run `tallymq transaction adopt %s DATABASE_URL`",
+            "as after a restore or a failback, run `tallymq transaction adopt %s DATABASE_URL`",
             transaction_id,
             self._group,
             stamp.text,

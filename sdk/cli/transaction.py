@@ -214,7 +214,7 @@ def rollback(run: Run, transaction_ids: tuple[bytes, ...], reason: str, operator
 @yes_option
 @pass_run
 def adopt(run: Run, former: str, urls: Sequence[str], yes: bool) -> None:
-    """Let a database decide the transactions of one that it has replaced, as after a rename or a restore.
+    """Let a database decide the transactions of one that it has replaced, as after a restore or a failback.
 
     `tallymq doctor` and the clients' logs name the DATABASE_ID. The next checks roll back what that database has
     prepared until now, unless this one has its marker. The URL may be in TALLYMQ_DATABASE_URL instead.
@@ -225,7 +225,8 @@ def adopt(run: Run, former: str, urls: Sequence[str], yes: bool) -> None:
     if not re.fullmatch("[0-9a-f]{32}", former):
         raise click.UsageError("The first argument is the 32 digits that `tallymq doctor` prints.")
     with opened(urls) as database:
-        confirm(f"Is database {former} gone for good? If not, its committed messages may be lost.", yes=yes)
+        question = f"Is database {former} gone, or now a replica of this one?"
+        confirm(f"{question} If not, its committed messages may be lost.", yes=yes)
         if not database.ask(lambda dialect: lineage.adopt(dialect, former)):
             raise click.UsageError(f"No client of this database was asked about {former}. See `tallymq doctor`.")
     run.printer.one({"adopted": former}, (Column("Adopted", "adopted"),))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
-from tallymq._db import lineage
 from tallymq._db.steps import Rows, Statement, number, text
 from tallymq.databases.schema import CLOCK_MS
 from tallymq.doctor._finding import Finding, Findings
@@ -12,8 +11,6 @@ from tallymq.doctor._tables import existing
 from tallymq.sagas.progress import STUCK
 
 STRANDED_MINUTES = 5
-FOREIGN_MS = 86_400_000
-"""How long a check about another database is reported."""
 LISTED_MAX = 100
 """The most groups, topics, sagas or schemas that one query reports."""
 
@@ -28,24 +25,6 @@ _OTHER_OUTBOXES = (
     "ORDER BY pg_relation_size(oid) DESC, 1 LIMIT ?"
 )
 _WAITED = f"have waited for over {STRANDED_MINUTES} minutes"
-
-
-def other_databases(dialect: str, group: str) -> Findings:
-    """Find whether this database's clients were asked about transactions of another one."""
-    if "tallymq_relay" not in (yield from existing(dialect)):
-        return []
-    ages_ms = yield from lineage.foreign_ages_ms(dialect, group)
-    return [
-        Finding(
-            "group",
-            "warning",
-            f"Another database shares a producer group with this one, last seen {age_ms // 60_000} minutes ago.",
-            "Give each database and each copy its own group=. If this database has replaced that one, run "
-            f"`tallymq transaction adopt {stamp} DATABASE_URL`.",
-        )
-        for stamp, age_ms in ages_ms.items()
-        if age_ms <= FOREIGN_MS
-    ]
 
 
 def stranded(dialect: str, group: str) -> Findings:

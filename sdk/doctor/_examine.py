@@ -9,7 +9,7 @@ from tallymq._base.settings import check_seconds
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.access import explained, own_source
 from tallymq._db.checker import Checker, Make
-from tallymq.doctor import _backlog, _guard, _server, _tables
+from tallymq.doctor import _backlog, _guard, _lineage, _server, _tables
 from tallymq.doctor._finding import Finding
 from tallymq.exceptions import TallyError
 from tallymq.relay.database import Database
@@ -82,7 +82,7 @@ async def examine_async(database: object, *, group: str = "", timeout_s: float =
         "grants": _tables.grants,
         "policies": _tables.policies,
         "durability": _server.durability,
-        "group": partial(_backlog.other_databases, group=group),
+        "group": partial(_lineage.other_databases, group=group),
         "stranded": partial(_backlog.stranded, group=group),
         "sagas": partial(_backlog.stuck_sagas, group=group),
         # It needs a connection as the application has it, not one for steps.
