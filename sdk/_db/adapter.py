@@ -120,7 +120,11 @@ class Adapter(ABC):
         """After `commit`, return whether that has left an outer transaction open."""
         return False
 
-    def on_outer_rollback(self, connection: Any, action: Callable[[], None]) -> None:
+    def after_outer_rollback(self, connection: Any, action: Callable[[Adapter, Any], None]) -> None:
+        """If `is_joined`, call `action` with a blocking adapter and connection after the outer rollback."""
+        return
+
+    def on_savepoint_rollback(self, connection: Any, action: Callable[[], None]) -> None:
         """If `is_joined`, call `action` when a savepoint that is open now is rolled back."""
         return
 

@@ -59,7 +59,7 @@ class OpenTransactions:
         self._checked_topics = () if settings.has_relay else checked_topics
         self.intercepts = settings.guard
         self._drive = drive
-        self._timeout_s = settings.timeout_s
+        self._settings = settings
         self._outbox_group = settings.group if settings.mode == "outbox" else ""
         self._by_status = by_status
         self._by_connection: dict[int, UnitOfWork] = {}
@@ -72,10 +72,11 @@ class OpenTransactions:
 
     def new(self, adapter: Adapter, connection: object, timeout_s: float | None = None) -> UnitOfWork:
         """Return a transaction that has not begun."""
-        timeout_s = self._timeout_s if timeout_s is None else timeout_s
+        timeout_s = self._settings.timeout_s if timeout_s is None else timeout_s
         return UnitOfWork(
             adapter,
             connection,
+            self._settings,
             timeout_s,
             self._by_status,
             self._outbox_group,

@@ -16,19 +16,22 @@ import logging
 import time
 from collections.abc import Callable, Container, Generator
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, TypeVar
 
 from tallymq._base import tracing
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, numbered, with_header
+from tallymq._base.settings import Settings
 from tallymq._db import lineage, status, steps, undone
-from tallymq._db.adapter import Adapter, begin_block, execute
+from tallymq._db.adapter import Adapter, begin_block, drive, execute
 from tallymq._db.guard import Guard, guard_of
 from tallymq._db.identity import Identity, Moved, identify, leads_to, only_in
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Deferred
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
+from tallymq._produce.late_rollback import roll_back_after_close
 from tallymq._runtime.flows import OPEN, EngineCall, decide
 from tallymq._transactions.home import Expected
 from tallymq.exceptions import ConfigurationError, SimulatedCrash, TallyError, Unavailable
@@ -50,6 +53,7 @@ class UnitOfWork:
 
     adapter: Adapter
     connection: Any
+    settings: Settings
     timeout_s: float
     by_status: bool
     """Whether checks use pg_xact_status instead of a marker row."""
@@ -332,9 +336,11 @@ def committed(work: UnitOfWork) -> Flow[None]:
         call = EngineCall(lambda runtime: runtime.committed(work.handles), is_notice=True, is_needed=is_needed)
         yield from _report(work, call)
         return
+    if work.opened:
+        work.adapter.after_outer_rollback(work.connection, partial(confirm_rollback, work))
     if work.by_status:
         # A savepoint takes a marker back, but pg_xact_status knows only the whole transaction.
-        work.adapter.on_outer_rollback(work.connection, lambda: work.drive(withdraw(work)))
+        work.adapter.on_savepoint_rollback(work.connection, lambda: work.drive(withdraw(work)))
     yield from leave_to_check(work)
 
 
@@ -342,6 +348,40 @@ def withdraw(work: UnitOfWork) -> Flow[None]:
     """Roll the half messages back, and wait for that. Raises TallyError."""
     for handle in work.handles:
         yield from decide(handle, False, work.timeout_s)
+
+
+def confirm_rollback(work: UnitOfWork, adapter: Adapter, connection: object) -> None:
+    """Report a rollback that the program has just run on a blocking connection. Never raises a driver's error.
+
+    An earlier statement may have committed unseen, as DDL does on MySQL. So the database is asked first, which begins
+    a transaction that the caller must end.
+    """
+    identity = work.handles[0].id
+    try:
+        if work.xact_header:
+            is_undone = drive(adapter, connection, status.statuses({identity: work.xact_header})).get(identity) is False
+        else:
+            # Proxies send a locking read to the primary.
+            is_undone = not drive(adapter, connection, steps.committed(adapter.dialect, [identity], locking=True))
+        if is_undone:
+            report_rollback(work)
+    except Exception as error:  # noqa: BLE001 - the program's rollback has succeeded, and must not fail now
+        log.info("The rollback of %s is left to the check: %s: %s", identity, type(error).__name__, error)
+
+
+def report_rollback(work: UnitOfWork) -> None:
+    """Send the rollbacks from a hook of an ORM, which may run after the client has been closed."""
+
+    def send() -> Flow[None]:
+        yield EngineCall(lambda runtime: runtime.rolled_back(work.handles))
+
+    work.claim = None
+    try:
+        work.drive(send())
+    except TallyError:
+        # Where half messages name no database, any later client can answer their check.
+        if work.settings.transport.identifies_database:
+            roll_back_after_close(work.settings, work.handles)
 
 
 def rolled_back(work: UnitOfWork) -> Flow[None]:

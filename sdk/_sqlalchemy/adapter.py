@@ -17,7 +17,7 @@ from tallymq._db.guard import Guard, Hooks
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq._db.undone import CAUSE_BEGIN
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
-from tallymq._sqlalchemy.events import is_undone, listen, on_rollback_of_open_savepoint
+from tallymq._sqlalchemy.events import after_rollback, is_undone, listen, on_rollback_of_open_savepoint
 from tallymq._sqlalchemy.guard import Guarded
 from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
@@ -158,7 +158,11 @@ class SqlAlchemyAdapter(Adapter):
         bind = connection.get_bind() if isinstance(connection, Session | AsyncSession) else None
         return isinstance(bind, Connection) and bind.in_transaction()
 
-    def on_outer_rollback(self, connection: Any, action: Callable[[], None]) -> None:
+    def after_outer_rollback(self, connection: Any, action: Callable[[Adapter, Any], None]) -> None:
+        """See `Adapter`."""
+        after_rollback(connection.get_bind(), lambda outer: action(SqlAlchemyAdapter(outer), outer))
+
+    def on_savepoint_rollback(self, connection: Any, action: Callable[[], None]) -> None:
         """See `Adapter`."""
         on_rollback_of_open_savepoint(connection.get_bind(), action)
 
@@ -197,7 +201,8 @@ class AsyncSqlAlchemyAdapter(Adapter):
     is_async = True
     expire = SqlAlchemyAdapter.expire
     is_joined = SqlAlchemyAdapter.is_joined
-    on_outer_rollback = SqlAlchemyAdapter.on_outer_rollback
+    after_outer_rollback = SqlAlchemyAdapter.after_outer_rollback
+    on_savepoint_rollback = SqlAlchemyAdapter.on_savepoint_rollback
     in_transaction = SqlAlchemyAdapter.in_transaction
     savepoint = SqlAlchemyAdapter.savepoint
     may_be_nested = SqlAlchemyAdapter.may_be_nested

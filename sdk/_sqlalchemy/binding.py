@@ -33,6 +33,7 @@ from tallymq._sqlalchemy.events import (
     note_last_check,
     note_message,
     too_late,
+    was_refused,
 )
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
@@ -69,6 +70,8 @@ class _Pending:
     stored: list[UnitOfWork] = field(default_factory=list)
     within_savepoints: list[UnitOfWork] = field(default_factory=list)
     """Stored while a savepoint was open. That may still roll the markers back, so only the check can decide."""
+    marked: RootTransaction | None = None
+    """The database transaction that holds the markers."""
     unawaited_starts: int = 0
     delivery_path: DeliveryPath | None = None
     """The delivery path, reported once the transaction has committed."""
@@ -238,7 +241,8 @@ class Binding:
             # Earlier messages are in the outbox, uncommitted, so the per-key order check cannot see them. Follow them.
             work.outbox_group = self._group
         self._drive(sending.store(work))
-        note_last_check(session.connection())
+        note_last_check(connection := session.connection())
+        pending.marked = connection.get_transaction()
         pending.messages.clear()
         pending.savepoints.reset()
         pending.delivery_path = work.delivery_path
@@ -298,9 +302,10 @@ class Binding:
             stop()
         if pending.crash is not None:
             raise pending.crash
+        # The messages were stored, but no commit was confirmed. It may have failed, or only its reply was lost.
+        report = sending.rolled_back if was_refused(pending.marked) else sending.leave_to_check
         for work in pending.stored + pending.within_savepoints:
-            # The messages were stored, but no commit was confirmed. It may have failed, or only its reply was lost.
-            self._drive(sending.leave_to_check(work))
+            self._drive(report(work))
 
 
 def _begun(session: Session) -> list[Connection]:

@@ -17,7 +17,7 @@ from sqlalchemy import event
 from sqlalchemy.engine import Connection, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction
 
-from tallymq._db import patches
+from tallymq._db import errors, patches
 from tallymq._db.control import Kind, Part, ending_in, parts_of
 from tallymq._db.guard import Checked, Guard, Run
 from tallymq._db.savepoints import Savepoints, Stop
@@ -29,12 +29,18 @@ patches.require("sqlalchemy")
 
 _ON_END = "tallymq on end"
 """Begins a key of session.info."""
+_AFTER_ROLLBACK = "_tallymq_after_rollback"
+"""An attribute of a connection. Its actions refer to the connection, so a weak dictionary would never release them."""
 _UNDOING = {"sqlite", "mysql", "mariadb"}
 """The supported dialects in which an error can roll back the whole transaction."""
 _undone: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
 """Transactions that the database rolled back with an error, but that SQLAlchemy still considers open."""
 _marked: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
 """Transactions that the client may not inspect again before COMMIT."""
+_committing: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
+"""Those of `_marked` whose COMMIT is under way or over."""
+_refused: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
+"""Those whose COMMIT has certainly failed."""
 _changing: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
 """Transactions that have changed data, on the connections passed to `note_changes`."""
 _guards: dict[Connection, _Reporting] = {}
@@ -93,6 +99,28 @@ def on_rollback_of_open_savepoint(connection: Connection, action: Callable[[], N
     stop = follow(Savepoints(waiting.__len__, withdraw), connection, may_end=True)
     for end in ("commit", "rollback"):
         event.listen(connection, end, lambda _connection: stop(), once=True)
+
+
+def after_rollback(connection: Connection, action: Callable[[Connection], None]) -> None:
+    """Call `action` if the connection's open transaction is rolled back. Its statements are rolled back too."""
+    if _AFTER_ROLLBACK not in vars(connection):
+        vars(connection)[_AFTER_ROLLBACK] = []
+        event.listen(connection, "commit", lambda ending: vars(ending)[_AFTER_ROLLBACK].clear())
+        event.listen(connection, "rollback", _roll_back_early)
+    vars(connection)[_AFTER_ROLLBACK].append(action)
+
+
+def _roll_back_early(connection: Connection) -> None:
+    """Roll back now, and call the actions. SQLAlchemy has an event before its rollback, but none after it."""
+    actions, vars(connection)[_AFTER_ROLLBACK] = vars(connection)[_AFTER_ROLLBACK], []
+    if not actions or connection.invalidated:
+        return
+    try:
+        connection.dialect.do_rollback(connection.connection)
+    except Exception:  # noqa: BLE001 - SQLAlchemy's own rollback follows, and reports the error
+        return
+    for action in actions:
+        action(connection)
 
 
 def report_to(guard: Guard, connection: Connection, run: Run) -> Stop:
@@ -164,6 +192,8 @@ def _before_commit(connection: Connection) -> None:
             reporting.guard.has_ended = True
         if _has_waiting(connection):
             raise too_late()
+    if (transaction := connection.get_transaction()) is not None and transaction in _marked:
+        _committing.add(transaction)
 
 
 def too_late() -> ConfigurationError:
@@ -186,9 +216,14 @@ def _note_undone(connection: Connection, error: BaseException, statement: object
         reporting.guard.failed(reporting.running or Checked(statement, []), error)
         reporting.running = None
     transaction = connection.get_transaction()
+    if transaction is None:
+        return
+    is_of_commit = statement is None and transaction in _committing
+    if is_of_commit and not errors.is_ambiguous(known_dialect(connection.dialect.name), error):
+        _refused.add(transaction)
     if connection.dialect.name == "postgresql" and transaction in _marked:
         event.listen(connection, "commit", _require_alive)
-    if connection.dialect.name not in _UNDOING or transaction is None:
+    if connection.dialect.name not in _UNDOING:
         return
     driver: Any = connection.connection
     dialect = known_dialect(connection.dialect.name)
@@ -239,6 +274,11 @@ def _note_change(
 def has_changes(transaction: RootTransaction | None) -> bool:
     """Return whether a tracked transaction has changed data."""
     return transaction in _changing
+
+
+def was_refused(transaction: RootTransaction | None) -> bool:
+    """Return whether the database has refused the COMMIT of a transaction with messages, as for a constraint."""
+    return transaction in _refused
 
 
 def is_undone(connection: Connection) -> bool:

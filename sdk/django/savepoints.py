@@ -13,6 +13,7 @@ from tallymq._db.savepoints import Savepoints
 from tallymq._db.undone import early_end
 from tallymq.databases.schema import DIALECTS
 from tallymq.django.client import is_guarded
+from tallymq.django.undone import Stored
 
 
 class Withdrawable:
@@ -46,7 +47,23 @@ class Watcher:
         if connection.vendor in DIALECTS:
             # Not at the end: the program's own wrappers are removed from there.
             connection.execute_wrappers.insert(0, watcher)
+            # Django has no signal for a rollback, and runs no execute wrapper for it.
+            connection.__dict__.setdefault("rollback", watcher._roll_back)
         return watcher
+
+    def _roll_back(self) -> None:
+        """Stand in for the connection's rollback(), and tell the callbacks that it discards."""
+        connection, callbacks = self._connection, self._connection.run_on_commit
+        type(connection).rollback(connection)
+        # In a guarded block, rollback() only returns to a savepoint, and the list stays the same object.
+        if connection.run_on_commit is callbacks:
+            return
+        if stored := [each for _savepoints, each, *_ in callbacks if isinstance(each, Stored)]:
+            try:
+                for each in stored:
+                    each.after_rollback()
+            finally:
+                type(connection).rollback(connection)
 
     def __call__(self, execute: Callable[..., object], sql: str, *others: object) -> object:
         """Run a statement."""

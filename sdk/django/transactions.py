@@ -5,13 +5,13 @@ messages and writes the markers itself before Django commits. Until then each me
 the callbacks of a rolled-back savepoint or transaction are discarded, so those that remain are the ones to send.
 
 Under Django's own `transaction.atomic()`, `publish` stores the half message and its marker, or an outbox row, at once.
-on_commit reports the commit, which is trusted only once the marker is visible. Nothing reports a rollback: the check
-finds no marker.
+on_commit reports the commit, which is trusted only once the marker is visible. `Watcher` reports rollbacks.
 """
 
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable
 from contextlib import ContextDecorator
 from dataclasses import dataclass
@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 from django.conf import settings
-from django.db import connections, transaction
+from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from tallymq._base import tracing
@@ -111,7 +111,7 @@ class _Committed:
 class _Written(Stored, Withdrawable):
     """The on_commit callback of a message that was stored, or written to the outbox, under Django's own block.
 
-    If its savepoint rolls back, the callback is discarded. That releases the claim, and the check finds no marker.
+    If the connection is closed, the callback is discarded. That releases the claim, and the check finds no marker.
     """
 
     def __init__(self, work: UnitOfWork) -> None:
@@ -122,18 +122,34 @@ class _Written(Stored, Withdrawable):
         has_committed = self.is_in_outbox or self._has_committed()
         self._work.drive((sending.committed if has_committed else sending.leave_to_check)(self._work))
 
-    def withdraw(self) -> None:
-        """Without a marker, roll the half message back now: a check sees only the outcome of the whole transaction.
+    @property
+    def _is_undecided(self) -> bool:
+        """False for an outbox row, and once a test has run this callback."""
+        return bool(self._work.opened) and self._work.claim is not None
 
-        If that fails, closing the connection keeps the transaction from committing, whichever block catches the error.
-        Tests may have run this callback already, or closed the client before TestCase rolls its own savepoint back.
+    def withdraw(self) -> None:
+        """Roll the half message back. The savepoint still existed, so nothing has committed since the message.
+
+        Without a marker, a check sees only the outcome of the whole transaction, so the rollback is awaited. If it
+        fails, closing the connection keeps the transaction from committing, whichever block catches the error. After
+        the rollback of TestCase's own savepoint, nothing commits anyway.
         """
-        if self._work.xact_header and self._work.claim is not None and blocks_of_program(self._work.connection):
-            try:
-                self._work.drive(sending.withdraw(self._work))
-            except BaseException:
-                self._work.connection.close()
-                raise
+        if not self._is_undecided:
+            return
+        if not self._work.xact_header or not blocks_of_program(self._work.connection):
+            sending.report_rollback(self._work)
+            return
+        try:
+            self._work.drive(sending.withdraw(self._work))
+        except BaseException:
+            self._work.connection.close()
+            raise
+
+    def after_rollback(self) -> None:
+        """Roll the half message back, unless Django's rollback may follow a COMMIT whose outcome is unknown."""
+        error = sys.exception()
+        if self._is_undecided and not (isinstance(error, DatabaseError) and self._work.adapter.is_ambiguous(error)):
+            sending.confirm_rollback(self._work, self._work.adapter, self._work.connection)
 
     def _has_committed(self) -> bool:
         """Verify the commit in the database, because Django can report one that did not happen.
@@ -283,9 +299,9 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
     """Publish a message with the open transaction of the alias `DATABASE`, or at once if there is none.
 
     Inside `atomic()` the message is validated now and stored just before COMMIT. Inside Django's own
-    `transaction.atomic()`, as with ATOMIC_REQUESTS, it is stored as a half message now: a commit makes it visible at
-    once, and the check finds a rollback after `CHECK_AFTER_S`. With `MODE` or `FALLBACK`, a message in either kind of
-    block may go to the outbox; one outside a transaction never does.
+    `transaction.atomic()`, as with ATOMIC_REQUESTS, it is stored as a half message now: a commit makes it visible, and
+    a rollback discards it. With `MODE` or `FALLBACK`, a message in either kind of block may go to the outbox; one
+    outside a transaction never does.
 
     Args:
         topic: The topic.

@@ -304,7 +304,7 @@ def test_in_djangos_atomic_block_the_half_message_is_sent_at_once(world: World) 
         publish("transfers", "rolled back")
         raise KeyError
     world.place.advance(6.1)
-    assert sorted(world.settled()) == [("committed", "call")] * 2 + [("rolled back", "check")] * 2
+    assert sorted(world.settled()) == [("committed", "call")] * 2 + [("rolled back", "call")] * 2
     assert world.balance() == 900
 
 

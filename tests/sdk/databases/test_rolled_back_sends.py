@@ -334,7 +334,7 @@ def test_nothing_is_sent_after_a_manual_savepoint_rollback(world: World) -> None
         publish("transfers", "undone")
         transaction.savepoint_rollback(savepoint, using=world.alias)
     world.place.advance(6.1)
-    assert (world.balance(), world.settled(), world.bodies()) == (1_000, [("rolled back", "check")], [])
+    assert (world.balance(), world.settled(), world.bodies()) == (1_000, [("rolled back", "call")], [])
 
 
 @pytest.mark.parametrize("world", ["default"], indirect=True)

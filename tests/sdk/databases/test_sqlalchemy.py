@@ -383,7 +383,8 @@ def test_a_session_in_an_outer_transaction_sends_nothing_before_that_ends(
         if not commits:
             outer.rollback()
     decided = wait_decided(cluster, topic)
-    assert (decided.state, decided.decided_by, balance(path)) == (COMMITTED if commits else ROLLED_BACK, "check", left)
+    expected = (COMMITTED, "check") if commits else (ROLLED_BACK, "call")
+    assert (decided.state, decided.decided_by, balance(path)) == (*expected, left)
 
 
 def test_a_client_closed_while_a_session_commits_fails_no_commit(
