@@ -53,7 +53,8 @@ class Watcher:
 
     def _roll_back(self) -> None:
         """Stand in for the connection's rollback(), and tell the callbacks that it discards."""
-        connection, callbacks = self._connection, self._connection.run_on_commit
+        connection = self._connection
+        callbacks: list[Any] = connection.run_on_commit
         type(connection).rollback(connection)
         # In a guarded block, rollback() only returns to a savepoint, and the list stays the same object.
         if connection.run_on_commit is callbacks:
