@@ -336,8 +336,7 @@ class AsyncTally(Registry):
                 await run(message.json())
                 await message.ack()
         """
-        spec = self._subscription(topic, group, options)
-        self._require_own_group(spec)
+        spec = self._loop_subscription(topic, group, options)
         return AsyncReceiver(self._drive, pull_spec(spec, limit, idle_timeout_s, hold_s))
 
     async def migrate(self, *, timeout_s: float | None = None) -> list[str]:

@@ -382,8 +382,7 @@ class Tally(Registry):
                 run(message.json())
                 message.ack()
         """
-        spec = self._subscription(topic, group, options)
-        self._require_own_group(spec)
+        spec = self._loop_subscription(topic, group, options)
         return Receiver(self._drive, pull_spec(spec, limit, idle_timeout_s, hold_s))
 
     def migrate(self, *, timeout_s: float | None = None) -> list[str]:

@@ -8,6 +8,7 @@ from dataclasses import astuple, dataclass
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.group_options import options_fields
+from tallymq.proto.broker_logic.handler_conflicts import HandlerConflict, conflict_message
 from tallymq.proto.broker_logic.lag import GroupLag, lag_messages
 from tallymq.proto.broker_logic.validation import DELAY_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, check_range
 from tallymq.txn.consumption.group import default_group, on_topic
@@ -98,6 +99,7 @@ def group_message(
     queues: Iterable[tuple[QueueInfo, GroupQueueInfo]] = (),
     consumers: int = 0,
     lags: Iterable[GroupLag] = (),
+    conflicts: Iterable[HandlerConflict] = (),
 ) -> pb.Group:
     """Encode a group. Its defaults are sent only if some topic overrides them."""
     overrides = found.topic_settings
@@ -111,6 +113,7 @@ def group_message(
         queues=[_group_queue(*pair) for pair in queues],
         consumers=consumers,
         lags=lag_messages(lags),
+        handler_conflicts=map(conflict_message, sorted(conflicts, key=lambda each: each.topic)),
         **options_fields(found.options),
     )
 

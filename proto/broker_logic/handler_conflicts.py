@@ -22,8 +22,8 @@ LINGER_MS = 10_000
 """How long a handler is remembered after its last consumer has left. A busy consumer reopens its streams often."""
 LASTING_MS = 30_000
 """How long differently named handlers share a group before consumers log an error instead of a warning."""
-CHANGED_CODE_MS = 600_000
-"""How long handlers of one name may differ in their code. Every deployment that edits a handler causes that."""
+CHANGED_CODE_MS, CHANGED_CODE_LASTING_MS = 600_000, 3_600_000
+"""When handlers with one name but different code cause a warning, and an error. Any deployment may edit a handler."""
 
 _Key = tuple[str, str]
 """A group and a topic."""
@@ -146,7 +146,7 @@ def conflict_message(conflict: HandlerConflict) -> pb.HandlerConflict:
         topic=conflict.topic,
         handlers=[pb.Handler(name=each.name, code_digest=each.code_digest) for each in conflict.handlers],
         duration_ms=conflict.duration_ms,
-        is_lasting=not conflict.have_one_name and conflict.duration_ms >= LASTING_MS,
+        is_lasting=conflict.duration_ms >= (CHANGED_CODE_LASTING_MS if conflict.have_one_name else LASTING_MS),
         message=_explanation(conflict),
     )
 

@@ -23,6 +23,8 @@ GROUP_BEHIND_MS_MAX = 15 * 60_000
 """The same threshold as the alert TallyMQGroupBehind."""
 STALLED_MS_MAX = 5 * 60_000
 """The same threshold as the alerts TallyMQProducerGroupSilent and TallyMQGroupWithoutConsumers."""
+HANDLER_CONFLICT_MS_MAX = 10 * 60_000
+"""Until then, different handlers in one group are a notice, so that a deployment that checks health can finish."""
 DISK_FULL_MS_MIN = 6 * 3_600_000
 """The same threshold as the alert TallyMQDiskFilling."""
 SLOW_SYNC_MS, UNUSABLE_SYNC_MS, HUNG_SYNC_MS = 150, 500, 5_000
@@ -107,6 +109,7 @@ def examine(cluster_view: Survey, dead_letters: Mapping[str, int] | None, now_ms
     health.findings.extend(_dead_letters(dead_letters, cluster_view))
     health.findings.extend(_groups(cluster_view))
     health.findings.extend(_idle_consumers(cluster_view))
+    health.findings.extend(_handler_conflicts(cluster_view))
     health.findings.extend(_load(cluster_view))
     health.findings.extend(_clocks(cluster_view))
     health.findings.extend(_shard_times(cluster_view))
@@ -419,6 +422,17 @@ def _idle_consumers(cluster_view: Survey) -> Iterator[Finding]:
         message = f"Group {group} has unfinished messages, and has had no consumer for {duration}.{others}"
         action = f"Start a consumer, or delete the group if it is unused: `tallymq group delete {group}`."
         yield Finding("groups", NOTICE, group, message, action)
+
+
+def _handler_conflicts(cluster_view: Survey) -> Iterator[Finding]:
+    leader = cluster_view.leader(0)
+    for conflict in leader[0].report.handler_conflicts if leader else ():
+        group, duration = conflict.consumer_group, duration_text(max(conflict.duration_ms // 1_000, 1) * 1_000)
+        # Handlers with one name may be two versions, of which one is on trial for a long time.
+        names = {each.name for each in conflict.handlers}
+        is_certain = conflict.is_lasting and len(names) > 1 and conflict.duration_ms > HANDLER_CONFLICT_MS_MAX
+        action = f"They have shared the group for {duration}. To follow it, run `tallymq group show {group}`."
+        yield Finding("groups", PROBLEM if is_certain else NOTICE, group, conflict.message, action)
 
 
 def _longest_stalled(reported: Iterable[admin.StalledGroup]) -> Iterator[tuple[str, str, str]]:

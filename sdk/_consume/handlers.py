@@ -19,6 +19,7 @@ from tallymq._base import flows, tracing
 from tallymq._base.callables import finish, is_async, reject_generator
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
+from tallymq._consume.handler_names import Identify
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.signature import Signature
 from tallymq._db.sources import Source
@@ -74,6 +75,8 @@ class ConsumerSpec:
     """If set, `group` is empty."""
     has_default_group: bool = False
     """Whether `group` comes from the client's `service`."""
+    identify: Identify | None = None
+    """Tells the cluster which handler this is. Without it, the consumer is compared with no other."""
     sender: Sender | None = None
     """Set when the consumer starts."""
     interceptor: Interceptor | None = None

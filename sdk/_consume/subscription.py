@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
+from tallymq._consume.conflict_log import ConflictLog
 from tallymq._consume.credit import KEY_RECORDS_MAX, Credit, Prefetch
 from tallymq._consume.handlers import ConsumerSpec
 from tallymq._transport.access import ClusterAccess
@@ -63,7 +64,10 @@ class Subscription:
             where=spec.where,
             accepts_more_deliveries=True,
             accepts_open_leases=True,
+            handler=spec.identify() if spec.identify else None,
         )
+        self._identify = spec.identify
+        self._conflicts = ConflictLog()
         self._credits: dict[str, Credit] = {}
         self._streams: dict[Credit, asyncio.Timeout] = {}
         """The open streams, each with the timeout that `pause` sets."""
@@ -205,8 +209,19 @@ class Subscription:
                     self._receiver.receive(delivery, await self._shard_of(delivery.queue), credit)
             elif reply.HasField("refusal"):
                 log.warning("%s refused: %s", self._topic, reply.refusal.message)
+            elif reply.HasField("handler_conflict"):
+                self._on_conflict(reply.handler_conflict)
             for leased in reply.open_leases:
                 self._receiver.release_missing(leased, await self._shard_of(leased.queue))
+
+    def _on_conflict(self, conflict: messaging_pb2.HandlerConflict) -> None:
+        if self._identify is None or (handler := self._identify()) == self._start.handler:
+            self._conflicts.note(conflict, self._cluster.loop.time())
+            return
+        # The stated name is outdated, as a sink's is after a failover of its database. New streams state the new one.
+        self._start.handler.CopyFrom(handler)
+        for credit in self._streams:
+            self._half_close(credit)
 
     async def _shard_of(self, queue: int) -> int:
         shards = self._cluster.routes.topics.get(self._topic, ())

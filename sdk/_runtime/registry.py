@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -13,6 +14,7 @@ from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, check_name, outgoing, with_request_id
 from tallymq._base.settings import Settings, check_seconds
 from tallymq._base.topics import topic_request
+from tallymq._consume.handler_names import fixed_identity, identity_of, identity_of_loop
 from tallymq._consume.handlers import ConsumerSpec, Handler
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
@@ -134,6 +136,12 @@ class Registry(ABC):
             return subscribe_spec(topic, group, **options)
         return replace(subscribe_spec(topic, self.settings.service, **options), has_default_group=True)
 
+    def _loop_subscription(self, topic: str, group: str, options: SubscribeOptions) -> ConsumerSpec:
+        """Validate the arguments of `receive()`. The function that has called that counts as the handler."""
+        spec = self._subscription(topic, group, options)
+        self._require_own_group(spec)
+        return replace(spec, identify=identity_of_loop(sys._getframe(2)))
+
     def _require_own_group(self, spec: ConsumerSpec) -> None:
         """Refuse to divide a topic's messages between different code, unless the program names the group for both."""
         for other in self.consumers:
@@ -251,7 +259,8 @@ class Registry(ABC):
             self.declare_topic(coordinator.reply_topic)
         arguments: dict[str, Any] = {"inbox": self._saga_inbox or self.checker, **options}
         self.consumer(coordinator.reply_topic, group=coordinator.group, **arguments)(saga._handle_reply)
-        self.consumers[-1] = replace(self.consumers[-1], interceptor=coordinator)
+        identity = fixed_identity(f"saga {name}")
+        self.consumers[-1] = replace(self.consumers[-1], interceptor=coordinator, identify=identity)
         return saga
 
     def _require_check_source(self) -> None:
@@ -423,7 +432,7 @@ class Registry(ABC):
             signature = signature_of(handler, batch=batch > 0, decode=decode)
             warn_if_not_decoded(handler, signature)
             used = source if signature.wants_database else None
-            self._add(replace(spec, handler=handler, signature=signature, source=used))
+            self._add(replace(spec, handler=handler, signature=signature, source=used, identify=identity_of(handler)))
             if self.settings.service and source is not None and not (signature.wants_database or spec.broadcast):
                 log.warning(_WITHOUT_DB, name_of(handler), topic)
             return handler

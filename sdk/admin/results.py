@@ -286,6 +286,23 @@ class GroupLag:
 
 
 @result
+class HandlerConflict:
+    """Different handlers that consume one topic in one group, so that each gets only some of the messages.
+
+    Attributes:
+        topic: The topic.
+        handlers: The names of the handlers.
+        duration: For how long they have shared the group, at least.
+        message: A description of the cause and the remedy.
+    """
+
+    topic: str
+    handlers: tuple[str, ...]
+    duration: timedelta
+    message: str
+
+
+@result
 class GroupStatus:
     """A consumer group and its positions.
 
@@ -297,6 +314,7 @@ class GroupStatus:
         missing_shards: Shards that have no leader now.
         resets: Its last 16 resets, oldest first.
         settings: Those in effect on all its topics or, if they differ, its defaults.
+        handler_conflicts: The topics on which its consumers run different handlers.
     """
 
     group: Group
@@ -306,6 +324,7 @@ class GroupStatus:
     missing_shards: tuple[int, ...]
     resets: tuple[GroupReset, ...]
     settings: GroupSettings | None = field(default=None, compare=False)
+    handler_conflicts: tuple[HandlerConflict, ...] = ()
 
     @property
     def lag(self) -> int:
@@ -364,6 +383,10 @@ def group_status_of(group: pb.Group, missing_shards: Iterable[int]) -> GroupStat
         lags={lag.topic: read(GroupLag, lag) for lag in group.lags},
         missing_shards=tuple(missing_shards),
         settings=read(GroupSettings, group.settings),
+        handler_conflicts=tuple(
+            read(HandlerConflict, each, handlers=tuple(handler.name for handler in each.handlers))
+            for each in group.handler_conflicts
+        ),
     )
 
 

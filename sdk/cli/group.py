@@ -176,6 +176,7 @@ def show(run: Run, name: str) -> None:
     resets = [reset_item(each) for each in found.resets]
     if run.printer.for_programs:
         item |= {"resets": resets, "queues": queues, "lags": lags, "missing_shards": [*found.missing_shards]}
+        item["handler_conflicts"] = [item_of(each) for each in found.handler_conflicts]
         run.printer.one({**item, "topic_settings": by_topic, "default_settings": default}, ())
         return
     run.printer.lines(item, (*GROUP_COLUMNS, *OPTION_COLUMNS, Column("CONSUMERS HERE", "consumers")))
@@ -184,6 +185,8 @@ def show(run: Run, name: str) -> None:
     run.printer.section([*map(with_drain_text, lags)], (Column("LAG ON", "topic"), *LAG_COLUMNS))
     run.printer.section(queues, GROUP_QUEUE_COLUMNS)
     run.printer.section(resets, RESET_COLUMNS)
+    for conflict in found.handler_conflicts:
+        run.printer.heading(f"\nwarning: {conflict.message}")
 
 
 @group.command(examples=("tallymq group delete old-reports",))

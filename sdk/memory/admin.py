@@ -281,7 +281,9 @@ class Admin:
         info = self._group(request.name)
         queues = list(self._positions(info.name))
         topics = {queue.topic for queue, _ in queues} | {policy.topic for policy in info.policies}
-        group = group_message(group_of(info, topics), queues, self._consumers.count(info.name), self._lags(info.name))
+        consumers = self._consumers.count(info.name)
+        conflicts = self._consumers.handlers.conflicts(self._state.now_ms, info.name)
+        group = group_message(group_of(info, topics), queues, consumers, self._lags(info.name), conflicts)
         group.resets.extend(resets.reset_message(*each) for each in reset_queries.logged(self._view, info.name))
         return pb.GetGroupReply(group=group, time_ms=self._state.now_ms)
 

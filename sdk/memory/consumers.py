@@ -13,6 +13,7 @@ from tallymq.proto.broker_logic.decoding import options_of
 from tallymq.proto.broker_logic.encoding import delivery_message, to_message
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.handler_conflicts import Handler, LiveHandlers, conflict_message, handler_of
 from tallymq.proto.broker_logic.limits import rates_of
 from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.proto.broker_logic.priorities import PriorityScheduler
@@ -35,6 +36,9 @@ class Subscription:
         self._records = 0
         self._bytes = 0
         self._had_credit = False
+        self._handler: Handler | None = None
+        """Set while the handler is counted as live."""
+        self._reported: messaging_pb2.HandlerConflict | None = None
         self.options: ConsumerOptions | None = None
 
     @property
@@ -48,6 +52,7 @@ class Subscription:
         if request.HasField("start"):
             try:
                 options = options_of(request.start, request.start.delivery_records_max)
+                handler = handler_of(request.start)
                 if options.filter is not None:
                     self._consumers.claim_filter(options.group, options.topic, options.filter)
                 groups.join(self._state, request.start)
@@ -56,6 +61,8 @@ class Subscription:
                 return
             self.options = options
             self._consumers.join(self)
+            if handler and self._consumers.handlers.join(options.group, options.topic, handler, self._state.now_ms):
+                self._handler = handler
         elif request.HasField("credit"):
             self._had_credit = True
             self._records += request.credit.records
@@ -66,6 +73,21 @@ class Subscription:
     def left(self) -> None:
         """Unsubscribe. Its messages stay leased until they are acknowledged or the lease expires."""
         self._consumers.leave(self)
+        if self.options is not None and self._handler is not None:
+            self._consumers.handlers.leave(self.options.group, self.options.topic, self._handler, self._state.now_ms)
+            self._handler = None
+
+    def report_conflict(self) -> None:
+        """Tell the consumer if a conflict of handlers in its group has begun, changed or ended."""
+        if self.options is None or self._handler is None:
+            return
+        group, topic = self.options.group, self.options.topic
+        conflict = self._consumers.handlers.conflict(group, topic, self._state.now_ms)
+        report = conflict_message(conflict) if conflict else None
+        if _summary(report) != _summary(self._reported):
+            self._reported = report
+            sent = report or messaging_pb2.HandlerConflict(consumer_group=group, topic=topic)
+            self._replies.send(frames_pb2.SubscribeReply(handler_conflict=sent))
 
     def lease_from(self, queue: int) -> None:
         """Lease from a queue while it has messages and the consumer has credit."""
@@ -114,11 +136,16 @@ class Subscription:
         return count
 
 
+def _summary(report: messaging_pb2.HandlerConflict | None) -> tuple[str, bool] | None:
+    return None if report is None else (report.message, report.is_lasting)
+
+
 class Consumers:
     """All subscriptions by topic, served round robin."""
 
     def __init__(self, state: State) -> None:
         self._state = state
+        self.handlers = LiveHandlers()
         self._by_topic: dict[str, list[Subscription]] = {}
         self._schedulers = defaultdict[tuple[int, str], PriorityScheduler](PriorityScheduler)
 
@@ -149,6 +176,12 @@ class Consumers:
         """End the subscriptions of a topic that was deleted."""
         for subscription in self._by_topic.pop(topic, []):
             self._state.fail_stream(subscription, refusal_error(Error.UNKNOWN_TOPIC))
+
+    def report_conflicts(self) -> None:
+        """Tell the consumers about different handlers in their groups."""
+        for subscriptions in self._by_topic.values():
+            for subscription in subscriptions:
+                subscription.report_conflict()
 
     def deliver(self) -> None:
         """Lease the messages of the woken topics to the subscriptions that have credit."""

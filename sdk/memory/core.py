@@ -87,6 +87,7 @@ class Core:
         while self._expire() or cross_shard.resolve(self.state) or self.checks.ask_due():
             pass
         self.admin.expire_groups()
+        self.consumers.report_conflicts()
         self.consumers.deliver()
         for reading in [each for each in self.state.streams if isinstance(each, Reading)]:
             reading.serve()

@@ -46,6 +46,7 @@ class Sink:
     ) -> None:
         self._driver = driver
         self._target = target
+        self.work = target.work
         self._expected_rows = expected_rows
         self._times = times or TimeOptions()
         self._refusal = NotApplied if retries else Reject

@@ -22,6 +22,7 @@ from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError, TallyError
 from tallymq.relay.database import Database
 from tallymq.sink.handler import Sink
+from tallymq.sink.identity import SinkIdentity
 from tallymq.sink.metrics import Metrics
 
 log = logging.getLogger("tallymq.sink")
@@ -46,11 +47,12 @@ def _probe(dialect: str) -> Plain:
         yield Statement("INSERT INTO tallymq_inbox SELECT * FROM tallymq_inbox WHERE 1 = 0")
 
 
-def _problem(database: Database, sink: Sink) -> str:
+def _problem(database: Database, sink: Sink, identity: SinkIdentity) -> str:
     try:
         check(database, sink)
     except TallyError as error:
         return error.message
+    identity.refresh()
     return ""
 
 
@@ -61,13 +63,15 @@ def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.soc
     """
     (spec,) = client.consumers
     metrics = Metrics(spec.topic, spec.group)
-    client.consumers[0] = replace(spec, on_outcome=metrics.count)
+    identity = SinkIdentity(database, sink.work)
+    client.consumers[0] = replace(spec, on_outcome=metrics.count, identify=identity)
     end, stack = threading.Event(), contextlib.AsyncExitStack()
 
     async def monitor(_runtime: object) -> None:
         if listener is not None:
             stack.callback((await MetricsServer(metrics.page, metrics.problem).start(listener)).close)
-        stack.push_async_callback(stop_tasks, [asyncio.create_task(metrics.watch(partial(_problem, database, sink)))])
+        watching = asyncio.create_task(metrics.watch(partial(_problem, database, sink, identity)))
+        stack.push_async_callback(stop_tasks, [watching])
 
     with on_sigterm(end.set), client, contextlib.suppress(KeyboardInterrupt):
         client._host.run(monitor)

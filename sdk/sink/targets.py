@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from tallymq._consume.handler_names import digest_of
 from tallymq.exceptions import ConfigurationError
 from tallymq.sink.column_types import Columns, ColumnType
 from tallymq.sink.drivers import Driver
@@ -41,6 +42,9 @@ class Plan(Protocol):
 class Target(Protocol):
     """Shared by the workers."""
 
+    work: str
+    """A short description that differs between targets, whatever their spacing, case and comments. It has no values."""
+
     def check(self, db: Any, /) -> None:
         """Raise ConfigurationError or the driver's error if no message could be applied. It changes no row."""
 
@@ -71,6 +75,8 @@ class Statements:
         self._statements = statements
         self._templates = [parse(driver.dialect, sql) for sql in statements]
         self._plan_for = functools.lru_cache(1)(self._new_plan)
+        changes = ", ".join(f"{each.words[0]} {each.table.lower()}".strip() for each in self._templates)
+        self.work = f"{changes}, statements {digest_of(repr([each.normal_form for each in self._templates]))}"
 
     def check(self, db: Any) -> None:
         """Have the database compile the statements, and read the types of their parameters."""
@@ -111,6 +117,8 @@ class Table:
         self._name = name
         self._chosen = [_assignment(each) for each in columns.split(",")] if columns else []
         self._plan_for = functools.lru_cache(1)(functools.partial(_TablePlan, driver.dialect, name, self._chosen))
+        chosen = sorted((column.lower(), field.name) for column, field in self._chosen)
+        self.work = f"into {name.lower()}" + (f", columns {digest_of(repr(chosen))}" if chosen else "")
 
     def check(self, db: Any) -> None:
         """Read the columns, and have the database compile an INSERT."""

@@ -43,6 +43,8 @@ class Template:
 
     untyped: Sequence[str] = ()
     """The fields that stand where the statement does not show their type."""
+    normal_form: Sequence[str] = ()
+    """The tokens, in upper case except where case matters: in quotes and in the names of fields."""
     uses_session_zone = False
     """Whether the database converts a parameter by the session's time zone."""
 
@@ -114,6 +116,7 @@ def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnT
     ]
     table = "".join(each[0] for each in tokens[slice(*places.table(dialect, words))])
     template = Template(dialect, [*parts, sql[end:]], parameters, words, table)
+    template.normal_form = [each[0].upper() if each[0].isidentifier() else each[0] for each in tokens]
     pairs = list(zip(parameters, found, strict=True))
     template.uses_session_zone = any(_uses_session_zone(*each) for each in pairs)
     if dialect != "postgresql":

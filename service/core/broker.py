@@ -12,6 +12,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_subscription
 from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.consume.filter_holds import FilterHolds
+from tallymq.service.core.consume.handler_watches import HandlerWatches
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.consume.sink import Sink
@@ -51,6 +52,7 @@ class Broker:
         consumers: Consumers,
         leases: Leases,
         filter_holds: FilterHolds,
+        handler_watches: HandlerWatches,
         pools: Pools,
         metrics: Metrics,
         draining: Draining,
@@ -61,6 +63,7 @@ class Broker:
         self.node = cluster.node
         self.cluster_name = cluster.name
         self.dispatcher = dispatcher
+        self.handler_watches = handler_watches
         self.metrics = metrics
         self.draining = draining
         self.pace = self._handlers.pace

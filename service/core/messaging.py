@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from tallymq.proto.broker_logic.handler_conflicts import Handler, HandlerConflict
 from tallymq.proto.broker_logic.model import Accepted, ConsumerOptions, Delivered, Frame, HalfFrame, Handle, Route
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
@@ -112,6 +113,12 @@ class Messaging:
     async def watch(self, principal: Principal, group: str, topic: str, shards: Sequence[int], wait_ms: int) -> None:
         """Return once a fetch may find new messages on these shards, which this node must lead, or after `wait_ms`."""
         await self._consumers.watches.wait(group, topic, shards, wait_ms)
+
+    async def watch_handler(
+        self, principal: Principal, group: str, topic: str, handler: Handler, wait_ms: int
+    ) -> HandlerConflict | None:
+        """Count a consumer's handler as live for up to `wait_ms`, and return its group's conflict on the topic."""
+        return await self._consumers.handlers.watch(group, topic, handler, wait_ms)
 
     async def open_leases(
         self, principal: Principal, group: str, topic: str, shard: int, consumer: int, *, ends_stream: bool = False

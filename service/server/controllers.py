@@ -122,6 +122,7 @@ class Monitors:
         self, cluster: Cluster, settings: ServerSettings, core: Core, data: DataPath, shards: ShardControllers
     ) -> None:
         self._free_bytes_min = settings.free_bytes_min
+        self._handlers = data.consumers.handlers
         self.group_lags = lags = GroupLags(cluster)
         self.monitor = Monitor(cluster, data.traffic, lags, shards.dead_letter_counts)
         router = core.forwarding.router
@@ -136,4 +137,5 @@ class Monitors:
         """Return what the latest scans found."""
         full_ms = disk_full_ms(self.monitor.samples, self._free_bytes_min)
         groups, replicas = self.stalled_groups, self.stalled_replicas.found
-        return Warnings(groups.silent_producers, groups.idle_consumers, full_ms, replicas, self.blocked_keys.found)
+        keys, conflicts = self.blocked_keys.found, self._handlers.conflicts()
+        return Warnings(groups.silent_producers, groups.idle_consumers, full_ms, replicas, keys, conflicts)

@@ -156,6 +156,7 @@ class Parts:
             consumers=data.consumers,
             leases=data.leases,
             filter_holds=forwarding.filter_holds,
+            handler_watches=forwarding.handler_watches,
             pools=access.pools,
             metrics=metrics,
             draining=data.draining,

@@ -53,6 +53,7 @@ def test_group_show_prints_the_lag(tallymq: Tallymq, server: Canned) -> None:
         "dead_letters_kept_ms": 0,
         "topic_options": [],
         "resets": [],
+        "handler_conflicts": [],
         "consumers": 2,
         "lags": [],
         "queues": [{**place, **counts}],

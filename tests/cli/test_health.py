@@ -366,6 +366,25 @@ def test_stalled_groups_and_a_filling_disk_are_notices_beyond_the_thresholds_of_
     ]
 
 
+def test_different_handlers_in_a_group_are_a_problem_once_a_deployment_would_have_ended() -> None:
+    for names, minutes, severity in (("ab", 10, "notice"), ("ab", 11, "problem"), ("aa", 600, "notice")):
+        whole = well()
+        whole.answers[0].report.handler_conflicts.add(
+            consumer_group="shop",
+            handlers=[{"name": name} for name in names],
+            duration_ms=minutes * 60_000,
+            is_lasting=True,
+            message="Why.",
+        )
+        (finding,) = examine(whole, {}, NOW_MS).findings
+        assert (finding.check, finding.severity, finding.subject, finding.message) == (
+            "groups",
+            severity,
+            "shop",
+            "Why.",
+        )
+
+
 def test_shards_without_a_reachable_replica_are_counted() -> None:
     whole = well()
     for each in whole.answers:

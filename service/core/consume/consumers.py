@@ -25,6 +25,7 @@ from tallymq.proto.broker_logic.validation import (
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.groups import admit_group, ensure_in_metadata
+from tallymq.service.core.consume.handler_registry import HandlerRegistry
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.open_leases import OpenLeases
@@ -63,6 +64,7 @@ class Consumers:
         self._delivery = delivery
         self._draining = draining
         self.watches = Watches(cluster, draining)
+        self.handlers = HandlerRegistry(cluster, draining)
         self.presence = presence
         self.open_leases = OpenLeases(cluster)
         self._subscriptions: set[Subscription] = set()

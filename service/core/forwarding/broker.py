@@ -38,6 +38,7 @@ from tallymq.service.core.consume import presence
 from tallymq.service.core.consume.consumers import check_fetch, check_subscription
 from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.consume.filter_holds import FilterHolds
+from tallymq.service.core.consume.handler_watches import HandlerWatches
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.errors import Error, Refused
@@ -123,6 +124,7 @@ class ForwardingBroker:
         self.filter_holds = FilterHolds(
             call.bind(FilterClaims.claim_filter), call.bind(FilterClaims.hold_filter), pools
         )
+        self.handler_watches = HandlerWatches(call.bind(Messaging.watch_handler))
         self._identities = Identities(random)
         self._described: set[tuple[str, str, str]] = set()
         """Principals with their credentials, each with a topic whose route a node has given it."""
@@ -139,6 +141,7 @@ class ForwardingBroker:
         """Cancel the background work."""
         self._tasks.cancel()
         self.filter_holds.close()
+        self.handler_watches.close()
 
     def leader(self, shard: int | None) -> Calls:
         """Return the operations of a shard's leader, for the calls whose arguments do not name their shard."""

@@ -78,6 +78,8 @@ OPERATIONS = Table({
         Operation("check_producer", Messaging.check_producer, ANY_NODE, permissions.produce_anything, retry=True),
         Operation("fetch", Messaging.fetch, SHARD, permissions.fetch, long_poll=True),
         Operation("watch", Messaging.watch, SHARD, consume, retry=True, long_poll=True),
+        # It may be repeated, but a retried call would be sent again in the middle of its wait.
+        Operation("watch_handler", Messaging.watch_handler, METADATA, consume, long_poll=True),
         Operation("open_leases", Messaging.open_leases, SHARD, consume, retry=True),
         Operation("check_consumer", Messaging.check_consumer, ANY_NODE, consume, retry=True),
         Operation("join_group", Messaging.join_group, SHARD, consume, retry=True),

@@ -155,7 +155,7 @@ class Admin(AccessHandlers):
 
     async def get_group(self, request: pb.GetGroupRequest, principal: Principal) -> pb.GetGroupReply:
         status = await self._call(GroupAdmin.get_group, principal, request.name)
-        group = group_message(status.group, status.queues, status.consumers, status.lags)
+        group = group_message(status.group, status.queues, status.consumers, status.lags, status.handler_conflicts)
         group.resets.extend(resets.reset_message(*each) for each in status.resets)
         return pb.GetGroupReply(group=group, missing_shards=status.missing_shards, time_ms=status.time_ms)
 

@@ -7,6 +7,7 @@ from typing import Any
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.encoding import transaction_message
+from tallymq.proto.broker_logic.handler_conflicts import conflict_message
 from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.service.core.admin.cluster.joining import Admission
 from tallymq.service.core.admin.cluster.membership import MembershipChange, Operation
@@ -93,6 +94,7 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         disk=None if report.disk is None else pb.DiskStatus(**vars(report.disk)),
         stalled_replicas=[pb.StalledReplica(**vars(each)) for each in report.warnings.stalled_replicas],
         blocked_keys=[pb.BlockedKey(**vars(each)) for each in report.warnings.blocked_keys],
+        handler_conflicts=map(conflict_message, report.warnings.handler_conflicts),
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
 
 from msgspec.structs import asdict, replace
@@ -12,7 +13,8 @@ from msgspec.structs import asdict, replace
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.decoding import options_of
 from tallymq.proto.broker_logic.encoding import delivery_message, to_message
-from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.handler_conflicts import Handler, HandlerConflict, conflict_message, handler_of
+from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.proto.broker_logic.validation import RANGES_MAX
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker, AnySubscription
@@ -44,6 +46,9 @@ class SubscribeStream:
         self._flushed.set()
         self._last_write_may_arrive = False
         self._joins_deliveries = False
+        self._conflict: HandlerConflict | None = None
+        """The last one that was reported to the client, unless it has ended."""
+        self._is_conflict_queued = False
         self._writing = 0
         """How many items at the head of the outbox the current write contains."""
         self._now_s = asyncio.get_running_loop().time
@@ -64,8 +69,9 @@ class SubscribeStream:
             drops_unknown_queues=not request.start.accepts_more_deliveries,
             accepts_open_leases=request.start.accepts_open_leases,
         )
+        handler = handler_of(request.start)
         async with self._broker.subscribe(self._principal, options, self) as subscription:
-            with Tasks() as tasks, self._requests:
+            with Tasks() as tasks, self._requests, self._watch(options, handler):
                 reader, writer = tasks.start(self._read(subscription)), tasks.start(self._write(subscription))
                 try:
                     drained = await tasks.until_first(self._broker.draining, reader, writer, subscription.ended)
@@ -78,6 +84,25 @@ class SubscribeStream:
                 raise subscription.ended.result()
             if drained:
                 raise Refused(Error.SHUTTING_DOWN)
+
+    def _watch(self, options: ConsumerOptions, handler: Handler | None) -> AbstractContextManager[None]:
+        if handler is None:
+            return nullcontext()
+        watches = self._broker.handler_watches
+        return watches.watch(self._principal, options.group, options.topic, handler, self._report_conflict)
+
+    def _report_conflict(self, conflict: HandlerConflict | None) -> None:
+        """Queue a report of a conflict or of its end. At most one waits, so the outbox stays bounded."""
+        if self._is_conflict_queued:
+            return
+        if conflict is not None:
+            report = conflict_message(conflict)
+        elif self._conflict is not None:
+            report = messaging_pb2.HandlerConflict(consumer_group=self._conflict.group, topic=self._conflict.topic)
+        else:
+            return
+        self._conflict, self._is_conflict_queued = conflict, True
+        self._reply(frames_pb2.SubscribeReply(handler_conflict=report))
 
     def put(self, deliveries: list[Delivered]) -> None:
         """Queue deliveries for the writer."""
@@ -154,6 +179,8 @@ class SubscribeStream:
                 for written in [self._outbox.popleft() for _ in range(self._writing)]:
                     if isinstance(written, Delivered):
                         subscription.sent(written)
+                    elif written.HasField("handler_conflict"):
+                        self._is_conflict_queued = False
                     elif not written.open_leases:
                         # Only now, so that a client that reads no replies is not read from and the outbox is bounded.
                         self._request_slots.release()

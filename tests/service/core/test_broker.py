@@ -7,6 +7,7 @@ import pytest
 
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.handler_conflicts import Handler
 from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, Handle, SessionOptions
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.refusals import Error
@@ -115,6 +116,7 @@ CALLS = {
     "locate_shipments": (Action.PUBLISH, TOPIC, ["orders"], {}),
     "fence_source": (Action.PUBLISH, TOPIC, [1, FenceSource("orders", 1, 0, bytes(16), 1)], {}),
     "watch": (Action.CONSUME, TOPIC, ["readers", "orders", [1], 0], {}),
+    "watch_handler": (Action.CONSUME, TOPIC, ["readers", "orders", Handler("bill"), 0], {}),
     "open_leases": (Action.CONSUME, TOPIC, ["readers", "orders", 1, 7], {}),
     "check_consumer": (Action.CONSUME, TOPIC, ["readers", "orders"], {}),
     "check_producer": (Action.PUBLISH, Resource("topic", "?"), [], {}),

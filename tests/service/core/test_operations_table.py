@@ -20,6 +20,7 @@ from tallymq.proto import admin_pb2
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.handler_conflicts import Handler
 from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, SessionOptions
 from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan
 from tallymq.proto.broker_logic.resets import ResetRequest
@@ -62,6 +63,7 @@ ARGUMENTS = {
     "Frame": Frame([EncodedBatch("", b"", [])]),
     "Grant": Grant("", ""),
     "HalfFrame": HalfFrame([], ""),
+    "Handler": Handler(""),
     "LeasedRange": LeasedRange("", 0, 0, 0, 0),
     "Login": Login(),
     "Mirror": Mirror("", "", (), ()),

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from importlib.metadata import version
 
+from tallymq.proto.broker_logic.handler_conflicts import HandlerConflict
 from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_optional_name, check_range
@@ -98,6 +99,7 @@ class Warnings:
     disk_full_ms: int | None = None
     stalled_replicas: Sequence[StalledReplica] = ()
     blocked_keys: Sequence[BlockedKey] = ()
+    handler_conflicts: Sequence[HandlerConflict] = ()
 
 
 @dataclass(frozen=True)

@@ -20,6 +20,7 @@ from tallymq.proto.broker_logic.groups import (
     merged,
     with_defaults,
 )
+from tallymq.proto.broker_logic.handler_conflicts import HandlerConflict
 from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.proto.broker_logic.scanning import filter_after
 from tallymq.proto.broker_logic.validation import (
@@ -98,6 +99,7 @@ class GroupStatus:
     lags: list[GroupLag]
     resets: tuple[tuple[Reset, bool], ...] = ()
     """Its latest resets, each with whether it is finished."""
+    handler_conflicts: tuple[HandlerConflict, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -227,7 +229,9 @@ class GroupAdmin:
         topics = {queue.topic for queue, _ in queues} | {policy.topic for policy in info.policies}
         lags = await self._lags.measure(name, queues, is_complete=not missing)
         logged = tuple(each for each in resets.logged(self._cluster.metadata.view, name) if shows(each[0].topic))
-        return GroupStatus(group_of(info, topics), queues, self._consumers.count(name), missing, time_ms, lags, logged)
+        conflicts = tuple(each for each in self._consumers.handlers.conflicts(name) if shows(each.topic))
+        consumers = self._consumers.count(name)
+        return GroupStatus(group_of(info, topics), queues, consumers, missing, time_ms, lags, logged, conflicts)
 
     async def delete_group(self, principal: Principal, name: str) -> None:
         """Delete a group and return once no shard has any state of it. A repeated call waits for the same deletion.
