@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from tallymq._base.records import Outgoing
 from tallymq._db.checker import Checker
@@ -44,6 +44,19 @@ def may_hold_keys(engine: Engine, topic: str) -> bool:
     return is_unknown or topic in holding_topics(engine)
 
 
+async def refresh_order(engine: Engine, topics: Collection[str], timeout_s: float) -> None:
+    """Ask for the routes of these topics again, before a row passes a rejected one. Raises TallyError.
+
+    A topic may have been deleted and created again with key order, and a publish with the old route would succeed.
+    """
+    began, is_fresh = engine.loop.time(), False
+    while topics and not is_fresh:
+        # This joins a running request, whose reply may be too old.
+        engine.routes.refresh_soon(topics)
+        is_fresh = engine.routes.asked_time >= began
+        await engine.routes.refresh_by(began + timeout_s)
+
+
 class Outbox:
     """Runs on the engine's loop. `reader` queries the database."""
 
@@ -63,11 +76,12 @@ class Outbox:
         hashes = sorted({outbox.key_hash(each) for each in messages if each.key})
         if not hashes:
             return
-        strict = {outbox.key_hash(each) for each in messages if each.key and may_hold_keys(self._engine, each.topic)}
+        # The relay decides whether a message may pass a rejected row, since this client's route may be stale.
+        with_rejected = self._engine.settings.on_rejected == "wait"
         try:
             async with asyncio.timeout(timeout_s):
                 await self._reach.check()
-                waiting = await self._reader.run(lambda _dialect: outbox.is_waiting(hashes, strict))
+                waiting = await self._reader.run(lambda _dialect: outbox.is_waiting(hashes, with_rejected))
         except ConfigurationError:
             raise
         except Exception as error:

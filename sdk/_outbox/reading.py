@@ -2,12 +2,16 @@
 
 Every read starts at the oldest row. There is no cursor, which a slow transaction's row would appear behind. A row waits
 behind another group's row of its key and, on the topics that a relay passes as `holding`, behind a rejected one.
+
+Each statement sees its own snapshot, and a retry or a slow commit can add a waiting row between two of them. So a later
+statement must confirm that the pages hold all earlier rows of a key. Otherwise the key waits for the next round.
 """
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Generator, Sequence
 from typing import Any
 
@@ -44,12 +48,20 @@ _PAGE = (
 _NEXT_TOPIC = (
     "SELECT topic FROM tallymq_outbox WHERE producer_group = ? AND txn_id = '' AND topic > ? ORDER BY topic LIMIT 1"
 )
-_NEWEST = "SELECT MAX(row_id) FROM tallymq_outbox"
-_ENDS = (
-    "SELECT (SELECT MAX(producer_group) FROM tallymq_outbox WHERE producer_group < ?), "
-    f"(SELECT MIN(producer_group) FROM tallymq_outbox WHERE producer_group > ?), ({_NEWEST})"
+_UP_TO = (
+    "SELECT COUNT(*), SUM(row_id) FROM (SELECT row_id FROM tallymq_outbox WHERE row_id <= ? ORDER BY row_id LIMIT ?) "
+    "AS oldest"
 )
-"""A test for rows of other groups that passes none of this group's dead rows, and the newest row."""
+_KEYS = (
+    "SELECT key_hash, SUM(CASE WHEN refusal IS NULL AND producer_group = ? AND txn_id = '' THEN row_id END), "
+    "MIN(CASE WHEN refusal IS NULL AND producer_group <> ? THEN row_id END), "
+    "MIN(CASE WHEN refusal IS NOT NULL OR txn_id > '' THEN row_id END) "
+    "FROM tallymq_outbox WHERE key_hash IN ({}) AND row_id <= ? GROUP BY key_hash"
+)
+"""For each key: a checksum of the group's waiting rows, the first row of another group, and the first rejected row.
+
+A rejected half message keeps its transaction when it is retried, and counts as rejected until that is settled.
+"""
 
 
 def oldest(
@@ -58,7 +70,8 @@ def oldest(
     """Return the oldest rows that fit one shipment."""
     chosen: list[Sequence[Any]] = []
     size = 0
-    for row in (yield from _free(dialect, group, held_back, holding)):
+    free, passing = yield from _free(dialect, group, held_back, holding)
+    for row in free:
         size += int(row[1])
         if chosen and size > BYTES_MAX:
             break
@@ -68,8 +81,8 @@ def oldest(
         found = yield Statement(f"SELECT row_id, record FROM tallymq_outbox WHERE row_id IN ({marks})", chunk)
         records |= {number(row_id): record for row_id, record in found.rows}
     return [
-        Row(int(row_id), Outgoing(text(topic), bytes(key), bytes(record), int(time_ms)))
-        for row_id, _size, _hash, topic, key, time_ms, _record in chosen
+        Row(int(row_id), Outgoing(text(topic), bytes(key), bytes(record), int(time_ms)), int(key_hash) in passing)
+        for row_id, _size, key_hash, topic, key, time_ms, _record in chosen
         if (record := records[int(row_id)]) is not None
     ]
 
@@ -111,7 +124,7 @@ def has_waiting(group: str) -> Generator[Statement, Rows, bool]:
 
 def newest() -> Generator[Statement, Rows, int]:
     """Return an id that no committed row exceeds."""
-    return number((yield Statement(_NEWEST)).rows[0][0] or 0)
+    return number((yield Statement("SELECT MAX(row_id) FROM tallymq_outbox")).rows[0][0] or 0)
 
 
 def has_rows(group: str, up_to: int, holding: Collection[str] = ()) -> Generator[Statement, Rows, bool]:
@@ -154,41 +167,42 @@ def _page(
     return rows
 
 
-def _first_blocking(
-    group: str, hashes: Sequence[int], before: int, holding: Collection[str]
-) -> Generator[Statement, Rows, dict[int, int]]:
-    """Return, for each of these keys, the oldest row below `before` that is another group's, or rejected."""
-    first: dict[int, int] = {}
-    for chunk, marks in chunks(hashes):
-        found = yield Statement(
-            f"SELECT key_hash, MIN(row_id) FROM tallymq_outbox WHERE key_hash IN ({marks}) "
-            "AND row_id < ? AND (refusal IS NULL AND (producer_group < ? OR producer_group > ?) "
-            f"OR refusal IS NOT NULL AND {one_of('topic', holding)}) GROUP BY key_hash",
-            [*chunk, before, group, group, *holding],
-        )
-        first |= {number(key): number(row_id) for key, row_id in found.rows}
-    return first
+def _is_whole_table(page: Sequence[Sequence[Any]]) -> Generator[Statement, Rows, bool]:
+    """Return whether the table has no other rows up to the end of the page. That is cheaper than a query by keys."""
+    ids = [int(row[0]) for row in page]
+    ((count, checksum),) = (yield Statement(_UP_TO, [ids[-1], len(ids) + 1])).rows
+    return (number(count), number(checksum or 0)) == (len(ids), sum(ids))
 
 
 def _free(
     dialect: str, group: str, held_back: Collection[str], holding: Collection[str]
-) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
-    """Return the oldest rows that no blocking row of the same key precedes."""
-    *groups, last_id = (yield Statement(_ENDS, [group, group])).rows[0]
-    newest_id = number(last_id or 0)
-    is_alone = all(each is None for each in groups)
+) -> Generator[Statement, Rows, tuple[Sequence[Sequence[Any]], set[int]]]:
+    """Return the oldest rows that no blocking row of the same key precedes, and the keys that pass a rejected row."""
     free: list[Sequence[Any]] = []
-    first: dict[int, int] = {}
+    first_blocking: dict[int, int] = {}
+    checksums = Counter[int]()
+    passing: set[int] = set()
     last = 0
-    while True:
-        found = yield from _page(dialect, group, held_back, last, list(first)[: schema.IDS_MAX])
-        # A newer row may follow one of its key that committed after an earlier page was read.
-        page = [row for row in found if int(row[0]) <= newest_id]
-        if page and (holding or not is_alone):
-            last = number(page[-1][0])
-            unknown = {int(row[2]) for row in page} - {0} - first.keys()
-            first |= yield from _first_blocking(group, sorted(unknown), last, holding)
-        free += [row for row in page if first.get(int(row[2]), newest_id) >= int(row[0])] if first else page
+    while page := (yield from _page(dialect, group, held_back, last, list(first_blocking)[: schema.IDS_MAX])):
+        topic_of = {key: text(row[3]) for row in page if (key := int(row[2])) and key not in first_blocking}
+        if not last and (not topic_of or (yield from _is_whole_table(page))):
+            return page, passing
+        last = int(page[-1][0])
+        for row in page:
+            checksums[int(row[2])] += int(row[0])
+        for chunk, marks in chunks(sorted(topic_of)):
+            found = yield Statement(_KEYS.format(marks), [group, group, *chunk, last])
+            for key_hash, checksum, foreign_id, rejected_id in found.rows:
+                key = number(key_hash)
+                blocking = [foreign_id, rejected_id] if topic_of[key] in holding else [foreign_id]
+                if number(checksum or 0) != checksums[key]:
+                    first_blocking[key] = 0
+                elif ids := [number(each) for each in blocking if each is not None]:
+                    first_blocking[key] = min(ids)
+                if rejected_id is not None and topic_of[key] not in holding:
+                    passing.add(key)
+        free += [row for row in page if int(row[0]) <= first_blocking.get(int(row[2]), last)]
         # Read another page if few rows are unblocked. Tiny shipments would be too slow.
         if len(page) < ROWS_MAX or len(free) >= ROWS_MAX // 2:
-            return free[:ROWS_MAX]
+            break
+    return free[:ROWS_MAX], passing

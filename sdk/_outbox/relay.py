@@ -20,7 +20,7 @@ from tallymq._db.checker import Checker
 from tallymq._db.reach import Reach
 from tallymq._db.tables import is_refusal
 from tallymq._outbox import leases, reading, rows
-from tallymq._outbox.fallback import Outbox, holding_topics
+from tallymq._outbox.fallback import Outbox, holding_topics, may_hold_keys, refresh_order
 from tallymq._outbox.halves import SKIP_S, HalfShipper, RelayRuntime
 from tallymq._outbox.leases import Round
 from tallymq._outbox.pacing import Pacing
@@ -334,6 +334,11 @@ class Relay:
         missing = {row.outgoing.topic for row in chosen if row.outgoing.topic not in routes}
         if missing:
             await complete_all(map(self._find_route, islice(missing, TOPICS_AT_ONCE)))
+        elif self._engine.settings.on_rejected == "wait":
+            passing = {row.outgoing.topic for row in chosen if row.passes_rejected}
+            await refresh_order(self._engine, passing, STORE_S)
+            if any(may_hold_keys(self._engine, each) for each in passing):
+                return False
         return not (self._tenure is None and await self._support.ask(STORE_S / 3)) and not missing
 
     async def _find_route(self, topic: str) -> None:

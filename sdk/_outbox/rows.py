@@ -48,6 +48,8 @@ class Row:
 
     number: int
     outgoing: Outgoing
+    passes_rejected: bool = False
+    """Whether its key has a rejected row, which it may pass only if its topic has no key order."""
 
 
 def key_hash(outgoing: Outgoing) -> int:
@@ -90,15 +92,14 @@ def _statement_sized(messages: Sequence[Outgoing]) -> Iterator[Sequence[Outgoing
         yield messages[start:]
 
 
-def is_waiting(hashes: Sequence[int], strict: Collection[int] = ()) -> Generator[Statement, Rows, bool]:
-    """Return whether any of these keys has rows waiting, or one in `strict` has a rejected row.
+def is_waiting(hashes: Sequence[int], with_rejected: bool = False) -> Generator[Statement, Rows, bool]:
+    """Return whether any of these keys has a row that waits or, with `with_rejected`, any row.
 
     Run it outside a transaction, to see the latest commits.
     """
     for chunk, marks in chunks(hashes):
-        held = [each for each in chunk if each in strict]
-        where = f"key_hash IN ({marks}) AND (refusal IS NULL OR {one_of('key_hash', held)})"
-        found = yield Statement(f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1", [*chunk, *held])  # noqa: S608 - only "?"
+        where = f"key_hash IN ({marks})" + ("" if with_rejected else " AND refusal IS NULL")
+        found = yield Statement(f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1", chunk)  # noqa: S608 - only "?"
         if found.rows:
             return True
     return False

@@ -13,10 +13,10 @@ from tallymq._base.records import Outgoing
 from tallymq._db.checker import Checker
 from tallymq._db.reach import Reach
 from tallymq._outbox import reading
-from tallymq._outbox.fallback import holding_topics, may_hold_keys
+from tallymq._outbox.fallback import holding_topics, may_hold_keys, refresh_order
 from tallymq._outbox.pacing import Pacing
 from tallymq._produce.engine import Engine
-from tallymq.exceptions import UnknownTopic
+from tallymq.exceptions import TallyError, UnknownTopic
 from tallymq.relay import moving
 from tallymq.relay.catalog import quoted
 from tallymq.relay.encoding import Rejection
@@ -112,7 +112,8 @@ class Intake:
             return self._idle(batch, self._engine.loop.time() - started)
         results = await self._without_unknown_topics(batch.encoded())
         topics = {each.topic for each in results if isinstance(each, Outgoing) and each.key}
-        if missed := {each for each in topics - holding if may_hold_keys(self._engine, each)}:
+        has_rejected = batch.has_rejected or any(isinstance(each, Rejection) for each in results)
+        if missed := await self._may_hold_keys(topics - holding, has_rejected=has_rejected):
             # The read did not hold back the keys of these topics.
             self._unresolved |= missed
             self._unresolved_until = self._engine.loop.time() + UNRESOLVED_S
@@ -130,6 +131,15 @@ class Intake:
         if reading.is_backlog([each for each in results if isinstance(each, Outgoing)]):
             return 0.0
         return max(POLL_S_MIN, self._pacing.pause_s(started, len(results), time.process_time() - cpu_s))
+
+    async def _may_hold_keys(self, topics: set[str], *, has_rejected: bool) -> set[str]:
+        """Return those of the topics on which a row must not, or perhaps must not, pass a rejected one."""
+        if has_rejected and self._engine.settings.on_rejected == "wait":
+            try:
+                await refresh_order(self._engine, topics, LOOKUP_S)
+            except TallyError:
+                return topics
+        return {each for each in topics if may_hold_keys(self._engine, each)}
 
     def _idle(self, batch: moving.Batch, took_s: float) -> float:
         now = self._engine.loop.time()

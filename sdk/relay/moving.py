@@ -45,7 +45,8 @@ _WAITING = (
 )
 _OVERVIEW = (
     "SELECT producer_group, token, waiting, oldest_ms, (SELECT MIN(id) FROM tallymq_rejected "
-    "WHERE source_table = ? AND refusal IS NULL) FROM tallymq_intake, (SELECT COUNT(*) AS waiting, MIN(created_ms) AS "
+    "WHERE source_table = ? AND refusal IS NULL), (SELECT 1 FROM tallymq_rejected WHERE source_table = ? LIMIT 1) "
+    "FROM tallymq_intake, (SELECT COUNT(*) AS waiting, MIN(created_ms) AS "
     f"oldest_ms FROM (SELECT created_ms FROM tallymq_outbox {outbox.WAITING} ORDER BY row_id LIMIT {{}}) "
     "AS page) AS outbox WHERE source_table = ?"
 )
@@ -66,6 +67,8 @@ class Batch:
     """The group's unshipped rows in the outbox."""
     is_full: bool = False
     """Whether no rows were read because the outbox is being shipped and has enough."""
+    has_rejected: bool = False
+    """Whether the source table has rows in tallymq_rejected."""
     default_group: str = ""
     """It is random, so it tells this database from others."""
 
@@ -108,12 +111,12 @@ def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator
     if layout.dialect == "mysql":
         # The server's default may show uncommitted rows.
         yield Statement("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
-    overview = Statement(_OVERVIEW.format(WAITING_MAX), [layout.name, group, 0, layout.name])
+    overview = Statement(_OVERVIEW.format(WAITING_MAX), [layout.name, layout.name, group, 0, layout.name])
     if not (found := (yield overview).rows):
         yield from register(layout.dialect, layout.name)
         found = (yield overview).rows
     default_group, token, waiting = text(found[0][0]), number(found[0][1]), number(found[0][2])
-    oldest_ms, retried_id = found[0][3:]
+    oldest_ms, retried_id, has_rejected = found[0][3:]
     stalled: list[str] = []
     flowing = waiting
     if waiting and now_ms() - number(oldest_ms) > STALLED_MS:
@@ -130,7 +133,7 @@ def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator
             values = yield from _values(each, [identity for identity, size in sizes if size <= RECORD_BYTES_MAX])
             # A row that has gone since the first query fails the move.
             rows = [(identity, values.get(identity)) for identity, _size in sizes]
-            batch = Batch(each, token, rows, waiting, default_group=default_group)
+            batch = Batch(each, token, rows, waiting, has_rejected=bool(has_rejected), default_group=default_group)
             return (yield from _with_unique_ids(batch)) if each.reuses_ids else batch
     return Batch(layout, token, (), waiting)
 

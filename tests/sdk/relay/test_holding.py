@@ -1,16 +1,21 @@
 """On a key-ordered topic, a key's later rows wait behind a rejected one, and other keys go on."""
 
 import contextlib
+import itertools
+from collections.abc import Callable, Generator
 from dataclasses import replace
 
 import pytest
 
 from tallymq import Tally
-from tallymq._base.records import RECORD_BYTES_MAX
-from tallymq._outbox import leases
+from tallymq._base.records import RECORD_BYTES_MAX, outgoing
+from tallymq._db.steps import Statement
+from tallymq._outbox import leases, reading
 from tallymq._outbox import rows as outbox
 from tallymq.relay import moving, status
+from tallymq.relay.database import Database
 from tallymq.relay.holding import free_positions
+from tallymq.relay.intake import Intake
 from tallymq.relay.layout import layout_of
 from tallymq.relay.table import table_of
 from tests.sdk.relay.conftest import GROUP, INSERT, Db, every_dialect
@@ -74,3 +79,89 @@ def test_a_new_client_waits_for_a_rejected_row_unless_told_to_skip(db: Db, place
         db.run(status.retry(db.dialect, table_of(), GROUP, ()))
         wait_for("all messages", lambda: len(place.messages("t")) == 3)
     assert [each.body for each in place.messages("t") if each.key == "k"] == expected
+
+
+def interrupted(steps: Generator, position: int, interruption: Callable[[], object]) -> Generator:
+    """Run steps, and call `interruption` before the statement at this position. Return None if there is none."""
+    rows = None
+    for current in itertools.count():
+        try:
+            statement = steps.send(rows)
+        except StopIteration as stop:
+            return stop.value if current > position else None
+        if current == position:
+            interruption()
+        rows = yield statement
+    return None
+
+
+@every_dialect
+@pytest.mark.parametrize(
+    ("rejected", "transaction", "held_back"),
+    [(1, "", ()), (2, "", ()), (1, "", ["paused"]), (1, "a" * 32, ())],
+    ids=["first", "second", "by-topic", "half-message"],
+)
+def test_a_retry_during_a_read_lets_no_row_pass(db: Db, rejected: int, transaction: str, held_back: list[str]) -> None:
+    db.run(outbox.defer(GROUP, [outgoing("t", b"", key="k")] * 3))
+    reject = f"UPDATE tallymq_outbox SET refusal = 'ANY', txn_id = '{transaction}' WHERE row_id = {rejected}"
+
+    def retry() -> None:
+        db.run(status.retry(db.dialect, table_of(), GROUP, ()))
+
+    for position in itertools.count():
+        db.do(reject)
+        rows = db.run(interrupted(reading.oldest(db.dialect, GROUP, held_back, ORDERED), position, retry))
+        if rows is None:
+            break
+        assert [row.number for row in rows] == [1, 2, 3][: len(rows)]
+    assert position > 1
+
+
+def rejected_row() -> Generator:
+    """Leave a row as another relay does while its topic is gone."""
+    yield Statement("BEGIN")
+    yield from outbox.defer(GROUP, [outgoing("t", b"1", key="k")])
+    yield Statement("UPDATE tallymq_outbox SET refusal = 'UNKNOWN_TOPIC'")
+    yield Statement("COMMIT")
+
+
+def recreate_with_key_order(place) -> None:
+    with Tally(place.url) as other:
+        other.admin.delete_topic("t")
+        other.admin.create_topic("t", queues=1, order="key")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("way", ["mode", "fallback"])
+def test_a_client_that_knew_the_topic_without_key_order_waits_too(db: Db, place, way: str) -> None:
+    place.create_topic("t", 1)
+    with Tally(place.url, group=GROUP, checker=db.url, **{way: "outbox"}) as tally:
+        tally.publish("t", "learns the route")
+        recreate_with_key_order(place)
+        db.run(rejected_row())
+        with contextlib.closing(db.connect()) as connection, tally.transaction(connection) as tx:
+            tx.publish("t", "2", key="k")
+            tx.publish("t", "other", key="j")
+        wait_for("the other key", lambda: any(each.key == "j" for each in place.messages("t")))
+        db.run(status.retry(db.dialect, table_of(), GROUP, ()))
+        wait_for("all messages", lambda: len(place.messages("t")) == 3)
+    assert [each.body for each in place.messages("t") if each.key == "k"] == [b"1", b"2"]
+
+
+@pytest.mark.long
+def test_an_intake_that_knew_the_topic_without_key_order_waits_too(db: Db, place) -> None:
+    place.create_topic("t", 1)
+    with Tally(place.url) as tally:
+        tally.publish("t", "learns the route")
+        recreate_with_key_order(place)
+        db.do(WITH_HEADERS + "('t', 'k', '1', 'bad'), ('t', 'k', '2', NULL), ('t', 'j', 'other', NULL)")
+
+        async def take_all(runtime) -> None:
+            checker = Database(db.url).checker()
+            intake = Intake(runtime.engine, checker, table_of(), GROUP, lambda: None)
+            while not intake.moved:
+                await intake.step()
+            await checker.close()
+
+        tally._host.run(take_all)
+    assert db.bodies() == [b"other"]
