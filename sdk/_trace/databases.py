@@ -158,7 +158,8 @@ class Tables:
 
     def _other_sources(self, _dialect: str) -> Plain:
         for (name,) in (yield Statement("SELECT source_table FROM tallymq_intake")).rows:
-            if text(name) != MESSAGES:
+            # Keys with a space are notes about a table.
+            if text(name) != MESSAGES and " " not in text(name):
                 self._search.note(f"table {text(name)}", "Only its relay knows which column holds the key.")
 
     def _add(self, row: Row, advice: Step | None) -> bool:

@@ -14,7 +14,7 @@ from tallymq._base.records import RECORD_BYTES_MAX, Outgoing, numbered, outgoing
 from tallymq.exceptions import TallyError
 from tallymq.proto.headers import RESERVED_HEADERS
 from tallymq.proto.refusals import Error
-from tallymq.relay.identity import outbox_number
+from tallymq.relay.identity import Numbering
 from tallymq.relay.layout import UNIX_S_MIN
 from tallymq.relay.table import MESSAGES
 from tallymq.types import CONTENT_TYPE, JSON_TYPE, TEXT_TYPE
@@ -41,16 +41,16 @@ TOO_LARGE = Rejection(Error.BATCH_TOO_LARGE.name, f"The row has more than {RECOR
 
 
 def encode_rows(
-    table: str, rows: Sequence[tuple[object, Mapping[str, bytes] | None]], scope: str = "", coarse_scope: str = ""
+    table: str, rows: Sequence[tuple[object, Mapping[str, bytes] | None]], numbering: Numbering | None = None
 ) -> list[Outgoing | Rejection]:
     """Encode the rows of a batch. Those of a user's own table carry their id in the header `id`, as with Debezium.
 
-    The scopes are those of `outbox_number`.
+    Without `numbering`, the outbox ids are random.
     """
     return [
         TOO_LARGE
         if values is None
-        else _encode(values, outbox_number(values, scope, coarse_scope), with_id=table != MESSAGES)
+        else _encode(values, numbering.number_of(values) if numbering else "", with_id=table != MESSAGES)
         for _id, values in rows
     ]
 

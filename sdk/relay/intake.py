@@ -6,18 +6,19 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 
 from tallymq._base.records import Outgoing
 from tallymq._db.checker import Checker
 from tallymq._db.reach import Reach
+from tallymq._db.steps import Rows, Statement
 from tallymq._outbox import reading
 from tallymq._outbox.fallback import holding_topics, may_hold_keys, refresh_order
 from tallymq._outbox.pacing import Pacing
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import TallyError, UnknownTopic
-from tallymq.relay import moving
+from tallymq.relay import moving, registration
 from tallymq.relay.catalog import quoted
 from tallymq.relay.encoding import Rejection
 from tallymq.relay.holding import free_positions
@@ -98,7 +99,7 @@ class Intake:
         """Move one batch, and return how long to pause. Raises ConfigurationError, RowsChanged or a driver error."""
         await self.reach.check()
         if self._layout is None:
-            self._layout = await self._database.run_in_time(lambda dialect: layout_of(dialect, self._table))
+            self._layout = await self._database.run_in_time(self._registered_layout)
             for warning in sorted(set(self._layout.warnings) - self._warned):
                 log.warning("%s", warning)
             self._warned.update(self._layout.warnings)
@@ -131,6 +132,12 @@ class Intake:
         if reading.is_backlog([each for each in results if isinstance(each, Outgoing)]):
             return 0.0
         return max(POLL_S_MIN, self._pacing.pause_s(started, len(results), time.process_time() - cpu_s))
+
+    def _registered_layout(self, dialect: str) -> Generator[Statement, Rows, Layout]:
+        # After an error, the URL may lead to another server.
+        layout = yield from layout_of(dialect, self._table)
+        yield from registration.register(layout)
+        return layout
 
     async def _may_hold_keys(self, topics: set[str], *, has_rejected: bool) -> set[str]:
         """Return those of the topics on which a row must not, or perhaps must not, pass a rejected one."""

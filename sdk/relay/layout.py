@@ -66,15 +66,24 @@ class Layout:
     """On MySQL, the id's index, and a parameter of the id's type. A join can use the index only with such a value."""
     serial: str = "NULL"
     """A number that the database gives each row, and does not use again unless it fails over."""
-    scope: str = ""
-    """Names the database and the table."""
+    database: str = ""
+    """The name of the database. Empty on SQLite."""
+    copied_rows: str = "1 = 1"
+    """In a copy of the database, the condition that a row may have come from the original."""
+    created_at_column: str = ""
     is_dated: bool = True
     """Whether `created_at` can hold a time of day."""
     has_exact_clock: bool = False
-    keeps_rows: bool = False
-    """Whether the user's condition may leave rows in the source table."""
+    where: str = ""
+    """The user's condition, which may leave rows in the source table."""
+    allows_row_security: bool = False
     reuses_ids: bool = False
     warnings: Sequence[str] = ()
+
+    @property
+    def scope(self) -> str:
+        """Names the database and the table."""
+        return f"{self.database} {self.name}"
 
     def values(self) -> dict[str, str]:
         """Return the expressions that read each part as bytes, and what identifies the row."""
@@ -94,7 +103,7 @@ class Layout:
         content = {part: part for part in CONTENT}
         rejected_ms = _AS_TEXT[self.dialect].format("rejected_ms")
         plain = Layout(self.dialect, self.name, REJECTED, "id", "id", content, rejected_ms, condition, "PRIMARY")
-        return replace(plain, serial="id", scope=self.scope, reuses_ids=self.reuses_ids, keeps_rows=self.keeps_rows)
+        return replace(plain, serial="id", reuses_ids=self.reuses_ids, where=self.where)
 
 
 def text_as_bytes(dialect: str, expression: str) -> str:
@@ -112,7 +121,7 @@ def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, Layout]:
     mapped = _mapped(table, columns)
     identity = mapped["id"]
     content = _content(dialect, table, mapped)
-    created_at = _as_time(dialect, mapped["created_at"]) if "created_at" in mapped else "NULL"
+    created_at = as_time(dialect, mapped["created_at"]) if "created_at" in mapped else "NULL"
     serial = next((each for each in (identity, *columns) if each.is_serial and not each.is_reused), None)
     is_dated = "created_at" in mapped and mapped["created_at"].type != "date"
     condition = yield from _condition(dialect, table)
@@ -130,13 +139,35 @@ def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, Layout]:
         id_index=identity.index if IDENTIFIER.fullmatch(identity.index) else "",
         id_parameter=_parameter_like(identity),
         serial=quoted(dialect, serial.name) if serial else "NULL",
-        scope=f"{database} {table.name}",
+        database=database,
+        copied_rows=_copied_rows(dialect, table, mapped),
+        created_at_column=mapped["created_at"].name if is_dated else "",
         is_dated=is_dated,
-        keeps_rows=bool(table.where),
+        where=table.where,
+        allows_row_security=table.allows_row_security,
         has_exact_clock=is_dated and mapped["created_at"].is_exact_clock,
         reuses_ids=identity.is_reused and "order" not in mapped,
         warnings=[*flags, *_warnings(dialect, table, mapped, has_serial=serial is not None, is_dated=is_dated)],
     )
+
+
+def _copied_rows(dialect: str, table: Table, mapped: Mapping[str, Column]) -> str:
+    """Tell restored rows from those written since, if a time is so coarse that two copies may write equal rows."""
+    time = mapped.get("created_at")
+    if not (time and time.is_time and mapped["id"].is_integer) or time.is_exact_clock or time.type.endswith("(6)"):
+        return "1 = 1"
+    if dialect == "postgresql":
+        # A restore builds a table's indexes after loading it, and CREATE DATABASE follows the rows of its template.
+        indexes = f"SELECT indexrelid FROM pg_index WHERE indrelid = to_regclass('{quoted(dialect, table.name)}')"  # noqa: S608 - a validated name
+        return (
+            f"age(xmin) >= LEAST((SELECT MIN(age(xmin)) FROM pg_class WHERE oid IN ({indexes})), "  # noqa: S608 - the same
+            "(SELECT age(xmin) FROM pg_database WHERE datname = current_database()))"
+        )
+    if dialect == "mysql":
+        schema, _, name = table.name.rpartition(".")
+        where = f"table_schema = {repr(schema) if schema else 'DATABASE()'} AND table_name = '{name}'"
+        return f"{quoted(dialect, time.name)} < (SELECT MAX(create_time) FROM information_schema.tables WHERE {where})"  # noqa: S608 - validated names
+    return "1 = 1"
 
 
 def _condition(dialect: str, table: Table) -> Generator[Statement, Rows, str]:
@@ -231,20 +262,24 @@ def _content(dialect: str, table: Table, mapped: Mapping[str, Column]) -> dict[s
         name = quoted(dialect, column.name)
         content[part] = name if is_binary else _AS_TEXT[dialect].format(name)
     if "deliver_at" in mapped:
-        content["deliver_at"] = _as_time(dialect, mapped["deliver_at"])
+        content["deliver_at"] = as_time(dialect, mapped["deliver_at"])
     prefix, has_column, suffix = table.topic.partition("{}")
     pieces = [f"'{prefix}'", *([content["topic"], f"'{suffix}'"] if has_column else [])]
     joined = f"CONCAT({', '.join(pieces)})" if dialect == "mysql" else " || ".join(pieces)
     return content | {"topic": f"COALESCE({joined}, '')"}
 
 
-def _as_time(dialect: str, column: Column) -> str:
+def as_time(dialect: str, column: Column) -> str:
+    """Return the expression that reads a time as a text that `time_of` parses."""
     return (_AS_UNIX_TIME if column.is_time else _AS_TEXT)[dialect].format(quoted(dialect, column.name))
 
 
 def _order(dialect: str, table: Table, mapped: Mapping[str, Column], columns: Sequence[Column]) -> str:
     """Return the ORDER BY list that gives the rows in the order of their insertion."""
     identity = mapped["id"]
+    if (dialect, table.name) == ("sqlite", MESSAGES) and "order" in mapped and mapped["order"].name == "created_at":
+        # The digits after the milliseconds are random.
+        return f"SUBSTR(created_at, 1, 23), {quoted(dialect, identity.name)}"
     if "order" in mapped:
         return ", ".join(dict.fromkeys(quoted(dialect, each.name) for each in (mapped["order"], identity)))
     serials = [each for each in (identity, *columns) if each.is_serial]

@@ -24,9 +24,12 @@ from tallymq._db.steps import Plain, Rows, Statement, begin, now_ms, number, tex
 from tallymq._outbox import reading
 from tallymq._outbox import rows as outbox
 from tallymq.databases import schema
+from tallymq.relay import registration
 from tallymq.relay.encoding import Rejection, encode_rows
 from tallymq.relay.holding import not_held
+from tallymq.relay.identity import Epoch, Numbering
 from tallymq.relay.layout import REJECTED, Layout
+from tallymq.relay.table import MESSAGES
 
 ROWS_MAX = 2_000
 BYTES_MAX = 4 * 1024 * 1024
@@ -44,12 +47,14 @@ _WAITING = (
     "GROUP BY topic"
 )
 _OVERVIEW = (
-    "SELECT producer_group, token, waiting, oldest_ms, (SELECT MIN(id) FROM tallymq_rejected "
-    "WHERE source_table = ? AND refusal IS NULL), (SELECT 1 FROM tallymq_rejected WHERE source_table = ? LIMIT 1) "
-    "FROM tallymq_intake, (SELECT COUNT(*) AS waiting, MIN(created_ms) AS "
-    f"oldest_ms FROM (SELECT created_ms FROM tallymq_outbox {outbox.WAITING} ORDER BY row_id LIMIT {{}}) "
-    "AS page) AS outbox WHERE source_table = ?"
+    "SELECT source_table, producer_group, token, waiting, oldest_ms, "
+    "(SELECT MIN(id) FROM tallymq_rejected WHERE source_table = ? AND refusal IS NULL), "
+    "(SELECT 1 FROM tallymq_rejected WHERE source_table = ? LIMIT 1) "
+    "FROM tallymq_intake, (SELECT COUNT(*) AS waiting, MIN(created_ms) AS oldest_ms "
+    f"FROM (SELECT created_ms FROM tallymq_outbox {outbox.WAITING} ORDER BY row_id LIMIT {{}}) AS page) AS outbox "
+    f"WHERE {registration.OF_TABLE} ORDER BY source_table"
 )
+"""The rows after the first bring the table's notes along. Another relay may have begun an epoch since the last read."""
 
 
 class RowsChanged(Exception):
@@ -69,28 +74,15 @@ class Batch:
     """Whether no rows were read because the outbox is being shipped and has enough."""
     has_rejected: bool = False
     """Whether the source table has rows in tallymq_rejected."""
-    default_group: str = ""
-    """It is random, so it tells this database from others."""
+    epochs: Sequence[Epoch] = ()
 
     def encoded(self) -> list[Outgoing | Rejection]:
         """Return the message of each row, or why it has none."""
         layout = self.layout
-        return encode_rows(layout.name, self.rows, layout.scope, "" if layout.has_exact_clock else self.default_group)
-
-
-def register(dialect: str, name: str) -> Generator[Statement, Rows, tuple[str, int]]:
-    """Return a source table's default producer group and its token, and create them on first use.
-
-    The group is random, because the members of a group answer each other's checks and so must share one database.
-    """
-    query = Statement("SELECT producer_group, token FROM tallymq_intake WHERE source_table = ?", [name])
-    found = yield query
-    if not found.rows:
-        verb, ending = schema.INSERT_OR_IGNORE[dialect]
-        sql = f"{verb} tallymq_intake (source_table, producer_group, token) VALUES (?, ?, 0){ending}"
-        yield Statement(sql, [name, f"relay-{secrets.token_hex(6)}"])
-        found = yield query
-    return text(found.rows[0][0]), number(found.rows[0][1])
+        is_retry = layout.table == REJECTED
+        has_microseconds = layout.has_exact_clock or (layout.name == MESSAGES and not is_retry)
+        numbering = Numbering(self.epochs, is_retry, layout.has_exact_clock, has_microseconds)
+        return encode_rows(layout.name, self.rows, numbering)
 
 
 def probe(layout: Layout) -> Plain:
@@ -111,12 +103,12 @@ def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator
     if layout.dialect == "mysql":
         # The server's default may show uncommitted rows.
         yield Statement("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
-    overview = Statement(_OVERVIEW.format(WAITING_MAX), [layout.name, layout.name, group, 0, layout.name])
-    if not (found := (yield overview).rows):
-        yield from register(layout.dialect, layout.name)
-        found = (yield overview).rows
-    default_group, token, waiting = text(found[0][0]), number(found[0][1]), number(found[0][2])
-    oldest_ms, retried_id, has_rejected = found[0][3:]
+    parameters = [layout.name, layout.name, group, 0, *registration.keys_of(layout.name)]
+    overview = Statement(_OVERVIEW.format(WAITING_MAX), parameters)
+    while len(found := (yield overview).rows) < 2 or text(found[0][0]) != layout.name:
+        yield from registration.register(layout)
+    token, waiting = number(found[0][2]), number(found[0][3])
+    oldest_ms, retried_id, has_rejected = found[0][4:]
     stalled: list[str] = []
     flowing = waiting
     if waiting and now_ms() - number(oldest_ms) > STALLED_MS:
@@ -133,7 +125,9 @@ def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator
             values = yield from _values(each, [identity for identity, size in sizes if size <= RECORD_BYTES_MAX])
             # A row that has gone since the first query fails the move.
             rows = [(identity, values.get(identity)) for identity, _size in sizes]
-            batch = Batch(each, token, rows, waiting, has_rejected=bool(has_rejected), default_group=default_group)
+            notes = registration.notes_of(row[1] for row in found[1:])
+            assert notes is not None, "the overview has their rows"
+            batch = Batch(each, token, rows, waiting, has_rejected=bool(has_rejected), epochs=notes.epochs)
             return (yield from _with_unique_ids(batch)) if each.reuses_ids else batch
     return Batch(layout, token, (), waiting)
 
@@ -203,7 +197,7 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
     layout, ids = batch.layout, [identity for identity, _values in batch.rows]
     yield from outbox.begin_watched(layout.dialect)
     sql = "UPDATE tallymq_intake SET token = ? WHERE source_table = ? AND token = ?"
-    token = secrets.randbits(63) * (-1 if layout.keeps_rows else 1)
+    token = secrets.randbits(63) * (-1 if layout.where else 1)
     if (yield Statement(sql, [token, layout.name, batch.token])).count != 1:
         yield Statement("ROLLBACK")
         return False

@@ -15,7 +15,7 @@ from tallymq._db.steps import Rows, Statement
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.signals import on_sigterm
 from tallymq.client import Tally
-from tallymq.relay import moving
+from tallymq.relay import moving, registration
 from tallymq.relay.database import Database
 from tallymq.relay.intake import Intake
 from tallymq.relay.layout import layout_of
@@ -32,8 +32,7 @@ def prepare(dialect: str, table: Table) -> Generator[Statement, Rows, str]:
     """Check that the table can be relayed, and return its default producer group."""
     layout = yield from layout_of(dialect, table)
     yield from moving.probe(layout)
-    group, _token = yield from moving.register(dialect, table.name)
-    return group
+    return (yield from registration.register(layout))
 
 
 def run_relay(client: Tally, database: Database, table: Table, listener: socket.socket | None) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from tallymq._db.adapter import adapter_of, drive
 from tallymq.proto import messaging_pb2
-from tallymq.relay import moving
+from tallymq.relay import moving, registration
 from tallymq.relay.layout import layout_of
 from tallymq.relay.table import Table, table_of
 from tests.cli.conftest import bare  # noqa: F401 - a fixture
@@ -43,7 +43,9 @@ class Db:
             return drive(adapter, connection, steps)
 
     def read(self, table: Table | None = None) -> moving.Batch:
-        return self.run(moving.read(self.run(layout_of(self.dialect, table or table_of())), GROUP))
+        layout = self.run(layout_of(self.dialect, table or table_of()))
+        self.run(registration.register(layout))
+        return self.run(moving.read(layout, GROUP))
 
     def move(self, batch: moving.Batch) -> bool:
         return self.run(moving.move(batch, batch.encoded(), GROUP))

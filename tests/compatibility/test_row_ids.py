@@ -1,0 +1,67 @@
+"""The current relay gives a row the id that the relay of 0.3.0 has given it."""
+
+# ruff: noqa: F811 - fixtures
+
+import pytest
+
+from tallymq.databases.schema import table_names
+from tests.compatibility.releases import VERSION_0_3, export, run_python
+from tests.sdk.conftest import mariadb, postgres  # noqa: F401 - fixtures
+from tests.sdk.relay.conftest import INSERT, Db, db, every_dialect  # noqa: F401 - a fixture
+from tests.sdk.relay.copies import Copies, copies, moved_ids, send  # noqa: F401 - a fixture
+
+pytestmark = [pytest.mark.long, pytest.mark.needs_release]
+
+ROW = INSERT + "('t', 'k', 'same')"
+SCHEMA = "import sys; from tallymq.databases.schema import statements; print(*statements(sys.argv[1]), sep='\\n')"
+MOVE = """
+import sys
+from tallymq.relay import database, layout, moving, table
+ask = database.Database(sys.argv[1]).ask
+found = ask(lambda dialect: layout.layout_of(dialect, table.table_of()))
+batch = ask(lambda _dialect: moving.read(found, "bank"))
+assert ask(lambda _dialect: moving.move(batch, batch.encoded(), "bank"))
+"""
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    return export(VERSION_0_3, tmp_path_factory.mktemp(VERSION_0_3))
+
+
+@pytest.mark.sample(1)
+@every_dialect
+def test_rows_keep_the_ids_that_0_3_gave_them(db: Db, copies: Copies, released) -> None:
+    def send_by_0_3() -> list[str]:
+        run_python(released, "-c", MOVE, db.url)
+        return moved_ids(db)
+
+    def keep(*rows: str) -> None:
+        db.do(*rows, "DROP TABLE IF EXISTS kept", "CREATE TABLE kept AS SELECT * FROM tallymq_messages")
+
+    overriding = "OVERRIDING SYSTEM VALUE" if db.dialect == "postgresql" else ""
+    bring_back = f"INSERT INTO tallymq_messages {overriding} SELECT * FROM kept"
+    db.do(*(f"DROP TABLE {each}" for each in table_names()))
+    db.do(*run_python(released, "-c", SCHEMA, db.dialect).splitlines())
+    keep("INSERT INTO tallymq_messages (topic, created_at) VALUES ('t', '2020-01-01 10:00:00')")
+    first = send_by_0_3()
+    db.do(bring_back)
+    old_backup = copies.dump(db)
+    db.read()
+    new_backup = copies.dump(db)
+    assert send(db) == send(copies.restore(new_backup)) == first
+
+    restored, name = copies.restore(old_backup), "" if db.dialect == "sqlite" else db.url.rpartition("/")[2]
+    restored.do(f"INSERT INTO tallymq_intake VALUES ('former database', '{name}', 0)")
+    assert send(restored) == first
+
+    # Both versions run side by side.
+    keep(ROW)
+    second = send(db)
+    db.do(bring_back)
+    assert send_by_0_3() == second
+
+    if db.dialect == "postgresql":
+        # A backup from before the first relay has no registration.
+        db.do("DELETE FROM tallymq_intake", bring_back)
+        assert send(db) == second
