@@ -24,7 +24,7 @@ _OTHER_OUTBOXES = (
     "::int FROM pg_class WHERE relname = 'tallymq_outbox' AND NOT pg_table_is_visible(oid) "
     "ORDER BY pg_relation_size(oid) DESC, 1 LIMIT ?"
 )
-_WAITED = f"have waited for over {STRANDED_MINUTES} minutes"
+WAITED = f"have waited for over {STRANDED_MINUTES} minutes"
 
 
 def stranded(dialect: str, group: str) -> Findings:
@@ -35,7 +35,7 @@ def stranded(dialect: str, group: str) -> Findings:
         found += yield from _waiting(dialect, "tallymq_outbox", group)
     is_old = f"created_at < {_LONG_AGO[dialect]}"
     if "tallymq_messages" in present and (counts := (yield from _counts("tallymq_messages", "topic", is_old))):
-        problem = f"Rows of tallymq_messages {_WAITED}, by topic: {counts}."
+        problem = f"Rows of tallymq_messages {WAITED}, by topic: {counts}."
         found.append(Finding("stranded", "error", problem, "Run `tallymq relay`, or see `tallymq relay status`."))
     for table, of_group in (("tallymq_outbox", group), ("tallymq_rejected", "")):
         if table in present and (counts := (yield from _counts(table, "refusal", "refusal IS NOT NULL", of_group))):
@@ -71,7 +71,7 @@ def _waiting(dialect: str, table: str, group: str) -> Findings:
     counts = yield from _counts(table, "producer_group", is_old, group)
     fix = 'Run a client of that group with mode="outbox" whose database has this table. If one runs, read its log.'
     fix += " A client before 0.3.0 cannot continue after a newer one that was killed."
-    return [Finding("stranded", "error", f"Rows of {table} {_WAITED}, by group: {counts}.", fix)] if counts else []
+    return [Finding("stranded", "error", f"Rows of {table} {WAITED}, by group: {counts}.", fix)] if counts else []
 
 
 def _counts(table: str, column: str, condition: str, group: str = "") -> Generator[Statement, Rows, str]:

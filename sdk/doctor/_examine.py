@@ -9,7 +9,7 @@ from tallymq._base.settings import check_seconds
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.access import explained, own_source
 from tallymq._db.checker import Checker, Make
-from tallymq.doctor import _backlog, _guard, _lineage, _server, _tables
+from tallymq.doctor import _backlog, _guard, _lineage, _server, _sources, _tables
 from tallymq.doctor._finding import Finding
 from tallymq.exceptions import TallyError
 from tallymq.relay.database import Database
@@ -76,7 +76,7 @@ async def examine_async(database: object, *, group: str = "", timeout_s: float =
         finally:
             thread.shutdown(wait=False)
 
-    findings = await run(_server.primary)
+    findings, sources = await run(_server.primary), _sources.Sources()
     checks: dict[str, Make[list[Finding]] | None] = {
         "tables": _tables.tables,
         "grants": _tables.grants,
@@ -88,10 +88,19 @@ async def examine_async(database: object, *, group: str = "", timeout_s: float =
         # It needs a connection as the application has it, not one for steps.
         "guard": None,
     }
-    for name, check in checks.items():
+
+    async def findings_of(name: str, check: Make[list[Finding]] | None) -> list[Finding]:
         try:
-            findings += await run(check)
+            return await run(check)
         except TallyError as error:
             fix = "Correct the other findings, or allow more time, and run it again."
-            findings.append(Finding(name, "error", f"This check could not finish. {error.message}", fix))
+            return [Finding(name, "error", f"This check could not finish. {error.message}", fix)]
+
+    for name, check in checks.items():
+        findings += await findings_of(name, check)
+    of_sources = await findings_of("stranded", sources.stranded)
+    if sources.undated:
+        await asyncio.sleep(_sources.WATCH_S)
+        of_sources = await findings_of("stranded", sources.stranded)
+    findings += of_sources
     return sorted(findings, key=lambda each: each.level != "error")

@@ -7,6 +7,8 @@ from tallymq._outbox import rows as outbox
 from tallymq.cli.exits import Exit
 from tallymq.databases.schema import table_names
 from tallymq.doctor import examine, examine_async
+from tallymq.relay.running import prepare
+from tallymq.relay.table import table_of
 from tests.cli.conftest import bare  # noqa: F401 - a fixture
 from tests.sdk import adapters
 from tests.sdk.transactions.test_other_databases import SERVERS, run, sql
@@ -63,6 +65,55 @@ def test_missing_tables_stranded_rows_and_stuck_sagas_are_found(books):
     found = [each.problem.rpartition(": ")[2] for each in errors(books.url())]
     assert found == ["tallymq_inbox.", "'gone' (1).", "'orders' (1).", "'UNKNOWN_TOPIC' (1).", "'trip' (1)."]
     assert [each.check for each in errors(books.url(), group="other")] == ["tables", "stranded"]
+
+
+def drain(books, **options):
+    """Register a new table of the application's, as its relay does."""
+    columns = "id INTEGER PRIMARY KEY, body TEXT, made TIMESTAMP NULL, sent_flag INTEGER"
+    run(books, sql("DROP TABLE IF EXISTS events", f"CREATE TABLE events ({columns})"))
+    run(books, prepare(books.dialect, table_of("events", topic="t", **options)))
+
+
+def about_events(books):
+    return [(each.level, each.problem) for each in examine(books.url()) if "events" in each.problem]
+
+
+@pytest.mark.sample(2)
+def test_old_rows_of_a_drained_table_are_found(books):
+    drain(books, columns="created_at=made", where="(sent_flag IS NULL OR sent_flag IN (0))")
+    run(books, sql("INSERT INTO events VALUES (1, '', '2020-01-01', 1), (2, '', CURRENT_TIMESTAMP, 0)"))
+    assert about_events(books) == []
+    run(books, sql("UPDATE events SET sent_flag = 0"))
+    assert about_events(books) == [("error", "Rows of events have waited for over 5 minutes. It has 2 waiting.")]
+    run(books, sql("DROP TABLE events"))
+    assert about_events(books) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("books", ["sqlite"], indirect=True)
+def test_rows_without_a_time_are_found_if_no_relay_takes_them(books):
+    drain(books, where="true")
+    run(books, sql("INSERT INTO events (id) VALUES (1)"))
+    assert about_events(books) == [("error", "No relay has taken a row of events for 3 seconds. It has 1 waiting.")]
+
+
+@pytest.mark.parametrize("books", ["sqlite"], indirect=True)
+@pytest.mark.parametrize(("token", "level"), [(7, "error"), (-7, "warning")])
+def test_a_table_of_an_older_relay_is_checked_unless_that_had_a_condition(books, token, level):
+    table = "CREATE TABLE events AS SELECT 1 AS id, '2020-01-01' AS created_at"
+    run(books, sql(table, f"INSERT INTO tallymq_intake VALUES ('events', 'relay-1', {token})"))
+    assert [found for found, _problem in about_events(books)] == [level]
+
+
+@pytest.mark.sample(1)
+@on_servers
+def test_a_drained_table_that_cannot_be_checked_is_named(books):
+    drain(books, where="ABS(sent_flag) = 0")
+    run(books, sql("INSERT INTO events (id) VALUES (1)"))
+    url, _role = url_of_new_role(books, "visitor")
+    for each, reason in ((books.url(), "calls a function"), (url, "may not read")):
+        (found,) = [found for found in examine(each) if "events" in found.problem]
+        assert (found.level, reason in found.problem) == ("warning", True)
 
 
 @on_servers
