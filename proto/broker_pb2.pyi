@@ -93,13 +93,15 @@ class EndTransactionReply(_message.Message):
     def __init__(self) -> None: ...
 
 class ChecksRequest(_message.Message):
-    __slots__ = ("producer_group",)
+    __slots__ = ("producer_group", "heartbeat_ms")
     PRODUCER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_MS_FIELD_NUMBER: _ClassVar[int]
     producer_group: str
-    def __init__(self, producer_group: _Optional[str] = ...) -> None: ...
+    heartbeat_ms: int
+    def __init__(self, producer_group: _Optional[str] = ..., heartbeat_ms: _Optional[int] = ...) -> None: ...
 
 class TransactionCheck(_message.Message):
-    __slots__ = ("transaction_id", "id", "request_id", "messages", "truncated", "prepare_time_ms", "attempt")
+    __slots__ = ("transaction_id", "id", "request_id", "messages", "truncated", "prepare_time_ms", "attempt", "heartbeat")
     TRANSACTION_ID_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -107,6 +109,7 @@ class TransactionCheck(_message.Message):
     TRUNCATED_FIELD_NUMBER: _ClassVar[int]
     PREPARE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     transaction_id: str
     id: str
     request_id: str
@@ -114,7 +117,8 @@ class TransactionCheck(_message.Message):
     truncated: bool
     prepare_time_ms: int
     attempt: int
-    def __init__(self, transaction_id: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[CheckedMessage, _Mapping]]] = ..., truncated: bool = ..., prepare_time_ms: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
+    heartbeat: bool
+    def __init__(self, transaction_id: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[CheckedMessage, _Mapping]]] = ..., truncated: bool = ..., prepare_time_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., heartbeat: bool = ...) -> None: ...
 
 class CheckedMessage(_message.Message):
     __slots__ = ("id", "topic", "key", "tag", "headers", "body", "compression")
@@ -142,7 +146,7 @@ class CheckedMessage(_message.Message):
     def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ...) -> None: ...
 
 class ReceiveRequest(_message.Message):
-    __slots__ = ("topic", "consumer_group", "max_messages", "wait_ms", "lease_ms", "start_at_latest", "start_at_time_ms", "tags", "where")
+    __slots__ = ("topic", "consumer_group", "max_messages", "wait_ms", "lease_ms", "start_at_latest", "start_at_time_ms", "tags", "where", "decompress", "refund_expired", "manual_attempts")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
@@ -152,6 +156,9 @@ class ReceiveRequest(_message.Message):
     START_AT_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
+    DECOMPRESS_FIELD_NUMBER: _ClassVar[int]
+    REFUND_EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    MANUAL_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     consumer_group: str
     max_messages: int
@@ -161,7 +168,10 @@ class ReceiveRequest(_message.Message):
     start_at_time_ms: int
     tags: str
     where: str
-    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ...) -> None: ...
+    decompress: bool
+    refund_expired: bool
+    manual_attempts: bool
+    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., decompress: bool = ..., refund_expired: bool = ..., manual_attempts: bool = ...) -> None: ...
 
 class ReceiveReply(_message.Message):
     __slots__ = ("messages",)
@@ -170,7 +180,7 @@ class ReceiveReply(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[_Union[ReceivedMessage, _Mapping]]] = ...) -> None: ...
 
 class ReceivedMessage(_message.Message):
-    __slots__ = ("id", "topic", "key", "tag", "headers", "body", "compression", "receipt", "attempt", "visible_time_ms", "lease_until_ms", "queue", "offset", "key_hash", "fencing_token", "outbox_id", "replay_epoch", "inbox_id", "priority", "first_copy_time_ms", "origin")
+    __slots__ = ("id", "topic", "key", "tag", "headers", "body", "compression", "receipt", "attempt", "visible_time_ms", "lease_until_ms", "queue", "offset", "key_hash", "fencing_token", "outbox_id", "replay_epoch", "inbox_id", "priority", "first_copy_time_ms", "suspect", "origin")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -198,6 +208,7 @@ class ReceivedMessage(_message.Message):
     INBOX_ID_FIELD_NUMBER: _ClassVar[int]
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     FIRST_COPY_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    SUSPECT_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     id: str
     topic: str
@@ -219,11 +230,12 @@ class ReceivedMessage(_message.Message):
     inbox_id: str
     priority: int
     first_copy_time_ms: int
+    suspect: bool
     origin: str
-    def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ..., receipt: _Optional[str] = ..., attempt: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., key_hash: _Optional[str] = ..., fencing_token: _Optional[int] = ..., outbox_id: _Optional[str] = ..., replay_epoch: _Optional[int] = ..., inbox_id: _Optional[str] = ..., priority: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ..., receipt: _Optional[str] = ..., attempt: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., key_hash: _Optional[str] = ..., fencing_token: _Optional[int] = ..., outbox_id: _Optional[str] = ..., replay_epoch: _Optional[int] = ..., inbox_id: _Optional[str] = ..., priority: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ..., suspect: bool = ..., origin: _Optional[str] = ...) -> None: ...
 
 class BroadcastRequest(_message.Message):
-    __slots__ = ("topic", "cursor", "max_messages", "wait_ms", "start_at_earliest", "tags", "where", "start_at_time_ms")
+    __slots__ = ("topic", "cursor", "max_messages", "wait_ms", "start_at_earliest", "tags", "where", "start_at_time_ms", "decompress")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
@@ -232,6 +244,7 @@ class BroadcastRequest(_message.Message):
     TAGS_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
     START_AT_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    DECOMPRESS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     cursor: str
     max_messages: int
@@ -240,7 +253,8 @@ class BroadcastRequest(_message.Message):
     tags: str
     where: str
     start_at_time_ms: int
-    def __init__(self, topic: _Optional[str] = ..., cursor: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., start_at_earliest: bool = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., start_at_time_ms: _Optional[int] = ...) -> None: ...
+    decompress: bool
+    def __init__(self, topic: _Optional[str] = ..., cursor: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., start_at_earliest: bool = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., start_at_time_ms: _Optional[int] = ..., decompress: bool = ...) -> None: ...
 
 class BroadcastReply(_message.Message):
     __slots__ = ("messages", "cursor", "missed", "more")
@@ -272,13 +286,21 @@ class NackRequest(_message.Message):
     dead_letter: bool
     def __init__(self, receipts: _Optional[_Iterable[str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., dead_letter: bool = ...) -> None: ...
 
+class ReleaseLeaseRequest(_message.Message):
+    __slots__ = ("receipts",)
+    RECEIPTS_FIELD_NUMBER: _ClassVar[int]
+    receipts: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, receipts: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class ExtendLeaseRequest(_message.Message):
-    __slots__ = ("receipts", "lease_ms")
+    __slots__ = ("receipts", "lease_ms", "begin_attempt")
     RECEIPTS_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    BEGIN_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     receipts: _containers.RepeatedScalarFieldContainer[str]
     lease_ms: int
-    def __init__(self, receipts: _Optional[_Iterable[str]] = ..., lease_ms: _Optional[int] = ...) -> None: ...
+    begin_attempt: bool
+    def __init__(self, receipts: _Optional[_Iterable[str]] = ..., lease_ms: _Optional[int] = ..., begin_attempt: bool = ...) -> None: ...
 
 class SettleReply(_message.Message):
     __slots__ = ()

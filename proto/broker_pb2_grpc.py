@@ -64,6 +64,11 @@ class BrokerStub(object):
                 request_serializer=tallymq_dot_proto_dot_broker__pb2.NackRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_broker__pb2.SettleReply.FromString,
                 )
+        self.Release = channel.unary_unary(
+                '/tallymq.v1.Broker/Release',
+                request_serializer=tallymq_dot_proto_dot_broker__pb2.ReleaseLeaseRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_broker__pb2.SettleReply.FromString,
+                )
         self.Extend = channel.unary_unary(
                 '/tallymq.v1.Broker/Extend',
                 request_serializer=tallymq_dot_proto_dot_broker__pb2.ExtendLeaseRequest.SerializeToString,
@@ -143,6 +148,13 @@ class BrokerServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Release(self, request, context):
+        """Gives messages back without using an attempt. They are due again at once, so pause before the next Receive.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Extend(self, request, context):
         """Gives the consumer more time. The receipts stay valid.
         """
@@ -201,6 +213,11 @@ def add_BrokerServicer_to_server(servicer, server):
             'Nack': grpc.unary_unary_rpc_method_handler(
                     servicer.Nack,
                     request_deserializer=tallymq_dot_proto_dot_broker__pb2.NackRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_broker__pb2.SettleReply.SerializeToString,
+            ),
+            'Release': grpc.unary_unary_rpc_method_handler(
+                    servicer.Release,
+                    request_deserializer=tallymq_dot_proto_dot_broker__pb2.ReleaseLeaseRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_broker__pb2.SettleReply.SerializeToString,
             ),
             'Extend': grpc.unary_unary_rpc_method_handler(
@@ -384,6 +401,23 @@ class Broker(object):
             metadata=None):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/Nack',
             tallymq_dot_proto_dot_broker__pb2.NackRequest.SerializeToString,
+            tallymq_dot_proto_dot_broker__pb2.SettleReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def Release(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/Release',
+            tallymq_dot_proto_dot_broker__pb2.ReleaseLeaseRequest.SerializeToString,
             tallymq_dot_proto_dot_broker__pb2.SettleReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

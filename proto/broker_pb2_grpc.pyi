@@ -52,6 +52,8 @@ class BrokerStub:
     """Marks messages as handled. A repeat succeeds."""
     Nack: _grpc.UnaryUnaryMultiCallable[_broker_pb2.NackRequest, _broker_pb2.SettleReply]
     """Schedules messages for redelivery, or makes them dead letters after their last attempt."""
+    Release: _grpc.UnaryUnaryMultiCallable[_broker_pb2.ReleaseLeaseRequest, _broker_pb2.SettleReply]
+    """Gives messages back without using an attempt. They are due again at once, so pause before the next Receive."""
     Extend: _grpc.UnaryUnaryMultiCallable[_broker_pb2.ExtendLeaseRequest, _broker_pb2.SettleReply]
     """Gives the consumer more time. The receipts stay valid."""
 
@@ -77,6 +79,8 @@ class BrokerAsyncStub(BrokerStub):
     """Marks messages as handled. A repeat succeeds."""
     Nack: _aio.UnaryUnaryMultiCallable[_broker_pb2.NackRequest, _broker_pb2.SettleReply]  # type: ignore[assignment]
     """Schedules messages for redelivery, or makes them dead letters after their last attempt."""
+    Release: _aio.UnaryUnaryMultiCallable[_broker_pb2.ReleaseLeaseRequest, _broker_pb2.SettleReply]  # type: ignore[assignment]
+    """Gives messages back without using an attempt. They are due again at once, so pause before the next Receive."""
     Extend: _aio.UnaryUnaryMultiCallable[_broker_pb2.ExtendLeaseRequest, _broker_pb2.SettleReply]  # type: ignore[assignment]
     """Gives the consumer more time. The receipts stay valid."""
 
@@ -159,6 +163,14 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_pb2.SettleReply, _abc.Awaitable[_broker_pb2.SettleReply]]:
         """Schedules messages for redelivery, or makes them dead letters after their last attempt."""
+
+    @_abc_1.abstractmethod
+    def Release(
+        self,
+        request: _broker_pb2.ReleaseLeaseRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_pb2.SettleReply, _abc.Awaitable[_broker_pb2.SettleReply]]:
+        """Gives messages back without using an attempt. They are due again at once, so pause before the next Receive."""
 
     @_abc_1.abstractmethod
     def Extend(

@@ -133,12 +133,14 @@ class ProduceRequest(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., publish: _Optional[_Union[PublishRequest, _Mapping]] = ..., prepare: _Optional[_Union[PrepareRequest, _Mapping]] = ..., decide: _Optional[_Union[_messaging_pb2.DecideRequest, _Mapping]] = ..., piggyback: _Optional[_Union[_messaging_pb2.DecideRequest, _Mapping]] = ..., piggyback_correlation: _Optional[int] = ...) -> None: ...
 
 class SessionReply(_message.Message):
-    __slots__ = ("welcome", "check")
+    __slots__ = ("welcome", "check", "heartbeat")
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     CHECK_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     welcome: _messaging_pb2.SessionWelcome
     check: Check
-    def __init__(self, welcome: _Optional[_Union[_messaging_pb2.SessionWelcome, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ...) -> None: ...
+    heartbeat: bool
+    def __init__(self, welcome: _Optional[_Union[_messaging_pb2.SessionWelcome, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., heartbeat: bool = ...) -> None: ...
 
 class Check(_message.Message):
     __slots__ = ("check", "half", "instance", "sequence", "in_doubt_bits", "topic", "prepared_time_ms", "attempt", "records")
@@ -163,13 +165,14 @@ class Check(_message.Message):
     def __init__(self, check: _Optional[int] = ..., half: _Optional[_Union[_messaging_pb2.HalfBatch, _Mapping]] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., in_doubt_bits: _Optional[bytes] = ..., topic: _Optional[str] = ..., prepared_time_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., records: _Optional[bytes] = ...) -> None: ...
 
 class SubscribeReply(_message.Message):
-    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases", "handler_conflict")
+    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases", "heartbeat", "handler_conflict")
     CORRELATION_FIELD_NUMBER: _ClassVar[int]
     DELIVERY_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     MORE_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     OPEN_LEASES_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     HANDLER_CONFLICT_FIELD_NUMBER: _ClassVar[int]
     correlation: int
     delivery: Delivery
@@ -177,8 +180,9 @@ class SubscribeReply(_message.Message):
     refusal: _messaging_pb2.Refusal
     more_deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
     open_leases: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.LeasedRange]
+    heartbeat: bool
     handler_conflict: _messaging_pb2.HandlerConflict
-    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[_messaging_pb2.LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[_messaging_pb2.Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[_messaging_pb2.LeasedRange, _Mapping]]] = ..., handler_conflict: _Optional[_Union[_messaging_pb2.HandlerConflict, _Mapping]] = ...) -> None: ...
+    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[_messaging_pb2.LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[_messaging_pb2.Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[_messaging_pb2.LeasedRange, _Mapping]]] = ..., heartbeat: bool = ..., handler_conflict: _Optional[_Union[_messaging_pb2.HandlerConflict, _Mapping]] = ...) -> None: ...
 
 class Delivery(_message.Message):
     __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "origin")

@@ -410,18 +410,20 @@ class SessionRequest(_message.Message):
     def __init__(self, hello: _Optional[_Union[SessionHello, _Mapping]] = ..., answer: _Optional[_Union[CheckAnswer, _Mapping]] = ...) -> None: ...
 
 class SessionHello(_message.Message):
-    __slots__ = ("producer_group", "instance", "wants_records", "client", "checks_max")
+    __slots__ = ("producer_group", "instance", "wants_records", "client", "checks_max", "heartbeat_ms")
     PRODUCER_GROUP_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_FIELD_NUMBER: _ClassVar[int]
     WANTS_RECORDS_FIELD_NUMBER: _ClassVar[int]
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     CHECKS_MAX_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_MS_FIELD_NUMBER: _ClassVar[int]
     producer_group: str
     instance: int
     wants_records: bool
     client: str
     checks_max: int
-    def __init__(self, producer_group: _Optional[str] = ..., instance: _Optional[int] = ..., wants_records: bool = ..., client: _Optional[str] = ..., checks_max: _Optional[int] = ...) -> None: ...
+    heartbeat_ms: int
+    def __init__(self, producer_group: _Optional[str] = ..., instance: _Optional[int] = ..., wants_records: bool = ..., client: _Optional[str] = ..., checks_max: _Optional[int] = ..., heartbeat_ms: _Optional[int] = ...) -> None: ...
 
 class CheckAnswer(_message.Message):
     __slots__ = ("check", "commit_bits", "roll_back_bits")
@@ -434,12 +436,14 @@ class CheckAnswer(_message.Message):
     def __init__(self, check: _Optional[int] = ..., commit_bits: _Optional[bytes] = ..., roll_back_bits: _Optional[bytes] = ...) -> None: ...
 
 class SessionReply(_message.Message):
-    __slots__ = ("welcome", "check")
+    __slots__ = ("welcome", "check", "heartbeat")
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     CHECK_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     welcome: SessionWelcome
     check: Check
-    def __init__(self, welcome: _Optional[_Union[SessionWelcome, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ...) -> None: ...
+    heartbeat: bool
+    def __init__(self, welcome: _Optional[_Union[SessionWelcome, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., heartbeat: bool = ...) -> None: ...
 
 class SessionWelcome(_message.Message):
     __slots__ = ("node", "cluster")
@@ -490,7 +494,7 @@ class SubscribeRequest(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., start: _Optional[_Union[SubscribeStart, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., acknowledge: _Optional[_Union[AcknowledgeRequest, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledgeRequest, _Mapping]] = ..., extend: _Optional[_Union[ExtendRequest, _Mapping]] = ..., release: _Optional[_Union[ReleaseRequest, _Mapping]] = ...) -> None: ...
 
 class SubscribeStart(_message.Message):
-    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where", "accepts_more_deliveries", "accepts_open_leases", "handler")
+    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where", "accepts_more_deliveries", "accepts_open_leases", "heartbeat_ms", "handler")
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
@@ -504,6 +508,7 @@ class SubscribeStart(_message.Message):
     WHERE_FIELD_NUMBER: _ClassVar[int]
     ACCEPTS_MORE_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     ACCEPTS_OPEN_LEASES_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_MS_FIELD_NUMBER: _ClassVar[int]
     HANDLER_FIELD_NUMBER: _ClassVar[int]
     consumer_group: str
     topic: str
@@ -518,8 +523,9 @@ class SubscribeStart(_message.Message):
     where: str
     accepts_more_deliveries: bool
     accepts_open_leases: bool
+    heartbeat_ms: int
     handler: Handler
-    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., accepts_more_deliveries: bool = ..., accepts_open_leases: bool = ..., handler: _Optional[_Union[Handler, _Mapping]] = ...) -> None: ...
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., accepts_more_deliveries: bool = ..., accepts_open_leases: bool = ..., heartbeat_ms: _Optional[int] = ..., handler: _Optional[_Union[Handler, _Mapping]] = ...) -> None: ...
 
 class Handler(_message.Message):
     __slots__ = ("name", "code_digest")
@@ -554,13 +560,14 @@ class Credit(_message.Message):
     def __init__(self, records: _Optional[int] = ..., record_bytes: _Optional[int] = ...) -> None: ...
 
 class SubscribeReply(_message.Message):
-    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases", "handler_conflict")
+    __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases", "heartbeat", "handler_conflict")
     CORRELATION_FIELD_NUMBER: _ClassVar[int]
     DELIVERY_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     MORE_DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     OPEN_LEASES_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     HANDLER_CONFLICT_FIELD_NUMBER: _ClassVar[int]
     correlation: int
     delivery: Delivery
@@ -568,8 +575,9 @@ class SubscribeReply(_message.Message):
     refusal: Refusal
     more_deliveries: _containers.RepeatedCompositeFieldContainer[Delivery]
     open_leases: _containers.RepeatedCompositeFieldContainer[LeasedRange]
+    heartbeat: bool
     handler_conflict: HandlerConflict
-    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., handler_conflict: _Optional[_Union[HandlerConflict, _Mapping]] = ...) -> None: ...
+    def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., heartbeat: bool = ..., handler_conflict: _Optional[_Union[HandlerConflict, _Mapping]] = ...) -> None: ...
 
 class Delivery(_message.Message):
     __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "origin")

@@ -27,6 +27,7 @@ DELAY_MS_MAX = 86_400_000
 WAIT_MS_MAX = 60_000
 FETCH_BYTES_MAX = 3 << 20
 REASON_BYTES_MAX = 1_024
+HEARTBEAT_MS_MIN, HEARTBEAT_MS_MAX = 1_000, 60_000
 ID_BYTES = 16
 TIME_MS_MAX = 1 << 52
 NODE_BYTES_MAX = 63
@@ -84,6 +85,11 @@ def check_items(count: int, low: int, high: int, field: str) -> None:
     """Reject a list with too few or too many items."""
     if not low <= count <= high:
         raise Refused(Error.TOO_MANY_ITEMS, f"{field} has {count} items, allowed are {low} to {high}")
+
+
+def check_heartbeat(heartbeat_ms: int) -> None:
+    """Raise Refused unless a client may ask for heartbeats at this interval. 0 asks for none."""
+    check_range(heartbeat_ms, HEARTBEAT_MS_MIN, HEARTBEAT_MS_MAX, "heartbeat_ms", zero=True)
 
 
 def check_text(text: str, low: int, high: int, field: str) -> None:

@@ -238,7 +238,7 @@ class TransactionOperations(Caller):
             transaction_id: Its id.
             commit: True delivers its message, and False discards it.
             operator: Who decides, 1 to 64 bytes.
-            reason: Why, 1 to 255 bytes.
+            reason: Why. It must not be empty, and is clipped to 255 bytes.
             timeout_s: Overrides the client's timeout.
 
         Returns:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import getpass
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import click
@@ -16,7 +16,6 @@ from tallymq.cli.relay import url_argument
 from tallymq.cli.saga import opened
 from tallymq.cli.values import duration, identity, length, valid_text
 
-REASON_BYTES_MAX = 255
 OPERATOR_BYTES_MAX = 64
 
 
@@ -137,29 +136,30 @@ def check(run: Run, transaction_ids: tuple[bytes, ...]) -> None:
         run.printer.say("No producer of the group is connected to any node; the check is sent when one connects.")
 
 
-def _text_up_to(bytes_max: int) -> Callable[[str], str]:
-    """Return a parser of texts that are neither empty nor longer than this."""
+def _reason(text: str) -> str:
+    if not valid_text(text):
+        raise click.BadParameter("it must not be empty.")
+    return text
 
-    def parse(text: str) -> str:
-        if not 1 <= len(valid_text(text).encode()) <= bytes_max:
-            raise click.BadParameter(f"it must be 1 to {bytes_max} bytes long.")
-        return text
 
-    return parse
+def _operator(text: str) -> str:
+    if not 1 <= len(valid_text(text).encode()) <= OPERATOR_BYTES_MAX:
+        raise click.BadParameter(f"it must be 1 to {OPERATOR_BYTES_MAX} bytes long.")
+    return text
 
 
 _decision_options = parameters(
     click.argument("transaction_ids", type=identity, nargs=-1, required=True, metavar="ID..."),
     click.option(
         "--reason",
-        type=_text_up_to(REASON_BYTES_MAX),
+        type=_reason,
         metavar="TEXT",
         required=True,
-        help="Why; shown with the transaction for an hour, then only in the log of a node. 1 to 255 bytes.",
+        help="Why; shown with the transaction for an hour, then only in the log of a node. Clipped to 255 bytes.",
     ),
     click.option(
         "--operator",
-        type=_text_up_to(OPERATOR_BYTES_MAX),
+        type=_operator,
         metavar="NAME",
         envvar="TALLYMQ_OPERATOR",
         help="Who decides.  [default: your user name]",

@@ -6,7 +6,7 @@ from tallymq.memory.state import State
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.encoding import transaction_message
-from tallymq.proto.broker_logic.errors import Refused
+from tallymq.proto.broker_logic.errors import Refused, clipped
 from tallymq.proto.broker_logic.validation import LIMIT_DEFAULT, check_text
 from tallymq.proto.refusals import Error
 from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
@@ -58,11 +58,12 @@ class Transactions:
     def decide_transaction(self, request: pb.DecideTransactionRequest) -> pb.DecideTransactionReply:
         """Decide a transaction, unless it is decided."""
         check_text(request.operator, 1, 64, "operator")
-        check_text(request.reason, 1, 255, "reason")
+        reason = clipped(request.reason, 255)
+        check_text(reason, 1, 255, "reason")
         half, record = cross_shard.decided_by(self._view, *self._find(request.transaction_id))
         outcomes = (1 << record, 0) if request.commit else (0, 1 << record)
         decision = Decision(half.index, half.batch, half.instance, half.sequence, *outcomes)
-        self._state.require(Decide.forced(f"{request.operator}: {request.reason}", decision))
+        self._state.require(Decide.forced(f"{request.operator}: {reason}", decision))
         decided = self._message(*self._find(request.transaction_id))
         if request.commit != (decided.state == pb.TRANSACTION_STATE_COMMITTED):
             raise Refused(Error.ALREADY_ROLLED_BACK if request.commit else Error.ALREADY_COMMITTED)

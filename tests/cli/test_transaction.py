@@ -170,9 +170,9 @@ def test_a_decision_needs_a_reason(tallymq: Tallymq, server: Canned) -> None:
     wrong = tallymq("transaction", "commit", replies.ID, "--yes")
     assert wrong.code == 2
     assert "--reason" in wrong.err
-    too_long = tallymq("transaction", "commit", replies.ID, "--yes", "--reason", "é" * 128)
-    assert too_long.code == 2
-    assert "1 to 255 bytes" in too_long.err
+    empty = tallymq("transaction", "commit", replies.ID, "--yes", "--reason", "")
+    assert empty.code == 2
+    assert "must not be empty" in empty.err
     assert server.asked == {}
 
 

@@ -323,6 +323,8 @@ RANGES = {
     "CheckAnswer.check": (1, None),
     "SubscribeStart.consumer": (1, None),
     "SubscribeStart.lease_ms": LEASE,
+    "SubscribeStart.heartbeat_ms": (validation.HEARTBEAT_MS_MIN, validation.HEARTBEAT_MS_MAX),
+    "SessionHello.heartbeat_ms": (validation.HEARTBEAT_MS_MIN, validation.HEARTBEAT_MS_MAX),
     "SubscribeStart.delivery_records_max": (0, validation.RECORDS_MAX),
     "SubscribeStart.key_records_max": (0, lease.KEY_RECORDS_MAX),
     "Credit.records": (0, subscription.CREDIT_RECORDS_MAX),

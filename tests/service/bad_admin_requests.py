@@ -134,8 +134,7 @@ def transactions() -> Iterator[tuple[str, str, Make]]:
     yield "DecideTransaction", "UNKNOWN_TRANSACTION", lambda _: decision()
     for name, changes in (
         ("MISSING_FIELD", {"operator": ""}), ("MISSING_FIELD", {"reason": ""}),
-        ("TEXT_TOO_LONG", {"operator": "o" * 65}), ("TEXT_TOO_LONG", {"reason": LONG}),
-        ("TEXT_TOO_LONG", {"operator": "é" * 33}),
+        ("TEXT_TOO_LONG", {"operator": "o" * 65}), ("TEXT_TOO_LONG", {"operator": "é" * 33}),
     ):  # fmt: skip
         yield "DecideTransaction", name, lambda _, changes=changes: decision(**changes)
     for changes in (

@@ -286,11 +286,6 @@ TABLE: list[tuple[str, str, Make]] = [
     ("JoinGroup", "OUT_OF_RANGE", lambda _: M.JoinGroupRequest(consumer_group="g", topic="transfers", start_at=2)),
     (
         "NegativeAcknowledge",
-        "TEXT_TOO_LONG",
-        lambda k: M.NegativeAcknowledgeRequest(consumer_group="bank-b", ranges=[k.leased()], reason="r" * 1_025),
-    ),
-    (
-        "NegativeAcknowledge",
         "OUT_OF_RANGE",
         lambda k: M.NegativeAcknowledgeRequest(consumer_group="bank-b", ranges=[k.leased()], delay_ms=86_400_001),
     ),

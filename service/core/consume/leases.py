@@ -13,12 +13,11 @@ from tallymq.proto.broker_logic.validation import (
     check_name,
     check_range,
     check_ranges,
-    check_text,
 )
 from tallymq.service.core.access import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import Presence
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import enable_version
 from tallymq.service.observability.traffic import PairCounter, Traffic
@@ -58,7 +57,7 @@ class Leases:
     ) -> list[bool]:
         """Schedule messages for redelivery, or make them dead letters."""
         check_range(delay_ms, 0, DELAY_MS_MAX, "delay_ms")
-        check_text(reason, 0, REASON_BYTES_MAX, "reason")
+        reason = clipped(reason, REASON_BYTES_MAX)
         shard = self._place(group, ranges)
         held = await self._propose(shard, NegativeAcknowledge(group, ranges, delay_ms, reason, dead_letter))
         return _count(self._traffic.failed, group, ranges, held)

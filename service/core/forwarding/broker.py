@@ -27,6 +27,7 @@ from tallymq.proto.broker_logic.model import (
 from tallymq.proto.broker_logic.validation import (
     FETCH_BYTES_MAX,
     RANGES_MAX,
+    REASON_BYTES_MAX,
     RECORDS_DEFAULT,
     WAIT_MS_MAX,
     check_name,
@@ -41,7 +42,7 @@ from tallymq.service.core.consume.filter_holds import FilterHolds
 from tallymq.service.core.consume.handler_watches import HandlerWatches
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.sink import Sink
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.forwarding.lost_fetches import LostFetches
 from tallymq.service.core.forwarding.poller import SLOW_S, Poller, Waiter
@@ -361,6 +362,9 @@ class ForwardingBroker:
         arguments = operation.bind(positional, named)
         principal, ranges = arguments["principal"], arguments["ranges"]
         check_ranges(ranges)
+        if "reason" in arguments:
+            # A leader before 0.4.0 would refuse a long reason instead of clipping it.
+            arguments = {**arguments, "reason": clipped(arguments["reason"], REASON_BYTES_MAX)}
         topics = {name: await self.topic(principal, name) for name in {leased.topic for leased in ranges}}
         by_shard = defaultdict[int, list[int]](list)
         for position, leased in enumerate(ranges):

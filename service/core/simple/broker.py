@@ -7,6 +7,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from random import Random
 
+from msgspec.structs import replace
+
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.errors import Error, Refused, clipped
 from tallymq.proto.broker_logic.filters import filter_of
@@ -15,6 +17,8 @@ from tallymq.proto.broker_logic.reserved_groups import reserved_group
 from tallymq.proto.broker_logic.validation import (
     CHECK_AFTER_MS_MAX,
     CHECK_AFTER_MS_MIN,
+    LEASE_MS_MAX,
+    LEASE_MS_MIN,
     WAIT_MS_MAX,
     check_items,
     check_name,
@@ -28,6 +32,7 @@ from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.produce.identities import instance_of_producer
 from tallymq.service.core.simple.checks import CheckStream
 from tallymq.service.core.simple.coalescing import Coalescer
+from tallymq.service.core.simple.compression import count_fitting, with_plain_body
 from tallymq.service.core.simple.dead_letters import DeadLetters
 from tallymq.service.core.simple.errors import hints, not_definite, outcomes
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Read, Received, Sent, TransactionCheck
@@ -211,11 +216,14 @@ class SimpleBroker:
         where: str = "",
         no_backoff: bool = False,
         refund_expired: bool = False,
+        manual_attempts: bool = False,
+        decompress: bool = False,
     ) -> list[Received]:
         """Lease up to `max_messages` (default 1) from any shards, waiting up to `wait_ms` for the first.
 
         Together they stay below 4 MiB. `tags` and `where` state the group's filter. With `no_backoff`, a message is due
-        again as soon as this lease expires. With `refund_expired`, it also gets its attempt back.
+        again as soon as this lease expires. With `refund_expired`, it also gets its attempt back and becomes a suspect.
+        A suspect is returned alone and with its attempt begun, unless `manual_attempts` leaves that to the caller.
         """
         check_range(max_messages, 1, MESSAGES_MAX, "max_messages", zero=True)
         options = ConsumerOptions(
@@ -234,7 +242,29 @@ class SimpleBroker:
             found = await self._forwarding.fetch(
                 principal, options, record_bytes_max=RECEIVE_BYTES_MAX, wait_ms=wait_ms
             )
-        return [each for delivered in found for each in received_messages(delivered, consumer_group, self._tokens)]
+        messages = [each for delivered in found for each in received_messages(delivered, consumer_group, self._tokens)]
+        if not manual_attempts and (suspect := next((each for each in messages if each.suspect), None)):
+            self.release_soon(principal, [each for each in messages if each is not suspect])
+            messages = [suspect] if await self._begin_attempt(principal, suspect) else []
+        if not decompress:
+            return messages
+        count = count_fitting(messages, RECEIVE_BYTES_MAX)
+        self.release_soon(principal, messages[count:])
+        return [with_plain_body(each) for each in messages[:count]]
+
+    async def _begin_attempt(self, principal: Principal, suspect: Received) -> bool:
+        """Let a suspect's lease use an attempt if it runs out. Return whether the lease is still held."""
+        group, leased = self._tokens.lease(suspect.receipt, "receipt")
+        left_ms = suspect.lease_until_ms - self._forwarding.directory.clock_ms()
+        lease_ms = min(max(left_ms, LEASE_MS_MIN), LEASE_MS_MAX)
+        try:
+            with hints():
+                held = await self._forwarding.extend(principal, group, (leased,), lease_ms=lease_ms, begin_attempt=True)
+        except BaseException:
+            # The attempt may have begun, and the client will not get the message.
+            self.release_soon(principal, [suspect])
+            raise
+        return all(held)
 
     async def read(
         self,
@@ -248,6 +278,7 @@ class SimpleBroker:
         start_at_time_ms: int = 0,
         tags: str = "",
         where: str = "",
+        decompress: bool = False,
     ) -> Read:
         """Return up to `max_messages` (default 1) after a cursor, as a broadcast consumer. Nothing is leased."""
         check_range(max_messages, 1, MESSAGES_MAX, "max_messages", zero=True)
@@ -255,6 +286,17 @@ class SimpleBroker:
         options = ReadOptions(
             topic, cursor.strip(), start_at_earliest, filter_of(tags, where), *limits, start_at_time_ms
         )
+        if not decompress:
+            return await self._read(principal, options)
+        # A page cannot be cut, because its cursor lies after its last message. So a page that is too large is read
+        # again with a lower limit. A read that starts at the topic's end cannot be repeated, and takes one message.
+        is_repeatable = options.cursor or start_at_earliest or start_at_time_ms
+        page = await self._read(principal, options if is_repeatable else replace(options, records_max=1))
+        while (count := count_fitting(page.messages, RECEIVE_BYTES_MAX)) < len(page.messages):
+            page = await self._read(principal, replace(options, records_max=count, wait_ms=0))
+        return replace(page, messages=[with_plain_body(each) for each in page.messages])
+
+    async def _read(self, principal: Principal, options: ReadOptions) -> Read:
         with hints():
             page = await self._broadcasts.read(principal, options)
         found = [each for delivered in page.deliveries for each in received_messages(delivered, "", self._tokens)]
@@ -263,7 +305,7 @@ class SimpleBroker:
     async def ack(self, principal: Principal, receipts: Sequence[str]) -> None:
         """Mark 1 to 1,000 messages as handled. A repeat succeeds.
 
-        As in `nack` and `extend`, LEASE_LOST lists the receipts whose lease had ended; the others took effect.
+        Like every call with receipts, it lists those whose lease had ended in LEASE_LOST; the others took effect.
         """
         await self._settle(receipts, partial(self._acknowledge, principal))
 
@@ -318,11 +360,17 @@ class SimpleBroker:
         )
         await self._settle(receipts, settle)
 
-    async def extend(self, principal: Principal, receipts: Sequence[str], *, lease_ms: int = 0) -> None:
-        """Let leases run for `lease_ms` (default 30,000) from now. The receipts stay valid."""
-        await self._settle(
-            receipts, partial(self._forwarding.extend, principal, lease_ms=lease_ms or EXTEND_MS_DEFAULT)
+    async def extend(
+        self, principal: Principal, receipts: Sequence[str], *, lease_ms: int = 0, begin_attempt: bool = False
+    ) -> None:
+        """Let leases run for `lease_ms` (default 30,000) from now. The receipts stay valid.
+
+        With `begin_attempt`, a lease that then runs out uses an attempt in spite of `refund_expired`.
+        """
+        settle = partial(
+            self._forwarding.extend, principal, lease_ms=lease_ms or EXTEND_MS_DEFAULT, begin_attempt=begin_attempt
         )
+        await self._settle(receipts, settle)
 
     async def _settle(self, receipts: Sequence[str], settle: Callable[[str, Ranges], Awaitable[list[bool]]]) -> None:
         """Apply `settle` to each consumer group's messages. A receipt that is repeated counts once."""

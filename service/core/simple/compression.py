@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
+from itertools import accumulate
+
+from msgspec.structs import replace
 
 from tallymq._base.compression import NAMES, plain_body
 from tallymq.exceptions import DecodeError
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
-from tallymq.service.core.simple.model import StoredMessage
+from tallymq.service.core.simple.model import Received, StoredMessage
 
 _COMPRESSIONS = {name: number for number, name in NAMES.items()}
 
@@ -21,3 +25,24 @@ def decompressed(stored: StoredMessage) -> bytes | None:
         with suppress(DecodeError):
             return plain_body(record)
     return None
+
+
+def with_plain_body(message: Received) -> Received:
+    """Return a message with its body decompressed. A body that is damaged or too large stays as it was stored."""
+    body = decompressed(message) if message.compression else None
+    return message if body is None else replace(message, body=body, compression="")
+
+
+def count_fitting(messages: Sequence[Received], bytes_max: int) -> int:
+    """Return how many of the first messages fit `bytes_max` after `with_plain_body`. The very first always fits."""
+    if not any(each.compression for each in messages):
+        return len(messages)
+    return max(sum([total <= bytes_max for total in accumulate(map(_size_in_reply, messages))]), 1)
+
+
+def _size_in_reply(message: Received) -> int:
+    plain_bytes = message.extras.plain_bytes
+    is_expanded = message.compression and plain_bytes <= RECORD_BYTES_MAX
+    texts = (message.key, message.tag, *message.headers, *message.headers.values())
+    # Each text also has a tag and a length on the wire.
+    return max(len(message.body), plain_bytes if is_expanded else 0) + sum([len(text.encode()) + 4 for text in texts])

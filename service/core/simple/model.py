@@ -9,7 +9,7 @@ from msgspec import Struct, field
 from msgspec.structs import asdict
 
 MESSAGES_MAX = 1_000
-"""Messages per send, prepare or receive, and receipts per ack, nack or extend."""
+"""Messages per send, prepare or receive, and receipts per ack, nack, release or extend."""
 
 
 class Message(Struct, frozen=True):
@@ -104,6 +104,8 @@ class Received(StoredMessage, frozen=True):
     priority: int = 0
     first_copy_time_ms: int = 0
     """Not 0 if its sender ran again for a repair: the earliest time of a first copy."""
+    suspect: bool = False
+    """Whether an earlier lease ran out and was refunded, so that the message may be what kills its consumers."""
 
 
 class Read(Struct, frozen=True):

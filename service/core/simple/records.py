@@ -124,6 +124,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             inbox_id=inbox_id(identifier, epoch) if epoch else identifier,
             priority=record.priority,
             first_copy_time_ms=min(first_copy_ms, delivered.visible_time_ms),
+            suspect=delivered.suspect,
         )
 
 

@@ -110,6 +110,7 @@ class Delivery:
                     lease_ms=self._lease_ms,
                     start_at_time_ms=webhook.start_at_ms,
                     refund_expired=True,
+                    manual_attempts=True,
                 )
         except TimeoutError:
             return []

@@ -7,6 +7,7 @@ repetition, a request is exactly as long as its re-encoding. It is walked field 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Any, TypeVar
 
 from google.protobuf.descriptor import FieldDescriptor
@@ -14,7 +15,8 @@ from google.protobuf.message import DecodeError, Message
 
 from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic.batches import BATCHES_MAX
-from tallymq.service.core.errors import Error, Refused
+from tallymq.proto.broker_logic.validation import REASON_BYTES_MAX
+from tallymq.service.core.errors import Error, Refused, clipped
 
 _Message = TypeVar("_Message", bound=Message)
 
@@ -37,6 +39,14 @@ of 256 batches with 1,024 participants."""
 PRECOUNT_BYTES = 1 << 16
 """The items of larger requests are counted before parsing, because parsing millions would take a second."""
 
+_REASON_PATHS = {
+    "NackRequest": ("reason",),
+    "NegativeAcknowledgeRequest": ("reason",),
+    "SubscribeRequest": ("negative_acknowledge", "reason"),
+    "DecideTransactionRequest": ("reason",),
+}
+"""The fields that only describe a failure, by request. Neither their size nor their encoding may fail a request."""
+
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 _VARINT_BITS_MAX = 70
 
@@ -57,17 +67,43 @@ def decode(
     `singles` counts the packed lists with one item. Such a list may validly be encoded one byte shorter than canonical,
     and a repeated field adds at least two bytes, so two such lists could defeat the length test.
     """
-    if len(raw) > bytes_max:
+    if len(raw) > bytes_max and len(raw := _with_clean_reason(message_type.DESCRIPTOR, raw)) > bytes_max:
         raise Refused(Error.MALFORMED_REQUEST, f"{len(raw)} bytes, at most {bytes_max} are allowed")
     if len(raw) > PRECOUNT_BYTES:
         _check_item_count(message_type.DESCRIPTOR, raw)
     try:
         message = message_type.FromString(raw)
     except DecodeError:
+        if (cleaned := _with_clean_reason(message_type.DESCRIPTOR, raw)) != raw:
+            return decode(message_type, cleaned, singles, bytes_max)
         raise Refused(Error.MALFORMED_REQUEST, f"not a {message_type.DESCRIPTOR.name}") from None
     if message.ByteSize() != len(raw) or singles(message) > 1:
         refuse_repeated(message_type.DESCRIPTOR, raw)
     return message
+
+
+def _with_clean_reason(descriptor: Any, raw: bytes) -> bytes:  # noqa: ANN401 - two classes
+    """Return a request with its reason clipped and made valid UTF-8, or unchanged if no reason is found in it."""
+    path = _REASON_PATHS.get(descriptor.name)
+    try:
+        return raw if path is None else _clean_field(descriptor, raw, path)
+    except (IndexError, Refused):
+        return raw
+
+
+def _clean_field(descriptor: Any, raw: bytes, path: Sequence[str]) -> bytes:  # noqa: ANN401 - two classes
+    field, previous_end = descriptor.fields_by_name[path[0]], 0
+    for number, wire_type, start, end in islice(_walk(raw), ITEMS_MAX):
+        if number == field.number and wire_type == _BYTES and end <= len(raw):
+            if path[1:]:
+                value = _clean_field(field.message_type, raw[start:end], path[1:])
+            else:
+                text = raw[start : min(end, start + 2 * REASON_BYTES_MAX)].decode(errors="replace")
+                value = clipped(text, REASON_BYTES_MAX).encode()
+            head = _encode_varint(number << 3 | _BYTES) + _encode_varint(len(value))
+            return raw[:previous_end] + head + value + raw[end:]
+        previous_end = end
+    return raw
 
 
 def singles_of_frame(request: frames_pb2.PublishRequest | frames_pb2.PrepareRequest) -> int:
@@ -175,6 +211,10 @@ def _walk(raw: bytes | memoryview) -> Iterator[tuple[int, int, int, int]]:
         else:
             raise Refused(Error.MALFORMED_REQUEST, "protobuf groups are not supported")
         yield tag >> 3, wire_type, start, position
+
+
+def _encode_varint(value: int) -> bytes:
+    return bytes([value]) if value < 0x80 else bytes([value & 0x7F | 0x80]) + _encode_varint(value >> 7)
 
 
 def _varint(raw: bytes | memoryview, position: int) -> tuple[int, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from array import array
 from itertools import accumulate
 from typing import TypeVar
@@ -19,6 +20,15 @@ _DIGITS_TO_ZERO = bytes.maketrans(b"123456789", b"000000000")
 _TOO_MANY_DIGITS = b"0" * 4_301
 """Python's json rejects a longer integer, and with it the whole reply."""
 _NOT_STRUCTURE = bytes(set(range(256)) - set(b'[{]}"'))
+_HIGH, _LOW = r"\\u[dD][89abAB][0-9a-fA-F]{2}", r"\\u[dD][c-fC-F][0-9a-fA-F]{2}"
+_LONE_SURROGATE = re.compile(f"{_HIGH}(?!{_LOW})|{_LOW}(?<!{_HIGH}{_LOW})")
+
+
+def with_valid_text(raw: bytes) -> bytes:
+    """Return JSON as UTF-8, with U+FFFD for invalid bytes and for the escapes of half a surrogate pair."""
+    text = raw.decode(json.detect_encoding(raw), errors="replace")
+    # Once escaped backslashes are spelled as numbers, every backslash begins an escape.
+    return _LONE_SURROGATE.sub("\ufffd", text.replace("\\\\", "\\u005c")).encode()
 
 
 def parse_json(raw: bytes, kind: type[_Value]) -> _Value:

@@ -81,7 +81,7 @@ class Content(Struct, kw_only=True):
     key: str
     tag: str
     headers: dict[str, str]
-    compression: Annotated[str, Meta(description='Empty, or "zstd" or "lz4" if an SDK producer compressed the body.')]
+    compression: Annotated[str, Meta(description='Empty, or "zstd" or "lz4" if the body is compressed.')]
     body: str | UnsetType = UNSET
     json: Any = UNSET
     body_base64: bytes | UnsetType = UNSET
@@ -95,7 +95,7 @@ class CheckedMessage(Content):
 
 
 class ReceivedMessage(CheckedMessage):
-    """A leased message. Pass `receipt` to ack, nack or extend."""
+    """A leased message. Pass `receipt` to ack, nack, release or extend."""
 
     receipt: str
     attempt: int
@@ -112,6 +112,7 @@ class ReceivedMessage(CheckedMessage):
     origin: str
     priority: int
     first_copy_time_ms: int
+    suspect: bool
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:
@@ -167,8 +168,10 @@ def delivery_headers(message: Received) -> dict[str, str]:
     headers = {
         "Tallymq-" + name.replace("_", "-").title(): _escaped(str(value))
         for name, value in fields_of(message).items()
-        if name not in ("body", "headers") and value != ""
+        if name not in ("body", "headers", "suspect") and value != ""
     }
+    if message.suspect:
+        headers["Tallymq-Suspect"] = "true"
     attributes = cloud_events.attributes_of(message)
     for name, value in message.headers.items():
         is_attribute = name.startswith(cloud_events.PREFIX) and attributes.get(name[3:]) == value

@@ -33,6 +33,7 @@ Lease = Annotated[UInt32, Meta(description="Duration of the lease from now: 1,00
 Delay = Annotated[UInt32, Meta(description="Delay before redelivery, up to 86,400,000; 0 = the group's backoff.")]
 Tags = Annotated[str, Meta(description="Only messages with one of these tags: `a || b`, or `*` for any.")]
 Where = Annotated[str, Meta(description="Only messages whose headers meet this SQL-92 condition: `amount > 100`.")]
+Decompress = Annotated[bool, Meta(description="Return bodies decompressed, unless they are damaged or too large.")]
 
 _FORMATS = {
     "application/json": "json",
@@ -113,6 +114,13 @@ class PollParameters(Arguments):
     start_at_time_ms: Annotated[int, Meta(ge=0, le=TIME_MS_MAX, description="A new group starts at this time.")] = 0
     tags: Tags = ""
     where: Where = ""
+    decompress: Decompress = False
+    refund_expired: Annotated[
+        bool, Meta(description="A lease that runs out uses no attempt. Its message comes again alone, as a suspect.")
+    ] = False
+    manual_attempts: Annotated[
+        bool, Meta(description="The consumer runs a suspect alone by itself, after an extend with `begin_attempt`.")
+    ] = False
 
 
 class ReceiveParameters(PollParameters):
@@ -147,6 +155,7 @@ class BroadcastRequest(Arguments):
     start_at_time_ms: Annotated[int, Meta(ge=0, le=TIME_MS_MAX, description="Or start at this time.")] = 0
     tags: Tags = ""
     where: Where = ""
+    decompress: Decompress = False
 
 
 class BroadcastReply(Struct):
@@ -168,7 +177,7 @@ class NackRequest(AckRequest):
     """1 to 1,000 receipts, and what to do with their messages."""
 
     delay_ms: Delay = 0
-    reason: str = ""
+    reason: Annotated[str, Meta(description="Stored with the dead letter, clipped to 1,024 bytes.")] = ""
     dead_letter: bool = False
 
 
@@ -176,6 +185,7 @@ class ExtendRequest(AckRequest):
     """1 to 1,000 receipts, and their new lease."""
 
     lease_ms: Lease = 0
+    begin_attempt: Annotated[bool, Meta(description="If these leases now run out, they use an attempt.")] = False
 
 
 def _request_id(call: Call) -> str:
@@ -246,6 +256,9 @@ async def _lease(call: Call, max_messages: int) -> list[Received]:
         start_at_time_ms=given.start_at_time_ms,
         tags=given.tags,
         where=given.where,
+        refund_expired=given.refund_expired,
+        manual_attempts=given.manual_attempts,
+        decompress=given.decompress,
     )
 
 
@@ -271,6 +284,7 @@ async def _receive(call: Call) -> ReceiveReply | web.Response | None:
 def _batched_event(message: Received) -> dict[str, object]:
     """Return an event with what a single one has in its response's headers."""
     event = cloud_events.structured(message) | {"tallymqreceipt": message.receipt}
+    event |= {"tallymqsuspect": True} if message.suspect else {}
     return event | ({"tallymqfencingtoken": str(message.fencing_token)} if message.fencing_token else {})
 
 
@@ -301,8 +315,12 @@ async def _nack(call: Call) -> None:
     await call.core.simple.nack(call.principal, **msgspec.structs.asdict(call.body))
 
 
+async def _release(call: Call) -> None:
+    await call.core.simple.release(call.principal, call.body.receipts)
+
+
 async def _extend(call: Call) -> None:
-    await call.core.simple.extend(call.principal, call.body.receipts, lease_ms=call.body.lease_ms)
+    await call.core.simple.extend(call.principal, **msgspec.structs.asdict(call.body))
 
 
 _post = partial(Route, "POST")
@@ -396,6 +414,15 @@ MESSAGING_ROUTES = (
         reply=BroadcastReply,
     ),
     _post("/v1/ack", "Ack", "Marks messages as handled. A repeat succeeds.", _ack, body=AckRequest),
-    _post("/v1/nack", "Nack", "Schedules messages for redelivery, or dead-letters them.", _nack, body=NackRequest),
+    _post(
+        "/v1/nack",
+        "Nack",
+        "Schedules messages for redelivery, or dead-letters them.",
+        _nack,
+        body=NackRequest,
+        body_bytes_max=MESSAGES_BODY_BYTES_MAX,
+        repairs_text=True,
+    ),
+    _post("/v1/release", "Release", "Gives messages back without using an attempt.", _release, body=AckRequest),
     _post("/v1/extend", "Extend", "Extends leases. The receipts stay valid.", _extend, body=ExtendRequest),
 )

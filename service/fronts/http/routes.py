@@ -18,7 +18,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.retries import for_call
-from tallymq.service.fronts.http.json_text import is_json_type, media_type, parse_json
+from tallymq.service.fronts.http.json_text import is_json_type, media_type, parse_json, with_valid_text
 from tallymq.service.fronts.http.problems import malformed
 
 BODY_BYTES_MAX = 1 << 20
@@ -67,6 +67,8 @@ class Route:
     headers: Mapping[str, str] = field(default_factory=dict)
     """Request headers that stand for a parameter, each with that parameter's name."""
     body_bytes_max: int = BODY_BYTES_MAX
+    repairs_text: bool = False
+    """Whether invalid Unicode in the JSON body is replaced instead of refused. For text that describes a failure."""
     message_types: tuple[str, ...] = ()
     """The media types of replies that are messages themselves, for which 204 means that none arrived."""
     call: str = ""
@@ -107,7 +109,7 @@ class Route:
         content_type = request.headers.get("Content-Type", "")
         if not is_json_type(content_type) and media_type(content_type) not in _UNDECLARED_TYPES:
             raise Refused(Error.UNSUPPORTED_MEDIA_TYPE, "this call takes application/json")
-        return parse_json(raw or b"{}", self.body)
+        return parse_json((with_valid_text(raw) if self.repairs_text else raw) or b"{}", self.body)
 
     def reported(self, error: Refused, *bound: object) -> Refused:
         """Return the error to report for a request with these bound parameters and body."""

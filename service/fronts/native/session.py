@@ -8,6 +8,7 @@ from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.decoding import answer_of
 from tallymq.proto.broker_logic.encoding import check_message
 from tallymq.proto.broker_logic.model import SessionOptions
+from tallymq.proto.broker_logic.validation import check_heartbeat
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker
 from tallymq.service.core.errors import Error, Refused
@@ -24,10 +25,12 @@ async def serve_session(broker: AnyBroker, context: Context, principal: Principa
     if request.WhichOneof("request") != "hello":
         raise Refused(Error.STREAM_OUT_OF_ORDER, "hello must come first")
     hello = request.hello
+    check_heartbeat(hello.heartbeat_ms)
     options = SessionOptions(hello.producer_group, hello.instance, hello.wants_records, hello.client, hello.checks_max)
     # If both tasks fail, the client gets one error, and the other is not worth logging.
     with broker.check_session(principal, options) as session, Tasks(on_error=lambda _: None) as tasks:
-        reader, writer = tasks.start(_read(session, context)), tasks.start(_write(broker, session, Writer(context)))
+        reader = tasks.start(_read(session, context))
+        writer = tasks.start(_write(broker, session, Writer(context), hello.heartbeat_ms))
         try:
             if await tasks.until_first(broker.draining, reader, writer):
                 raise Refused(Error.SHUTTING_DOWN)
@@ -36,12 +39,24 @@ async def serve_session(broker: AnyBroker, context: Context, principal: Principa
             await asyncio.wait({writer})
 
 
-async def _write(broker: AnyBroker, session: Session, writer: Writer) -> None:
+async def _write(broker: AnyBroker, session: Session, writer: Writer, heartbeat_ms: int) -> None:
     welcome = messaging_pb2.SessionWelcome(node=broker.node, cluster=broker.cluster_name)
-    await unless_stalled(writer.write(frames_pb2.SessionReply(welcome=welcome).SerializeToString()))
-    await session.send_checks(
-        lambda check: writer.write(frames_pb2.SessionReply(check=check_message(check)).SerializeToString())
-    )
+    writing = asyncio.Lock()
+
+    async def write(reply: frames_pb2.SessionReply) -> None:
+        async with writing:
+            await writer.write(reply.SerializeToString())
+
+    async def send_heartbeats() -> None:
+        while heartbeat_ms:
+            await asyncio.sleep(heartbeat_ms / 1_000)
+            await write(frames_pb2.SessionReply(heartbeat=True))
+
+    await unless_stalled(write(frames_pb2.SessionReply(welcome=welcome)))
+    # A heartbeat fails only on a broken stream, which ends the reader too.
+    with Tasks(on_error=lambda _: None) as tasks:
+        tasks.start(send_heartbeats())
+        await session.send_checks(lambda check: write(frames_pb2.SessionReply(check=check_message(check))))
 
 
 async def _read(session: Session, context: Context) -> None:

@@ -15,7 +15,7 @@ from tallymq.proto.broker_logic.decoding import options_of
 from tallymq.proto.broker_logic.encoding import delivery_message, to_message
 from tallymq.proto.broker_logic.handler_conflicts import Handler, HandlerConflict, conflict_message, handler_of
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
-from tallymq.proto.broker_logic.validation import RANGES_MAX
+from tallymq.proto.broker_logic.validation import RANGES_MAX, check_heartbeat
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import AnyBroker, AnySubscription
 from tallymq.service.core.errors import Error, Refused, from_exception
@@ -61,6 +61,7 @@ class SubscribeStream:
         request = await read_first(self._context, messaging_pb2.SubscribeRequest)
         if request.WhichOneof("request") != "start":
             raise Refused(Error.STREAM_OUT_OF_ORDER, "start must come first")
+        check_heartbeat(request.start.heartbeat_ms)
         self._joins_deliveries = request.start.accepts_more_deliveries
         options = options_of(request.start, request.start.delivery_records_max)
         # The first release's SDK is the only one that does not set this flag.
@@ -73,6 +74,8 @@ class SubscribeStream:
         async with self._broker.subscribe(self._principal, options, self) as subscription:
             with Tasks() as tasks, self._requests, self._watch(options, handler):
                 reader, writer = tasks.start(self._read(subscription)), tasks.start(self._write(subscription))
+                if request.start.heartbeat_ms:
+                    tasks.start(self._send_heartbeats(request.start.heartbeat_ms))
                 try:
                     drained = await tasks.until_first(self._broker.draining, reader, writer, subscription.ended)
                 finally:
@@ -167,6 +170,12 @@ class SubscribeStream:
         self._flushed.clear()
         self._changed.set()
 
+    async def _send_heartbeats(self, heartbeat_ms: int) -> None:
+        while True:
+            await asyncio.sleep(heartbeat_ms / 1_000)
+            if not self._outbox:
+                self._reply(frames_pb2.SubscribeReply(heartbeat=True))
+
     async def _write(self, subscription: AnySubscription) -> None:
         writer = Writer(self._context)
         while True:
@@ -181,7 +190,7 @@ class SubscribeStream:
                         subscription.sent(written)
                     elif written.HasField("handler_conflict"):
                         self._is_conflict_queued = False
-                    elif not written.open_leases:
+                    elif not (written.open_leases or written.heartbeat):
                         # Only now, so that a client that reads no replies is not read from and the outbox is bounded.
                         self._request_slots.release()
             self._flushed.set()

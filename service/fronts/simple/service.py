@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import asdict
 
 from tallymq.proto import broker_pb2
-from tallymq.proto.broker_logic.validation import check_items
+from tallymq.proto.broker_logic.validation import check_heartbeat, check_items
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
@@ -19,6 +19,7 @@ from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.fronts.grpc.server import GrpcService
 
 SERVICE = "tallymq.v1.Broker"
+_HEARTBEAT = broker_pb2.TransactionCheck(heartbeat=True)
 
 
 def simple_service(settings: ServerSettings) -> GrpcService:
@@ -49,6 +50,7 @@ class _Handlers:
         calls.unary("Read", broker_pb2.BroadcastRequest, self.read, bytes_max=READ_REQUEST_BYTES_MAX)
         calls.unary("Ack", broker_pb2.AckRequest, self.ack)
         calls.unary("Nack", broker_pb2.NackRequest, self.nack)
+        calls.unary("Release", broker_pb2.ReleaseLeaseRequest, self.release)
         calls.unary("Extend", broker_pb2.ExtendLeaseRequest, self.extend)
         return calls.handler()
 
@@ -85,13 +87,15 @@ class _Handlers:
 
     async def checks(self, context: Context, principal: Principal) -> None:
         request = await read_first(context, broker_pb2.ChecksRequest)
+        check_heartbeat(request.heartbeat_ms)
         async with self._simple.checks(principal, request.producer_group, client="gRPC Checks") as stream:
             # Proxies and clients see the stream as open once they have its headers.
             await context.send_initial_metadata(())
             writer = Writer(context)
             while True:
-                (check,) = await stream.take()
-                await unless_stalled(writer.write(_check_message(check).SerializeToString()))
+                checks = await stream.take(wait_ms=request.heartbeat_ms or None)
+                message = _check_message(checks[0]) if checks else _HEARTBEAT
+                await unless_stalled(writer.write(message.SerializeToString()))
 
     async def receive(self, request: broker_pb2.ReceiveRequest, principal: Principal) -> broker_pb2.ReceiveReply:
         found = await self._simple.receive(
@@ -105,6 +109,9 @@ class _Handlers:
             start_at_time_ms=request.start_at_time_ms,
             tags=request.tags,
             where=request.where,
+            refund_expired=request.refund_expired,
+            manual_attempts=request.manual_attempts,
+            decompress=request.decompress,
         )
         return broker_pb2.ReceiveReply(messages=map(fields_of, found))
 
@@ -127,8 +134,14 @@ class _Handlers:
         )
         return broker_pb2.SettleReply()
 
+    async def release(self, request: broker_pb2.ReleaseLeaseRequest, principal: Principal) -> broker_pb2.SettleReply:
+        await self._simple.release(principal, request.receipts)
+        return broker_pb2.SettleReply()
+
     async def extend(self, request: broker_pb2.ExtendLeaseRequest, principal: Principal) -> broker_pb2.SettleReply:
-        await self._simple.extend(principal, request.receipts, lease_ms=request.lease_ms)
+        await self._simple.extend(
+            principal, request.receipts, lease_ms=request.lease_ms, begin_attempt=request.begin_attempt
+        )
         return broker_pb2.SettleReply()
 
 

@@ -164,6 +164,7 @@ MESSAGING = (
     Row("Broker.Read", topic("consume"), lambda n: {"topic": n.topic, "start_at_earliest": True}),
     Row("Broker.Ack", CONSUME, lambda n: {"receipts": [n.receipt]}),
     Row("Broker.Nack", CONSUME, lambda n: {"receipts": [n.receipt]}),
+    Row("Broker.Release", CONSUME, lambda n: {"receipts": [n.receipt]}),
     Row("Broker.Extend", CONSUME, lambda n: {"receipts": [n.receipt]}),
 )
 

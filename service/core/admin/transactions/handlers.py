@@ -202,6 +202,7 @@ class TransactionAdmin:
     ) -> Transaction:
         """Commit or roll back any producer's transaction. As always, the first decision wins."""
         check_text(operator, 1, OPERATOR_BYTES_MAX, "operator")
+        reason = clipped(reason, REASON_BYTES_MAX)
         check_text(reason, 1, REASON_BYTES_MAX, "reason")
         shard, half, record = await self._find(principal, Action.FORCE_DECISION, transaction_id)
         half, record = cross_shard.decided_by(shard.view, half, record)

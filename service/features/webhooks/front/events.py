@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from tallymq.service.core.simple.compression import decompressed
+from tallymq.service.core.simple.compression import with_plain_body
 from tallymq.service.core.simple.model import Received, TransactionCheck
 from tallymq.service.fronts.http import cloud_events
 from tallymq.service.fronts.http.messaging import check_to_json
@@ -22,8 +22,7 @@ _TRACE_CONTEXT = ("traceparent", "tracestate")
 
 def message_event(message: Received) -> tuple[str, bytes]:
     """Return the idempotency key and the event of a message."""
-    if message.compression and (body := decompressed(message)) is not None:
-        message = msgspec.structs.replace(message, body=body, compression="")
+    message = with_plain_body(message)
     event = cloud_events.structured(message)
     event |= {name: message.headers[name] for name in _TRACE_CONTEXT if name in message.headers}
     headers = {

@@ -95,7 +95,6 @@ async def test_malformed_and_oversized_requests_change_nothing(node, stub):
             ("TOO_MANY_ITEMS", lambda: ack(stub)),
             ("TOO_MANY_ITEMS", lambda: ack(stub, *[leased] * 1_001)),
             ("OUT_OF_RANGE", lambda: nack(stub, leased, delay_ms=86_400_001)),
-            ("TEXT_TOO_LONG", lambda: nack(stub, leased, reason="r" * 1_025)),
             ("OUT_OF_RANGE", lambda: extend(stub, leased, lease_ms=1)),
         ],
     )

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 
 import pytest
 
 from tallymq.service.fronts.http.json_text import DEPTH_MAX, as_json
+from tests.service.core.simple.test_decompression import compressed, publish_records
 from tests.service.fronts.http.client import Http
 from tests.support.waiting import until
 
@@ -117,6 +119,43 @@ async def test_transactions_are_decided_directly_or_after_a_check(http: Http) ->
     await http.ok(f"POST /v1/transactions/{check['transaction_id']}/commit")
     assert [each["id"] for each in await http.receive("max_messages=9", "eu%2Faudit")] == kept["message_ids"]
     assert (await http.ok(f"GET /v1/transactions/{kept['id']}"))["transaction"]["state"] == "committed"
+
+
+async def test_neither_a_release_nor_a_first_crash_uses_an_attempt(http: Http) -> None:
+    await http.ok(PUBLISH, data=b"a")
+    (first,) = await http.receive()
+    await http.ok("POST /v1/release", json={"receipts": [first["receipt"]]})
+    (second,) = await http.receive("refund_expired&lease_ms=1000")
+    (third,) = await http.receive("refund_expired&manual_attempts&wait_ms=50000")
+    assert [(each["attempt"], each["suspect"]) for each in (second, third)] == [(1, False), (1, True)]
+    await http.ok("POST /v1/extend", json={"receipts": [third["receipt"]], "begin_attempt": True})
+    await http.ok("POST /v1/release", json={"receipts": [third["receipt"]]})
+    bare = await http.send("POST /v1/topics/orders/groups/billing/receive/binary?refund_expired")
+    assert (bare.headers["Tallymq-Suspect"], bare.headers["Tallymq-Attempt"]) == ("true", "1")
+
+
+async def test_bodies_are_decompressed_on_request(http: Http) -> None:
+    await publish_records(http.node, compressed(b"x" * 2_000))
+    page = await http.ok("POST /v1/topics/orders/read", json={"start_at_earliest": True, "decompress": True})
+    found = [*page["messages"], *await http.receive("decompress")]
+    assert [(each["compression"], each["body"]) for each in found] == [("", "x" * 2_000)] * 2
+
+
+@pytest.mark.parametrize(
+    ("written", "stored"),
+    [
+        (b"r" * (2 << 20), "r" * 1_021 + "\u2026"),
+        (b"\xff \\ud83d \\ude00 \\ud83d\\ude00 \\\\ud83d", "\ufffd \ufffd \ufffd \U0001f600 \\ud83d"),
+    ],
+    ids=["long", "invalid"],
+)
+async def test_no_reason_fails_a_nack(http: Http, written: bytes, stored: str) -> None:
+    await http.ok(PUBLISH, data=b"a")
+    (leased,) = await http.receive()
+    body = b'{"receipts": ["%s"], "dead_letter": true, "reason": "%s"}' % (leased["receipt"].encode(), written)
+    await http.ok("POST /v1/nack", data=io.BytesIO(body))
+    (letter,) = (await http.ok("GET /v1/topics/orders/groups/billing/dead-letters"))["dead_letters"]
+    assert letter["reason"] == stored
 
 
 async def test_leases_are_extended_returned_and_dead_lettered(http: Http) -> None:
