@@ -98,6 +98,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_mariadb": lambda: missing_program("mariadbd"),
     "needs_mysql": lambda: None if (ROOT / "build/mysql/bin/mysqld").exists() else "needs `make soak PARTS=mysql`",
     "needs_eatmydata": lambda: missing_program("eatmydata"),
+    "needs_buf": lambda: missing_program("buf") or missing_program("protoc"),
     "needs_go": missing_go,
     "needs_node": lambda: missing_program("node"),
     "needs_npm": lambda: missing_program("npm"),
