@@ -1,4 +1,4 @@
-import { PRODUCER_GROUP, broker, call, transaction } from "./connections.js";
+import { PRODUCER_GROUP, broker, call, reconnect, transaction } from "./connections.js";
 import { commit } from "./send.js";
 
 const LIMIT_WAIT = `SET LOCAL lock_timeout = '1s'`;
@@ -8,12 +8,29 @@ const SELECT_STATE = `SELECT state FROM tallymq_txn WHERE txn_id = $1 FOR UPDATE
 const REWRITE_ROW = `UPDATE tallymq_txn SET state = state WHERE txn_id = $1`;
 const COMMITTED = 1;
 const FENCED = 2;
+const HEARTBEAT_MS = Number(process.env.HEARTBEAT_MS ?? 10_000);
 
 /** Decides the group's transactions in doubt until the stream breaks. It suits any application. */
 export async function answerChecks() {
-  for await (const check of broker.checks({ producerGroup: PRODUCER_GROUP })) {
-    // After a failure, the broker will ask again.
-    await answer(check).catch((error) => console.error(`undecided ${check.id}: ${error.message}`));
+  const checks = broker.checks({ producerGroup: PRODUCER_GROUP, heartbeatMs: HEARTBEAT_MS });
+  checks.on("error", () => {}); // Cancelling it is an error event.
+  const giveUp = () => {
+    checks.destroy(new Error("the Checks stream is silent"));
+    reconnect(); // Otherwise the next stream would use the same dead connection.
+  };
+  let watchdog = setTimeout(giveUp, 3 * HEARTBEAT_MS);
+  try {
+    for await (const check of checks) {
+      clearTimeout(watchdog);
+      if (!check.heartbeat) {
+        // After a failure, the broker will ask again.
+        await answer(check).catch((error) => console.error(`undecided ${check.id}: ${error.message}`));
+      }
+      watchdog = setTimeout(giveUp, 3 * HEARTBEAT_MS);
+    }
+  } finally {
+    clearTimeout(watchdog);
+    checks.cancel();
   }
 }
 

@@ -1,5 +1,6 @@
 // Follows docs/guides/receiving-contract.md. It suits any application.
-import { call, pool, transaction } from "./connections.js";
+import { pool, transaction } from "./connections.js";
+import { Rejected, Unavailable, bodyOf, consumeOne } from "./consume.js";
 
 const INSERT_INBOX = `INSERT INTO tallymq_inbox (consumer_group, message_id, topic, queue, queue_offset, created_ms)
   VALUES ($1, $2, $3, $4, $5, EXTRACT(EPOCH FROM clock_timestamp()) * 1000) ON CONFLICT DO NOTHING`;
@@ -15,39 +16,35 @@ const SELECT_HORIZON = `SELECT CASE WHEN row_security_active('tallymq_pruned') T
   WHEN COUNT(*) > 0 THEN 'pruned' ELSE 'kept' END
   FROM tallymq_pruned WHERE consumer_group = $1 AND topic = $2 AND queue = $3 AND before_ms > $4`;
 
-const LEASE_MS = Number(process.env.LEASE_MS ?? 30_000);
 const PRUNED = "inbox pruned"; // A redrive recognizes this reason.
+
+class Stale extends Error {}
 
 const isOrdered = (message) => message.fencingToken !== "0";
 const keyOf = (group, message) => [group, message.topic, message.keyHash, message.queue, message.fencingToken];
 const timeOf = (message) => Math.max(message.visibleTimeMs, message.replayEpoch);
 
 /** Waits for a message and runs handle(db, message) in a transaction, unless the group has applied it before. */
-export async function receiveOnce(topic, group, handle) {
-  const { messages } = await call("receive", { topic, consumerGroup: group, waitMs: 20_000, leaseMs: LEASE_MS });
-  if (messages.length === 0) return;
-  const [message] = messages;
-  const receipts = [message.receipt];
-  const renewal = setInterval(() => call("extend", { receipts, leaseMs: LEASE_MS }).catch(() => {}), LEASE_MS / 3);
+export const receiveOnce = (topic, group, handle) =>
+  consumeOne(topic, group, async (message) => console.log(await apply(group, message, handle), message.id));
+
+async function apply(group, message, handle) {
+  let reachedHandler = false;
   try {
-    const outcome = await transaction(async (db) => {
+    return await transaction(async (db) => {
       if (!(await claim(db, group, message))) return "duplicate";
       await admit(db, group, message);
-      await handle(db, message);
+      reachedHandler = true;
+      await handle(db, { ...message, body: bodyOf(message) });
       await db.query("SELECT 1"); // After an error that the handler caught, COMMIT would roll back silently.
       return "applied";
     });
-    console.log(outcome, message.id);
   } catch (error) {
+    if (!reachedHandler && !(error instanceof Stale || error instanceof Rejected)) throw new Unavailable(error.message);
     // A failed attempt fences earlier ones too.
     if (isOrdered(message)) await pool.query(LOCK_KEY, keyOf(group, message)).catch(() => {});
-    console.log("failed", message.id, error.message);
-    await call("nack", { receipts, reason: error.message, deadLetter: error.message === PRUNED });
-    return;
-  } finally {
-    clearInterval(renewal);
+    throw error;
   }
-  await call("ack", { receipts });
 }
 
 /** Inserts the inbox rows, and returns false for a duplicate. */
@@ -67,10 +64,11 @@ async function admit(db, group, message) {
   if (isOrdered(message)) {
     await db.query(LOCK_KEY, keyOf(group, message));
     const newer = await db.query(SELECT_NEWER, keyOf(group, message));
-    if (newer.rowCount > 0) throw new Error("stale delivery: a later one of this key came first");
+    if (newer.rowCount > 0) throw new Stale("stale delivery: a later one of this key came first");
   }
   const firstTime = Math.max(Number(message.firstCopyTimeMs) || message.visibleTimeMs, message.replayEpoch);
   const values = [group, message.topic, message.queue, firstTime];
   const [[horizon]] = (await db.query({ text: SELECT_HORIZON, values, rowMode: "array" })).rows;
-  if (horizon !== "kept") throw new Error(horizon === "pruned" ? PRUNED : "row-level security may hide the horizon");
+  if (horizon === "pruned") throw new Rejected(PRUNED);
+  if (horizon !== "kept") throw new Error("row-level security may hide the horizon");
 }

@@ -38,7 +38,7 @@ class Receiving:
         cluster.start()
         cluster.create_topic("transfers", order="key")
         self.bank = Bank(program, cluster, cluster.addresses, server, folder, stack)
-        self.db, self.url = self.bank.db, server.url
+        self.cluster, self.db, self.url = cluster, self.bank.db, server.url
         self.db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
         for sql in (*schema.statements("postgresql"), (toolchains.EXAMPLES / "accounts.sql").read_text("utf-8")):
             self.db.execute(sql)

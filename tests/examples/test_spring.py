@@ -16,6 +16,7 @@ from tests.rocketmq.test_remoting import remoting_cluster
 from tests.support.ports import free_port
 from tests.support.programs import program_path
 from tests.support.servers import Postgres
+from tests.support.tcp_proxy import TcpProxy
 from tests.support.toolchains import EXAMPLES, QUICK_JVM, compile_maven
 from tests.support.waiting import wait_for
 
@@ -26,9 +27,14 @@ WAIT_S = 240
 class Bank:
     """Runs the example, and inspects its database."""
 
-    def __init__(self, folder, stack):
+    def __init__(self, folder, stack, *, is_proxied=False):
         classes = compile_maven(EXAMPLES / "spring")
-        self.cluster, endpoints = stack.enter_context(remoting_cluster(folder / "nodes"))
+        port = free_port()
+        settings = {"node_count": 1, "advertise_rocketmq_remoting": f"127.0.0.1:{port}"} if is_proxied else {}
+        self.cluster, endpoints = stack.enter_context(remoting_cluster(folder / "nodes", **settings))
+        if is_proxied:
+            self.proxy = stack.enter_context(TcpProxy(endpoints, port=port))
+            endpoints = self.proxy.address
         self.admin = stack.enter_context(Tally(self.cluster.url)).admin
         self.admin.create_topic("transfers")
         self.postgres = stack.enter_context(Postgres())
@@ -123,3 +129,33 @@ def test_killing_each_node_loses_no_commit_and_delivers_no_rollback(bank):
     moved = sum(each.startswith("committed") for each in replies)
     assert 60 <= moved <= 120
     assert bank.settled_balances() == {"lilei": 1000 - moved, "hanmeimei": 1000 + moved}
+
+
+def test_an_outage_a_crash_a_silent_connection_and_a_compressed_body_use_no_retries(tmp_path):
+    with ExitStack() as stack:
+        bank = Bank(tmp_path, stack, is_proxied=True)
+        tally = stack.enter_context(Tally(bank.cluster.url, compression="zstd"))
+
+        def publish(name):
+            tally.publish("transfers", {"id": name, "to": "hanmeimei", "amount": 1, "from": "x" * 5_000})
+
+        bank.postgres.kill()
+        publish("outage")
+        wait_for("more tries than lost connections get", lambda: bank.program.output.count("outage waits") > 5, WAIT_S)
+        bank.postgres.start()
+        bank.postgres.wait_ready()
+        bank.program.wait_to_print("credited outage")
+        bank.proxy.forget()
+        publish("silence")
+        wait_for("a new connection", lambda: "credited silence" in bank.program.output, WAIT_S)
+        assert "consume message failed" not in bank.program.output
+
+        with bank.postgres.connect() as db, bank.postgres.connect() as holder, holder.transaction():
+            holder.execute(BEFORE_THE_UPDATE)
+            publish("crash")
+            blocked = "SELECT pid FROM pg_stat_activity WHERE wait_event_type = 'Lock'"
+            wait_for("the credit", lambda: db.execute(blocked).fetchall())
+            bank.program.kill()
+        bank.start()
+        bank.program.wait_to_print("credited crash")
+        assert not list(bank.admin.list_dead_letters("bank-b", "transfers"))

@@ -2,8 +2,6 @@ package bank;
 
 import static java.util.concurrent.TimeUnit.SECONDS;
 
-import io.grpc.Grpc;
-import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import java.sql.SQLException;
 import tallymq.v1.BrokerGrpc;
@@ -18,13 +16,11 @@ public final class Bank {
   record Transfer(String to, long amount) {}
 
   private interface Step {
-    void run() throws SQLException;
+    void run() throws Exception;
   }
 
   public static void main(String[] args) throws SQLException, InterruptedException {
-    String server = System.getenv().getOrDefault("TALLYMQ_SERVER", "127.0.0.1:7070");
-    ManagedChannel channel =
-        Grpc.newChannelBuilder(server, InsecureChannelCredentials.create()).keepAliveTime(30, SECONDS).build();
+    ManagedChannel channel = Nodes.connect(System.getenv().getOrDefault("TALLYMQ_SERVER", "127.0.0.1:7070"));
     var broker = BrokerGrpc.newBlockingStub(channel);
     var database = new Database(System.getenv("JDBC_URL"));
     var sender = new Sender(broker, database);
@@ -32,7 +28,7 @@ public final class Bank {
       if (args.length == 4 && args[0].equals("send") && args[3].matches("[1-9]\\d{0,14}")) {
         sender.send(args[1], new Transfer(args[2], Long.parseLong(args[3])));
       } else if (args.length == 1 && args[0].equals("check")) {
-        forever(new Checker(broker, database, sender)::answerChecks);
+        forever(new Checker(channel, database, sender)::answerChecks);
       } else if (args.length == 1 && args[0].equals("receive")) {
         forever(new Inbox(broker, database, TOPIC, CONSUMER_GROUP, Receiver::credit)::receive);
       } else {
@@ -49,7 +45,9 @@ public final class Bank {
     while (true) {
       try {
         step.run();
-      } catch (SQLException | RuntimeException error) {
+      } catch (InterruptedException error) {
+        throw error;
+      } catch (Exception error) {
         System.err.println(error);
         SECONDS.sleep(1);
       }

@@ -1,13 +1,18 @@
 package bank;
 
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import io.grpc.ManagedChannel;
+import io.grpc.StatusException;
 import io.grpc.StatusRuntimeException;
 import java.sql.Connection;
 import java.sql.SQLException;
-import tallymq.v1.BrokerGrpc.BrokerBlockingStub;
+import java.util.concurrent.TimeoutException;
+import tallymq.v1.BrokerGrpc;
 import tallymq.v1.ChecksRequest;
 import tallymq.v1.TransactionCheck;
 
-record Checker(BrokerBlockingStub broker, Database database, Sender sender) {
+record Checker(ManagedChannel channel, Database database, Sender sender) {
   private static final String LIMIT_WAIT = """
       SET LOCAL lock_timeout = '1s'""";
   private static final String INSERT_FENCE = """
@@ -19,17 +24,32 @@ record Checker(BrokerBlockingStub broker, Database database, Sender sender) {
       UPDATE tallymq_txn SET state = state WHERE txn_id = ?""";
   private static final int COMMITTED = 1;
   private static final int FENCED = 2;
+  private static final int HEARTBEAT_MS = Integer.parseInt(System.getenv().getOrDefault("HEARTBEAT_MS", "10000"));
 
   /** Decides the group's transactions in doubt until the stream breaks. It suits any application. */
-  void answerChecks() {
-    var checks = broker.checks(ChecksRequest.newBuilder().setProducerGroup(Bank.PRODUCER_GROUP).build());
-    while (checks.hasNext()) {
-      TransactionCheck check = checks.next();
-      try {
-        answer(check);
-      } catch (SQLException | StatusRuntimeException error) {
-        System.err.println("undecided " + check.getId() + ": " + error); // The broker will ask again.
+  void answerChecks() throws StatusException, InterruptedException {
+    var request = ChecksRequest.newBuilder().setProducerGroup(Bank.PRODUCER_GROUP).setHeartbeatMs(HEARTBEAT_MS);
+    var checks = BrokerGrpc.newBlockingV2Stub(channel).checks(request.build());
+    try {
+      TransactionCheck check;
+      while ((check = checks.read(3L * HEARTBEAT_MS, MILLISECONDS)) != null) {
+        if (!check.getHeartbeat()) {
+          tryToAnswer(check);
+        }
       }
+    } catch (TimeoutException error) {
+      System.err.println("the Checks stream is silent");
+      channel.enterIdle(); // Otherwise the next stream would use the same dead connection.
+    } finally {
+      checks.cancel("the checker has stopped reading", null);
+    }
+  }
+
+  private void tryToAnswer(TransactionCheck check) {
+    try {
+      answer(check);
+    } catch (SQLException | StatusRuntimeException error) {
+      System.err.println("undecided " + check.getId() + ": " + error); // The broker will ask again.
     }
   }
 

@@ -5,12 +5,15 @@ import java.sql.DriverManager;
 import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.util.Properties;
 
 /** A few JDBC helpers. A real service would take its connections from a pool. */
 record Database(String url) {
   /** Begins a transaction. Closing the connection without a commit rolls it back. */
   Connection begin() throws SQLException {
-    Connection db = DriverManager.getConnection(url);
+    var settings = new Properties();
+    settings.setProperty("socketTimeout", String.valueOf(2 * Bank.CALL_TIMEOUT_S)); // The server may fall silent.
+    Connection db = DriverManager.getConnection(url, settings);
     db.setAutoCommit(false);
     db.setTransactionIsolation(Connection.TRANSACTION_READ_COMMITTED);
     return db;

@@ -6,7 +6,9 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import io.grpc.StatusRuntimeException;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import tallymq.v1.AckRequest;
@@ -15,8 +17,9 @@ import tallymq.v1.ExtendLeaseRequest;
 import tallymq.v1.NackRequest;
 import tallymq.v1.ReceiveRequest;
 import tallymq.v1.ReceivedMessage;
+import tallymq.v1.ReleaseLeaseRequest;
 
-/** Follows docs/guides/receiving-contract.md. It suits any application. */
+/** Follows docs/guides/receiving-contract.md. It suits any application that handles one message at a time. */
 record Inbox(BrokerBlockingStub broker, Database database, String topic, String group, Handler handler) {
   private static final String INSERT_INBOX = """
       INSERT INTO tallymq_inbox (consumer_group, message_id, topic, queue, queue_offset, created_ms)
@@ -40,21 +43,40 @@ record Inbox(BrokerBlockingStub broker, Database database, String topic, String 
   private static final int LEASE_MS = Integer.parseInt(System.getenv().getOrDefault("LEASE_MS", "30000"));
   private static final String PRUNED = "inbox pruned"; // A redrive recognizes this reason.
   private static final ScheduledExecutorService TIMER = Executors.newSingleThreadScheduledExecutor();
+  private static final int FREE_LOSSES_MAX = 4;
+  private static final int TRACKED_MESSAGES_MAX = 10_000;
+  /** By message id: the database connections that broke under its handler. */
+  private static final Map<String, Integer> LOSSES = new HashMap<>();
+
+  /** A failure that uses an attempt. Any other exception is not the message's fault. */
+  private static final class Failed extends Exception {
+    Failed(String reason) {
+      super(reason);
+    }
+  }
 
   interface Handler {
     void handle(Connection db, ReceivedMessage message) throws SQLException;
   }
 
-  /** Waits for a message and applies it, unless the group has done so before. */
+  /**
+   * Waits for a message and applies it, unless the group has done so before. If it throws, pause before the next call:
+   * a message that was given back is due again at once.
+   */
   void receive() throws SQLException {
     var request = ReceiveRequest.newBuilder().setTopic(topic).setConsumerGroup(group).setLeaseMs(LEASE_MS);
-    for (ReceivedMessage message : call().receive(request.setWaitMs(20_000).build()).getMessagesList()) {
+    request.setWaitMs(20_000).setRefundExpired(true).setDecompress(true);
+    for (ReceivedMessage message : call().receive(request.build()).getMessagesList()) {
       var renewal = TIMER.scheduleAtFixedRate(() -> extend(message), LEASE_MS / 3, LEASE_MS / 3, MILLISECONDS);
       try {
         System.out.println((apply(message) ? "applied " : "duplicate ") + message.getId());
-      } catch (SQLException | RuntimeException error) {
-        fail(message, error.getMessage() == null ? error.toString() : error.getMessage());
+      } catch (Failed failure) {
+        fail(message, failure.getMessage());
         continue;
+      } catch (SQLException | RuntimeException error) {
+        System.out.println("waiting " + message.getId() + " " + error.getMessage());
+        call().release(ReleaseLeaseRequest.newBuilder().addReceipts(message.getReceipt()).build());
+        throw error;
       } finally {
         renewal.cancel(false);
       }
@@ -62,17 +84,36 @@ record Inbox(BrokerBlockingStub broker, Database database, String topic, String 
     }
   }
 
-  private boolean apply(ReceivedMessage message) throws SQLException {
+  private boolean apply(ReceivedMessage message) throws SQLException, Failed {
     try (Connection db = database.begin()) {
-      boolean isNew = claim(db, message);
-      if (isNew) {
-        admit(db, message);
+      if (!claim(db, message)) {
+        db.commit();
+        return false;
+      }
+      admit(db, message);
+      if (!message.getCompression().isEmpty()) {
+        throw new Failed("the compressed body is damaged or too large");
+      }
+      try {
         handler.handle(db, message);
         Database.queryInt(db, "SELECT 1"); // After an error that the handler caught, COMMIT would roll back silently.
+        db.commit();
+      } catch (SQLException | RuntimeException error) {
+        if (db.isValid(Bank.CALL_TIMEOUT_S) || keepsLosingConnections(message)) {
+          throw new Failed(error.getMessage() == null ? error.toString() : error.getMessage());
+        }
+        throw error;
       }
-      db.commit();
-      return isNew;
+      return true;
     }
+  }
+
+  /** Counts a lost connection. That is usually not the message's fault, unless it loses one after another. */
+  private static boolean keepsLosingConnections(ReceivedMessage message) {
+    if (LOSSES.size() > TRACKED_MESSAGES_MAX) {
+      LOSSES.clear();
+    }
+    return LOSSES.merge(message.getId(), 1, Integer::sum) > FREE_LOSSES_MAX;
   }
 
   /** Inserts the inbox rows, and returns false for a duplicate. */
@@ -90,17 +131,19 @@ record Inbox(BrokerBlockingStub broker, Database database, String topic, String 
   }
 
   /** Locks the key, and throws if the delivery is stale or its inbox row may have been pruned. */
-  private void admit(Connection db, ReceivedMessage message) throws SQLException {
+  private void admit(Connection db, ReceivedMessage message) throws SQLException, Failed {
     if (message.getFencingToken() != 0) {
       Database.update(db, LOCK_KEY, keyOf(message));
       if (Database.queryInt(db, SELECT_NEWER, keyOf(message)) != 0) {
-        throw new IllegalStateException("stale delivery: a later one of this key came first");
+        throw new Failed("stale delivery: a later one of this key came first");
       }
     }
     String horizon =
         Database.queryText(db, SELECT_HORIZON, group, message.getTopic(), message.getQueue(), firstTimeOf(message));
-    if (!horizon.equals("kept")) {
-      throw new IllegalStateException(horizon.equals("pruned") ? PRUNED : "row-level security may hide the horizon");
+    if (horizon.equals("pruned")) {
+      throw new Failed(PRUNED);
+    } else if (!horizon.equals("kept")) {
+      throw new SQLException("row-level security may hide the horizon");
     }
   }
 

@@ -35,7 +35,10 @@ public class Bank {
     };
   }
 
-  /** A client leaves a dead server when it next asks for its routes and sends a heartbeat, by default every 30 s. */
+  /**
+   * A client leaves a dead server when it next asks for its routes and sends a heartbeat, by default every 30 s.
+   * It also replaces a silent connection once such a request has timed out.
+   */
   static void failOverQuickly(ClientConfig client) {
     client.setPollNameServerInterval(3_000);
     client.setHeartbeatBrokerInterval(3_000);
