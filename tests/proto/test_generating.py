@@ -24,6 +24,11 @@ def files_in(folder: Path) -> set[str]:
     return {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()}
 
 
+def built_packages(module: Path) -> list[str]:
+    run(module, "go", "build", "-buildvcs=false", "./...")
+    return run(module, "go", "list", "-buildvcs=false", "./...").split()
+
+
 def test_protoc_and_buf_generate_java_and_csharp(tmp_path_factory):
     by_protoc, by_buf = tmp_path_factory.mktemp("protoc"), tmp_path_factory.mktemp("buf")
     run(ROOT, "protoc", "-I", "proto", f"--java_out={by_protoc}", f"--csharp_out={by_protoc}", *FILES)
@@ -37,13 +42,13 @@ def test_protoc_and_buf_generate_java_and_csharp(tmp_path_factory):
 @pytest.mark.needs_go
 def test_the_go_code_of_protoc_and_buf_compiles(tmp_path):
     module = go_module(tmp_path)
-    run(module, "go", "build", "-buildvcs=false", "./...")
+    assert "tallymq.example/tallymq/tallymqv1" in built_packages(module)
     for generated in ("tallymqv1", "internal"):
         shutil.rmtree(module / generated)
     buf_generate(
         module, *({"local": path, "opt": "module=tallymq.example/tallymq"} for path in go_plugins(module).values())
     )
-    run(module, "go", "build", "-buildvcs=false", "./...")
+    assert "tallymq.example/tallymq/tallymqv1" in built_packages(module)
 
 
 @pytest.mark.soak
