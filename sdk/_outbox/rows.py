@@ -105,13 +105,18 @@ def is_waiting(hashes: Sequence[int], with_rejected: bool = False) -> Generator[
     return False
 
 
-def begin_watched(dialect: str) -> Plain:
-    """Begin a relay's transaction. If the relay freezes or its host dies, the locks must not block all others."""
+def begin_watched(dialect: str, *, is_durable: bool = True) -> Plain:
+    """Begin a relay's transaction. If the relay freezes or its host dies, the locks must not block all others.
+
+    Without `is_durable`, PostgreSQL's COMMIT waits for neither the disk nor a replica. The next durable one covers it.
+    """
     if dialect == "postgresql":
         yield Statement("BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE")
         # A session that is stuck sending a result is not idle.
         timeouts_s = dict.fromkeys(("idle_in_transaction_session", "tcp_user"), SILENT_S_MAX) | {"lock": LOCK_TIMEOUT_S}
         settings = [f"set_config('{name}_timeout', '{seconds}s', true)" for name, seconds in timeouts_s.items()]
+        if not is_durable:
+            settings.append("set_config('synchronous_commit', 'off', true)")
         yield Statement(f"SELECT {', '.join(settings)}")
         return
     yield from begin(dialect)

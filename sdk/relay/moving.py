@@ -6,6 +6,8 @@ Invariants:
     - Every read starts at the oldest row. There is no cursor, which a slow transaction's row would appear behind.
     - A move replaces the table's token in `tallymq_intake`, and only if that is unchanged since before the read. So
         moves are serial, and each takes the oldest rows. Reading and encoding hold no lock.
+    - A move need not be durable. A relay commits a round between reading outbox rows and publishing them, and that
+        COMMIT waits for all earlier ones. So a crash can undo only a move whose rows were not published.
     - The token is negative after a move under `--where`, so that a relay which has lost that option is refused.
 """
 
@@ -195,7 +197,7 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
     Raises RowsChanged.
     """
     layout, ids = batch.layout, [identity for identity, _values in batch.rows]
-    yield from outbox.begin_watched(layout.dialect)
+    yield from outbox.begin_watched(layout.dialect, is_durable=False)
     sql = "UPDATE tallymq_intake SET token = ? WHERE source_table = ? AND token = ?"
     token = secrets.randbits(63) * (-1 if layout.where else 1)
     if (yield Statement(sql, [token, layout.name, batch.token])).count != 1:

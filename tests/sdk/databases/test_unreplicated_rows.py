@@ -12,6 +12,9 @@ from tallymq._db.sources import source_of
 from tallymq._inbox.inbox import Inbox
 from tallymq._outbox import halves, leases, rows
 from tallymq.databases.schema import statements
+from tallymq.relay import moving
+from tallymq.relay.layout import layout_of
+from tallymq.relay.table import table_of
 from tests.sdk.adapters import delivered
 from tests.support.replicas import MySqlPair, PostgresPair, ask
 from tests.support.waiting import wait_for
@@ -57,3 +60,24 @@ def test_checks_relays_and_duplicates_wait_for_the_replica_and_leave_no_rows(kin
         pair.reconnect_replica()
         assert all(each.result(60) for each in reading)
         assert [len(ask(pair, f"SELECT 1 FROM tallymq_{name}")) for name in ("txn", "inbox")] == [3, 1]
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.needs_pgbouncer
+def test_a_relayed_row_waits_for_the_replica_once_before_it_is_published():
+    def run(made):
+        with closing(pair.connect()) as connection:
+            return drive(adapter_of(connection), connection, made)
+
+    with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+        pair = PostgresPair(stack, is_synchronous=True)
+        for sql in (*statements("postgresql"), "INSERT INTO tallymq_messages (topic) VALUES ('t')"):
+            ask(pair, sql)
+        batch = run(moving.read(run(layout_of("postgresql", table_of())), "g"))
+        pair.cut_off_replica()
+        assert pool.submit(run, moving.move(batch, batch.encoded(), "g")).result(60)
+        claiming = pool.submit(run, leases.claim("postgresql", "g", "owner", publishes=True))
+        wait_for("the commit", lambda: pair.waiting_commits() or claiming.done())
+        assert not claiming.done()
+        pair.reconnect_replica()
+        assert len(claiming.result(60).rows) == 1
