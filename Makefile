@@ -283,10 +283,12 @@ define generate
 		grep -q '^service ' "$$proto" || rm build/stubs/tallymq/proto/"$$name"_pb2_grpc.py*; done
 endef
 
-stubs: .venv/installed $(PROTOC) ## Regenerate the stubs of proto/
+stubs: .venv/installed $(PROTOC) ## Regenerate the stubs of proto/, and the generated files of clients/go
 	@$(generate)
 	@rm -f proto/*_pb2.py proto/*_pb2.pyi proto/*_pb2_grpc.py proto/*_pb2_grpc.pyi
 	@cp build/stubs/tallymq/proto/* proto/
+	@if command -v go >/dev/null; then PYTHON='$(CURDIR)/$(BIN)/python' clients/go/generate.sh; \
+		else echo "Go is missing, so the generated files of clients/go were not updated" >&2; fi
 
 verify-stubs: .venv/installed $(PROTOC)
 	@$(generate)
@@ -315,7 +317,7 @@ bench-compare: .venv/installed ## Compare two runs: make bench-compare A=old.jso
 
 clean: ## Remove everything that make created
 	rm -rf .venv build dist tallymq.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
-	rm -rf examples/go/tallymqv1 examples/java/target examples/spring/target examples/node/node_modules
+	rm -rf examples/go/bank examples/java/target examples/spring/target examples/node/node_modules
 	rm -rf tests/rocketmq/java/target tests/rocketmq/remoting/*/target tests/rocketmq/node/node_modules benchmarks/rocketmq/*/target
 	find $(OURS) -name __pycache__ -type d -prune -exec rm -rf {} +
 

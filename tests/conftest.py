@@ -63,13 +63,13 @@ def missing_postgres() -> str | None:
 
 
 def missing_go() -> str | None:
-    """Check for a Go that accepts the example's go.mod. Go 1.21 and later download the required version."""
+    """Check for a Go that accepts the library's go.mod. Go 1.21 and later download the required version."""
     go = find_program("go")
     if go is None:
         return "needs go"
-    example = ROOT / "examples" / "go"
-    ran = subprocess.run([go, "list", "-m"], cwd=example, capture_output=True, text=True, timeout=600, check=False)
-    return None if ran.returncode == 0 else f"needs a Go that takes examples/go/go.mod: {ran.stderr.strip()!r}"
+    library = ROOT / "clients" / "go"
+    ran = subprocess.run([go, "list", "-m"], cwd=library, capture_output=True, text=True, timeout=600, check=False)
+    return None if ran.returncode == 0 else f"needs a Go that takes clients/go/go.mod: {ran.stderr.strip()!r}"
 
 
 def missing_rclone() -> str | None:

@@ -1,11 +1,11 @@
-module example.com/tallymq-bench
+module tallymq.example/bench
 
 go 1.25.0
 
 require (
-	example.com/tallymq v0.0.0
 	google.golang.org/grpc v1.79.3
 	google.golang.org/protobuf v1.36.12
+	tallymq.example/tallymq v0.0.0
 )
 
 require (
@@ -15,4 +15,4 @@ require (
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20251202230838-ff82c1b0f217 // indirect
 )
 
-replace example.com/tallymq => ../../examples/go
+replace tallymq.example/tallymq => ../../clients/go

@@ -2,7 +2,7 @@
 // of the native API at the leaders, or of the simple API.
 //
 // Like benchmarks/load.py, it prints "begin" and "end" around the measurement window, then one line of JSON. It is
-// built by benchmarks/compiled.py, from the stubs of examples/go.
+// built by benchmarks/compiled.py, from the generated package of clients/go.
 package main
 
 import (
@@ -23,7 +23,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
-	tally "example.com/tallymq/tallymqv1"
+	tally "tallymq.example/tallymq/tallymqv1"
 )
 
 const (

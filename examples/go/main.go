@@ -1,34 +1,24 @@
-// A bank on PostgreSQL that sends and receives transfers through TallyMQ. See docs/guides/other-languages.md.
+// A bank on PostgreSQL that sends and receives transfers through TallyMQ. See docs/guides/go.md.
 package main
 
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"log"
 	"os"
+	"os/signal"
 	"strconv"
-	"time"
+	"syscall"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
 
-	tally "example.com/tallymq/tallymqv1"
+	"tallymq.example/tallymq"
+	"tallymq.example/tallymq/tallypgx"
 )
-
-const (
-	topic         = "transfers"
-	producerGroup = "bank-a"
-	consumerGroup = "bank-b"
-	callTimeout   = 30 * time.Second
-)
-
-type bank struct {
-	db     *pgxpool.Pool
-	broker tally.BrokerClient
-}
 
 type transfer struct {
 	To     string `json:"to"`
@@ -36,25 +26,34 @@ type transfer struct {
 }
 
 func main() {
-	if err := run(context.Background(), os.Args[1:]); err != nil {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if err := run(ctx, os.Args[1:]); err != nil {
 		log.Fatal(err)
 	}
 }
 
 func run(ctx context.Context, args []string) error {
-	db, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
+	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
 	if err != nil {
 		return err
 	}
-	defer db.Close()
-	connection, err := grpc.NewClient(cmp.Or(os.Getenv("TALLYMQ_SERVER"), "127.0.0.1:7070"),
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second}))
+	defer pool.Close()
+	client, err := tallymq.NewClient(tallymq.Config{
+		Nodes:   []string{cmp.Or(os.Getenv("TALLYMQ_SERVER"), "127.0.0.1:7070")},
+		Service: "bank",
+	})
 	if err != nil {
 		return err
 	}
-	defer connection.Close()
-	b := bank{db, tally.NewBrokerClient(connection)}
+	defer client.Close(context.Background())
+	store, err := tallypgx.New(client, pool)
+	if err != nil {
+		return err
+	}
+	if err := store.Migrate(ctx); err != nil {
+		return err
+	}
 
 	switch {
 	case len(args) == 4 && args[0] == "send":
@@ -62,25 +61,43 @@ func run(ctx context.Context, args []string) error {
 		if err != nil || amount <= 0 {
 			return errors.New("the amount must be a positive whole number")
 		}
-		return b.send(ctx, args[1], transfer{To: args[2], Amount: amount})
-	case len(args) == 1 && args[0] == "check":
-		forever(ctx, b.answerChecks)
+		return send(ctx, store, args[1], transfer{To: args[2], Amount: amount})
 	case len(args) == 1 && args[0] == "receive":
-		leaseMs, err := strconv.ParseUint(cmp.Or(os.Getenv("LEASE_MS"), "30000"), 10, 32)
-		if err != nil {
-			return err
-		}
-		forever(ctx, inbox{db, b.broker, topic, consumerGroup, uint32(leaseMs), credit}.receive)
+		store.Handle("transfers", tallymq.HandlerOptions{Workers: 4}, credit)
+		return store.Run(ctx)
 	}
-	return errors.New("usage: bank send FROM TO AMOUNT | check | receive")
+	return errors.New("usage: bank send FROM TO AMOUNT | receive")
 }
 
-// forever repeats a step, with a pause after each failure.
-func forever(ctx context.Context, step func(context.Context) error) {
-	for {
-		if err := step(ctx); err != nil {
-			log.Print(err)
-			time.Sleep(time.Second)
-		}
+// send debits an account and sends the transfer. Both happen, or neither.
+func send(ctx context.Context, store *tallypgx.Store, from string, t transfer) error {
+	body, err := json.Marshal(t)
+	if err != nil {
+		return err
 	}
+	return store.Transact(ctx, func(tx pgx.Tx, out *tallymq.Out) error {
+		if err := addToBalance(ctx, tx, from, -t.Amount); err != nil {
+			return err
+		}
+		headers := map[string]string{"content-type": "application/json"}
+		return out.Publish(tallymq.Message{Topic: "transfers", Key: t.To, Body: body, Headers: headers})
+	})
+}
+
+// credit applies a transfer. It commits once, however often the message is delivered.
+func credit(ctx context.Context, tx pgx.Tx, m *tallymq.Delivery, _ *tallymq.Out) error {
+	var t transfer
+	if err := json.Unmarshal(m.Body, &t); err != nil {
+		return tallymq.Reject(err)
+	}
+	log.Printf("crediting %d to %s, message %s", t.Amount, t.To, m.ID)
+	return addToBalance(ctx, tx, t.To, t.Amount)
+}
+
+func addToBalance(ctx context.Context, tx pgx.Tx, account string, amount int64) error {
+	updated, err := tx.Exec(ctx, `UPDATE account SET balance = balance + $1 WHERE id = $2`, amount, account)
+	if err == nil && updated.RowsAffected() == 0 {
+		return fmt.Errorf("there is no account %q", account)
+	}
+	return err
 }

@@ -1,10 +1,8 @@
 """Build the programs that are written in other languages, in their own folders, as a user would."""
 
 import fcntl
-import functools
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,6 +11,7 @@ from tests.support.programs import program_path
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
+GO_LIBRARY = ROOT / "clients" / "go"
 BUILD_S = 600
 """The first build on a machine downloads and compiles the dependencies."""
 QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData")
@@ -46,17 +45,9 @@ def exclusive(language: str) -> Iterator[None]:
         yield
 
 
-def go(folder: Path, *arguments: str) -> str:
-    """Run `go` with fresh stubs in examples/go/tallymqv1, and return its output. Raises RuntimeError."""
-    with exclusive("go"):
-        _generate_go_stubs()
-        return run(folder, "go", *arguments, GOFLAGS="-buildvcs=false")
-
-
-@functools.cache
-def _generate_go_stubs() -> None:
-    path = os.pathsep.join((str(Path(program_path("go")).parent), os.environ.get("PATH", os.defpath)))
-    run(EXAMPLES / "go", "sh", "generate.sh", PATH=path, PYTHON=sys.executable, GOFLAGS="-buildvcs=false")
+def go(folder: Path, *arguments: str, **environment: str) -> str:
+    """Run `go` and return its output. Raises RuntimeError."""
+    return run(folder, "go", *arguments, GOFLAGS="-buildvcs=false", **environment)
 
 
 def build_go(folder: Path) -> list[str]:

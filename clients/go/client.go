@@ -1,0 +1,284 @@
+package tallymq
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tallymq.example/tallymq/internal/tables"
+)
+
+// Config configures a client. Only Nodes is required.
+type Config struct {
+	// Nodes are host:port addresses of nodes or gateways. One is enough: the client learns the others from it.
+	Nodes []string
+	// Service names the producer group, and the default consumer group. All processes of a service share one
+	// database. Transactions need it.
+	Service string
+	// Cluster, if set, makes nodes of any other cluster refuse the client. By default the first reply sets it.
+	Cluster string
+
+	// TLS enables TLS. For mutual TLS with renewed certificates, set its GetClientCertificate.
+	TLS *tls.Config
+	// Token returns the access key or token. It is called for each call and stream, so it should cache its result.
+	// Without TLS, a token is sent only to loopback addresses.
+	Token func(context.Context) (string, error)
+
+	// Timeout is how long the client retries a request, and how long running handlers get after a shutdown has begun.
+	// The default is 30 s, and the maximum 10 minutes. A call that is queued behind a stuck frame can take up to twice
+	// as long; its context can end it sooner.
+	Timeout time.Duration
+	// BufferBytes limits the messages that wait to be stored. Further callers block. The default is 64 MiB, and the
+	// minimum 8 MiB.
+	BufferBytes int64
+	// Compression compresses bodies of 1 KiB to 16 MiB, if that makes them smaller. Consumers read any compression.
+	Compression Compression
+
+	// Check answers checks of the half messages from Prepare. A store needs none.
+	Check func(context.Context, *HalfMessage) (Decision, error)
+	// CheckAfter is how long the cluster waits for a decision before the first check: 1 s to a day. The default is
+	// the cluster's setting.
+	CheckAfter time.Duration
+
+	// InjectTrace adds the context's trace to the headers of each message that is sent, and ExtractTrace puts the
+	// trace of a delivery into its handler's context. Both fit OpenTelemetry's propagation.MapCarrier.
+	InjectTrace  func(ctx context.Context, headers map[string]string)
+	ExtractTrace func(ctx context.Context, headers map[string]string) context.Context
+	// Logger receives what the client cannot return as an error. The default is slog.Default().
+	Logger *slog.Logger
+}
+
+// Client is a connection to a cluster. Share one among all goroutines of a service, and close it at the end.
+type Client struct {
+	config   Config
+	log      *slog.Logger
+	cluster  *cluster
+	producer *producer
+	codec    codec
+
+	// stopping ends when Close begins, and alive when the client no longer talks to the cluster.
+	stopping, alive context.Context
+	stop, kill      context.CancelFunc
+
+	mu        sync.Mutex     // orders the additions to the wait groups before Close waits for them
+	users     sync.WaitGroup // running transactions and consumers
+	tasks     sync.WaitGroup // background work
+	closeOnce sync.Once
+
+	database      atomic.Pointer[database]
+	startSessions sync.Once
+	suspects      sync.Mutex // lets one suspect message run at a time
+	logged        sync.Map   // when each recurring problem was last logged
+}
+
+// NewClient returns a client. It connects in the background, so a program can start while the cluster is down; Ping
+// tests the connection.
+func NewClient(config Config) (*Client, error) {
+	config.Timeout = cmp.Or(config.Timeout, 30*time.Second)
+	config.BufferBytes = cmp.Or(config.BufferBytes, 64<<20)
+	if err := config.validate(); err != nil {
+		return nil, fmt.Errorf("tallymq: invalid configuration: %w", err)
+	}
+	c := &Client{config: config, log: cmp.Or(config.Logger, slog.Default())}
+	c.alive, c.kill = context.WithCancel(context.Background())
+	c.stopping, c.stop = context.WithCancel(c.alive)
+	c.cluster = newCluster(c)
+	c.producer = newProducer(c)
+	c.tasks.Go(c.cluster.monitor)
+	return c, nil
+}
+
+func (config Config) validate() error {
+	for _, address := range config.Nodes {
+		if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
+			return fmt.Errorf("the node %q is not of the form host:port", address)
+		}
+		if config.Token != nil && config.TLS == nil && !isLoopback(address) {
+			return fmt.Errorf("a token is sent only over TLS or loopback, not to %s", address)
+		}
+	}
+	switch {
+	case len(config.Nodes) == 0:
+		return errors.New("no node is given in Nodes")
+	case config.Service != "" && !isName(config.Service):
+		return fmt.Errorf("the service %q is not a legal name", config.Service)
+	case config.Timeout < 0 || config.Timeout > 10*time.Minute:
+		return errors.New("the Timeout must be positive, and at most 10 minutes")
+	case config.BufferBytes < 8<<20:
+		return errors.New("the BufferBytes must be at least 8 MiB")
+	case config.CheckAfter != 0 && (config.CheckAfter < time.Second || config.CheckAfter > 24*time.Hour):
+		return errors.New("the CheckAfter must be 1 s to a day")
+	case config.Compression < NoCompression || config.Compression > LZ4:
+		return errors.New("the Compression must be NoCompression, Zstd or LZ4")
+	}
+	return nil
+}
+
+// Ping returns nil once a node has answered, which also tests the client's certificate and token.
+func (c *Client) Ping(ctx context.Context) error {
+	return c.cluster.retry(ctx, func(ctx context.Context) error {
+		_, _, err := c.cluster.ask(ctx, nil)
+		return err
+	})
+}
+
+// Close stops the consumers, waits for running handlers and transactions, and sends the decisions that are queued.
+// If ctx ends first, Close returns its error; checks and expiring leases then resolve what is left. Close the database
+// only afterwards.
+func (c *Client) Close(ctx context.Context) (err error) {
+	c.closeOnce.Do(func() {
+		c.mu.Lock()
+		c.stop()
+		c.mu.Unlock()
+		if err = wait(ctx, &c.users); err == nil {
+			err = c.producer.flush(ctx)
+		}
+		if db := c.database.Load(); db != nil && err == nil {
+			db.deleteMarkers(ctx)
+		}
+		c.mu.Lock()
+		c.kill()
+		c.mu.Unlock()
+		c.cluster.close()
+		err = cmp.Or(err, wait(ctx, &c.tasks))
+	})
+	return err
+}
+
+// enter registers work that Close must wait for. The caller ends it with c.users.Done.
+func (c *Client) enter() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.stopping.Err() != nil {
+		return ErrClosed
+	}
+	c.users.Add(1)
+	return nil
+}
+
+// background starts a task that must end with c.alive.
+func (c *Client) background(task func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.alive.Err() == nil {
+		c.tasks.Go(task)
+	}
+}
+
+// logRarely logs a recurring problem at most once a minute for each subject.
+func (c *Client) logRarely(level slog.Level, subject, message string, args ...any) {
+	key := [2]string{subject, message}
+	if last, ok := c.logged.Load(key); c.alive.Err() != nil || ok && time.Since(last.(time.Time)) < time.Minute {
+		return
+	}
+	c.logged.Store(key, time.Now())
+	c.log.Log(c.alive, level, message, args...)
+}
+
+// Publish stores a message, which becomes visible at once, and returns its id. The client resends it until the
+// Timeout, and the cluster stores it once. Messages that one goroutine publishes with the same key keep their order.
+func (c *Client) Publish(ctx context.Context, message Message) (ID, error) {
+	it, err := c.send(ctx, publishing, message, tables.Stamp{})
+	if err != nil {
+		return ID{}, err
+	}
+	return it.id, nil
+}
+
+// Prepare stores a half message, which consumers get only once it is committed. It is for work outside a database;
+// otherwise use Store.Transact. The caller must call Commit, Rollback or Abandon on the result.
+//
+// Prepare needs Config.Service, and Config.Check to decide the half messages of a process that has died. After an
+// error, a half message that was stored all the same is rolled back, or left to Check.
+func (c *Client) Prepare(ctx context.Context, message Message) (*Half, error) {
+	if c.config.Service == "" || c.config.Check == nil {
+		return nil, errors.New("tallymq: Prepare needs Config.Service and Config.Check")
+	}
+	c.answerChecks()
+	it, err := c.send(ctx, preparing, message, tables.NoDatabase)
+	if err != nil {
+		return nil, err
+	}
+	return &Half{c.producer, it.id, it.handle}, nil
+}
+
+func (c *Client) send(ctx context.Context, kind kind, message Message, stamp tables.Stamp) (*item, error) {
+	if c.stopping.Err() != nil {
+		return nil, ErrClosed
+	}
+	record, err := c.newRecord(ctx, &message)
+	if err != nil {
+		return nil, err
+	}
+	return c.producer.send(ctx, kind, encode(&message, record).stamped(stamp))
+}
+
+// Half is a prepared message. Its first decision wins, and repeating that decision is harmless.
+type Half struct {
+	producer *producer
+	id       ID
+	handle   handle
+}
+
+// ID returns the id of the message, which is also that of its transaction.
+func (h *Half) ID() ID { return h.id }
+
+// Commit makes the message visible, and waits until the cluster has stored that decision.
+func (h *Half) Commit(ctx context.Context) error { return h.producer.decide(ctx, h, true) }
+
+// Rollback discards the message, and waits until the cluster has stored that decision.
+func (h *Half) Rollback(ctx context.Context) error { return h.producer.decide(ctx, h, false) }
+
+// Abandon leaves the decision to Config.Check. Until a half message is decided or abandoned, this client answers its
+// checks with Undecided.
+func (h *Half) Abandon() { h.producer.forget(h.id) }
+
+// wait waits for a group until ctx ends.
+func wait(ctx context.Context, group *sync.WaitGroup) error {
+	done := make(chan struct{})
+	go func() {
+		group.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// sleep pauses, and reports false if ctx ended first.
+func sleep(ctx context.Context, pause time.Duration) bool {
+	select {
+	case <-time.After(pause):
+		return ctx.Err() == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// backoff returns the pause before a retry: 10 ms at first, doubling up to a limit, with jitter.
+func backoff(retries int, limit time.Duration) time.Duration {
+	return jitter(min(10*time.Millisecond<<min(retries, 20), limit))
+}
+
+func jitter(pause time.Duration) time.Duration {
+	return pause*3/4 + rand.N(pause/2+1)
+}
+
+// signal wakes the goroutine that receives from a channel of capacity 1.
+func signal(wake chan struct{}) {
+	select {
+	case wake <- struct{}{}:
+	default:
+	}
+}

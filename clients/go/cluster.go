@@ -1,0 +1,386 @@
+package tallymq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+	"google.golang.org/grpc"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+const (
+	refreshInterval = 2 * time.Second
+	refreshPause    = 50 * time.Millisecond
+	// askTimeout limits one question about the cluster, and hedgeAfter is when the next node is asked as well.
+	askTimeout = 3 * time.Second
+	hedgeAfter = 300 * time.Millisecond
+	// attemptTimeout limits one attempt of a unary call.
+	attemptTimeout = 5 * time.Second
+	retryPauseMax  = 500 * time.Millisecond
+	// topicLookups is how many replies must lack a topic before it is unknown. A node may lag behind its creation.
+	topicLookups = 4
+)
+
+// target is where a call goes. With forwards, that node passes the call on to the leader.
+type target struct {
+	address  string
+	forwards bool
+}
+
+// view is an immutable snapshot of where calls go.
+type view struct {
+	// leaders has the target of each shard whose leader is known and reachable.
+	leaders map[uint32]target
+	// nodes are the targets that sessions and subscriptions need a stream to.
+	nodes []target
+	// changed is closed when another view replaces this one.
+	changed chan struct{}
+}
+
+// cluster follows the leaders of the shards, and knows the queues of the topics in use.
+type cluster struct {
+	client *Client
+	view   atomic.Pointer[view]
+	wake   chan struct{}
+	name   atomic.Pointer[string]
+
+	// The service's time is clockMs plus the time since started, whatever the local wall clock says.
+	started      time.Time
+	clockMs      atomic.Int64
+	clockIsExact atomic.Bool // set once a leader has corrected the clock
+
+	topics  sync.Map // *pb.RouteTopic by name
+	lookups singleflight.Group
+
+	mu      sync.Mutex
+	conns   map[string]*grpc.ClientConn
+	nodes   map[string]*node // by name
+	shards  map[uint32]*pb.RouteShard
+	epoch   int64
+	entry   string // the address that answered last
+	problem error  // why no node answered last
+}
+
+func newCluster(client *Client) *cluster {
+	c := &cluster{
+		client: client, wake: make(chan struct{}, 1), started: time.Now(), conns: map[string]*grpc.ClientConn{},
+		nodes: map[string]*node{}, shards: map[uint32]*pb.RouteShard{},
+	}
+	c.clockMs.Store(c.started.UnixMilli())
+	c.name.Store(&client.config.Cluster)
+	c.view.Store(&view{changed: make(chan struct{})})
+	return c
+}
+
+// nowMs returns the service's time in Unix milliseconds.
+func (c *cluster) nowMs() int64 {
+	return c.clockMs.Load() + time.Since(c.started).Milliseconds()
+}
+
+// setClock takes the time that a node has just reported. The time of a leader that enforces deadlines wins.
+func (c *cluster) setClock(timeMs int64, byLeader bool) {
+	if timeMs != 0 && (byLeader || !c.clockIsExact.Load()) {
+		c.clockMs.Store(timeMs - time.Since(c.started).Milliseconds())
+		c.clockIsExact.Store(byLeader)
+	}
+}
+
+// monitor refreshes the view periodically, and when a call has failed.
+func (c *cluster) monitor() {
+	ctx := c.client.alive
+	for {
+		reply, entry, err := c.ask(ctx, nil)
+		c.mu.Lock()
+		if c.problem = err; err == nil {
+			c.learn(reply, entry)
+		}
+		c.mu.Unlock()
+		if err != nil {
+			c.client.logRarely(slog.LevelWarn, "", "tallymq: no node answers", "error", err)
+		}
+		if !sleep(ctx, refreshPause) {
+			return
+		}
+		select {
+		case <-c.wake:
+		case <-time.After(jitter(refreshInterval)):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// ask returns the first reply to a Route call, and the address that it came from.
+func (c *cluster) ask(ctx context.Context, topics []string) (*pb.RouteReply, string, error) {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	type answer struct {
+		reply   *pb.RouteReply
+		address string
+		err     error
+	}
+	addresses := c.addresses()
+	answers := make(chan answer, len(addresses))
+	var problem *Error
+	for asked, failed := 0, 0; failed < len(addresses); {
+		var hedge <-chan time.Time
+		if asked < len(addresses) {
+			address := addresses[asked]
+			asked++
+			hedge = time.After(hedgeAfter)
+			go func() {
+				reply := &pb.RouteReply{}
+				err := c.invoke(ctx, target{address: address}, pb.Messaging_Route_FullMethodName,
+					&pb.RouteRequest{Topics: topics}, reply)
+				answers <- answer{reply, address, err}
+			}()
+		}
+		select {
+		case <-hedge:
+		case a := <-answers:
+			if a.err == nil {
+				c.name.Store(&a.reply.Cluster)
+				c.setClock(a.reply.TimeMs, false)
+				return a.reply, a.address, nil
+			}
+			failed++
+			if problem == nil || problem.Code == "" {
+				problem = statusError(a.err)
+			}
+		}
+	}
+	return nil, "", problem
+}
+
+// addresses returns whom to ask. The nodes take turns, because one that is cut off would name stale leaders. A client
+// that forwards stays with its entry, since its streams go there.
+func (c *cluster) addresses() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	addresses := slices.Clone(c.client.config.Nodes)
+	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
+		if n := c.nodes[name]; n.wasDirect && !slices.Contains(addresses, n.address) {
+			addresses = append(addresses, n.address)
+		}
+	}
+	first := slices.Index(addresses, c.entry)
+	if first < 0 || !c.mustForward() || len(c.view.Load().leaders) < len(c.shards) {
+		first++
+	}
+	return slices.Concat(addresses[first:], addresses[:first])
+}
+
+// learn takes a route reply. The caller holds c.mu.
+func (c *cluster) learn(reply *pb.RouteReply, entry string) {
+	if reply.Epoch != c.epoch {
+		clear(c.shards) // Terms start over in a restored cluster.
+	}
+	c.entry, c.epoch = entry, reply.Epoch
+	for _, shard := range reply.Shards {
+		// A lower term is stale, unless the leader that it would replace is gone.
+		known := c.shards[shard.Shard]
+		if known == nil || shard.Term > known.Term || shard.Leader != "" && shard.Term == known.Term ||
+			c.nodes[known.Leader] == nil || c.nodes[known.Leader].reach == down {
+			c.shards[shard.Shard] = shard
+		}
+	}
+	nodes := map[string]*node{}
+	for _, advertised := range reply.Nodes {
+		n := c.nodes[advertised.Node]
+		if n == nil || n.address != advertised.ClientAddress {
+			n = &node{name: advertised.Node, address: advertised.ClientAddress}
+		}
+		nodes[n.name] = n
+		c.probeIfNeeded(n, entry, reply.Forwards)
+	}
+	c.nodes = nodes
+	c.publishView()
+}
+
+// mustForward reports whether a leader is hidden. The caller holds c.mu.
+func (c *cluster) mustForward() bool {
+	for _, shard := range c.shards {
+		if n := c.nodes[shard.Leader]; n != nil && n.reach == hidden {
+			return true
+		}
+	}
+	return false
+}
+
+// publishView replaces the view if it has changed. The caller holds c.mu.
+func (c *cluster) publishView() {
+	next := &view{leaders: map[uint32]target{}, changed: make(chan struct{})}
+	forwards, entry := c.mustForward(), target{c.entry, true}
+	for number, shard := range c.shards {
+		if n := c.nodes[shard.Leader]; forwards && n != nil {
+			next.leaders[number] = entry
+		} else if n != nil && n.reach == direct {
+			next.leaders[number] = target{address: n.address}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
+		if n := c.nodes[name]; n.reach == direct {
+			next.nodes = append(next.nodes, target{address: n.address})
+		}
+	}
+	if forwards {
+		next.nodes = []target{entry}
+		c.client.logRarely(slog.LevelInfo, "", "tallymq: forwarding, because a leader cannot be reached at the address "+
+			"that it advertises", "through", c.entry)
+	}
+	if old := c.view.Load(); !maps.Equal(old.leaders, next.leaders) || !slices.Equal(old.nodes, next.nodes) {
+		c.view.Store(next)
+		close(old.changed)
+	}
+}
+
+// leader returns the target for a shard.
+func (c *cluster) leader(shard uint32) (target, *Error) {
+	if at, ok := c.view.Load().leaders[shard]; ok {
+		return at, nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.problem != nil {
+		return target{}, notSent("No node answers: %v", c.problem)
+	}
+	return target{}, notSent("No reachable node leads shard %d; an election may be running.", shard)
+}
+
+// topic returns a topic's route, from the cache if possible.
+func (c *cluster) topic(ctx context.Context, name string) (*pb.RouteTopic, error) {
+	if route, ok := c.topics.Load(name); ok {
+		return route.(*pb.RouteTopic), nil
+	}
+	select {
+	case result := <-c.lookups.DoChan(name, func() (any, error) { return c.lookUp(name) }):
+		return result.Val.(*pb.RouteTopic), result.Err
+	case <-ctx.Done():
+		return nil, unavailable(ctx.Err())
+	}
+}
+
+func (c *cluster) lookUp(name string) (route *pb.RouteTopic, err error) {
+	lacking := 0
+	err = c.retry(c.client.alive, func(ctx context.Context) error {
+		reply, _, err := c.ask(ctx, []string{name})
+		if err != nil {
+			return err
+		}
+		if len(reply.Topics) == 0 {
+			lacking++
+			return &Error{
+				Name: "UNKNOWN_TOPIC", Message: fmt.Sprintf("There is no topic %q.", name),
+				Hint: "Create it with `tallymq topic create`.", retryable: lacking < topicLookups, retryAfter: refreshPause,
+			}
+		}
+		route = reply.Topics[0]
+		c.topics.Store(name, route)
+		return nil
+	})
+	return route, err
+}
+
+// retry repeats an idempotent call until it succeeds, fails for good, or the Timeout has passed.
+func (c *cluster) retry(ctx context.Context, call func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, c.client.config.Timeout)
+	defer cancel()
+	var last *Error
+	for retries := 0; ; retries++ {
+		err := call(ctx)
+		if err == nil {
+			return nil
+		}
+		if c.client.alive.Err() != nil {
+			return ErrClosed
+		}
+		problem := statusError(err)
+		if !problem.retryable {
+			return problem
+		}
+		if ctx.Err() == nil {
+			last = problem
+		}
+		signal(c.wake)
+		if !sleep(ctx, max(problem.retryAfter, backoff(retries, retryPauseMax))) {
+			return unavailable(errors.Join(cmp.Or(last, problem), ctx.Err()))
+		}
+	}
+}
+
+// callLeader makes an idempotent call at the leader of a shard.
+func (c *cluster) callLeader(ctx context.Context, shard uint32, method string, request, reply any) error {
+	return c.retry(ctx, func(ctx context.Context) error {
+		at, problem := c.leader(shard)
+		if problem != nil {
+			return problem
+		}
+		return c.invoke(ctx, at, method, request, reply)
+	})
+}
+
+// callAny makes an idempotent call at any node, which forwards it if necessary.
+func (c *cluster) callAny(ctx context.Context, method string, request, reply any) error {
+	attempts := 0
+	return c.retry(ctx, func(ctx context.Context) error {
+		addresses := c.addresses()
+		attempts++
+		return c.invoke(ctx, target{addresses[(attempts-1)%len(addresses)], true}, method, request, reply)
+	})
+}
+
+// onEachNode keeps serve running for each node until ctx ends, and then waits for it. The context of serve also ends
+// when its node is no longer used. If serve fails, report gets the error and serve runs again after a pause.
+func (c *cluster) onEachNode(ctx context.Context, serve func(context.Context, target) error, report func(*Error)) {
+	var group sync.WaitGroup
+	defer group.Wait()
+	running := map[target]context.CancelFunc{}
+	for {
+		current := c.view.Load()
+		for at, cancel := range running {
+			if !slices.Contains(current.nodes, at) {
+				cancel()
+				delete(running, at)
+			}
+		}
+		for _, at := range current.nodes {
+			if running[at] == nil {
+				nodeCtx, cancel := context.WithCancel(ctx)
+				running[at] = cancel
+				group.Go(func() { c.keepServing(nodeCtx, at, serve, report) })
+			}
+		}
+		select {
+		case <-current.changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (c *cluster) keepServing(ctx context.Context, at target, serve func(context.Context, target) error, report func(*Error)) {
+	const pauseMax = 5 * time.Second
+	for retries := 0; ; retries++ {
+		began := time.Now()
+		if err := serve(ctx, at); err != nil && ctx.Err() == nil {
+			signal(c.wake)
+			report(statusError(err))
+		}
+		if time.Since(began) > pauseMax {
+			retries = 0
+		}
+		if !sleep(ctx, backoff(retries, pauseMax)) {
+			return
+		}
+	}
+}

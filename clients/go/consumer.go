@@ -1,0 +1,286 @@
+package tallymq
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+const (
+	outagePauseMax = 5 * time.Second
+	// freeLossesMax is how many database connections may break under a message's handler before it runs alone. From
+	// then on each loss uses an attempt, since the message may be the cause.
+	freeLossesMax = 4
+)
+
+// outage is a failure that is not the message's fault. The message waits, and uses no attempt.
+type outage struct {
+	cause error
+	// lostConnection is set if the database connection broke after the handler had begun.
+	lostConnection bool
+}
+
+func (o *outage) Error() string { return o.cause.Error() }
+func (o *outage) Unwrap() error { return o.cause }
+
+var (
+	errGiveBack = errors.New("the message is given back unhandled")
+	errGoexit   = errors.New("the handler ended its goroutine")
+)
+
+// leased identifies one delivery of a message.
+type leased struct {
+	queue         uint32
+	lease, offset uint64
+}
+
+// work is a message that the consumer holds.
+type work struct {
+	leased
+	batch    *pb.Delivery
+	size     int
+	reporter *reporter
+	// consumer.mu guards these.
+	extended time.Time
+	isLost   bool
+}
+
+// consumer receives one topic for one group, and runs its handler.
+//
+// It leases one message of a key at a time, so the cluster alone keeps the keys in order.
+type consumer struct {
+	client  *Client
+	topic   string
+	options HandlerOptions
+	handle  func(context.Context, *Delivery) error
+	id      uint64
+	log     *slog.Logger
+
+	// stopping ends when the shutdown begins, handling when running handlers must give up, and reporting when the last
+	// outcomes have been sent.
+	stopping, handling, reporting context.Context
+	workers, reporters            sync.WaitGroup
+	// alone is held exclusively by a suspect: a message that may have killed an earlier consumer. If it kills this one
+	// too, no other message is running, so only the suspect uses an attempt.
+	alone sync.RWMutex
+
+	mu           sync.Mutex
+	held         map[leased]*work
+	waiting      []*work
+	waitingBytes int
+	running      int
+	// duration is a moving average of the handler's run time.
+	duration time.Duration
+	// abandoned has the leases that were partly given back because they had not arrived, with the time.
+	abandoned map[leased]time.Time
+	shards    map[uint32]*reporter
+	streams   map[*subscription]struct{}
+}
+
+// Consume runs a handler without a database, until ctx ends or the client is closed. It treats leases, key order,
+// errors, panics and shutdown as Store.Run does. Without an inbox, a message is handled at least once: after a crash
+// it may be handled again.
+func (c *Client) Consume(ctx context.Context, topic string, options HandlerOptions, handler func(context.Context, *Delivery) error) error {
+	options, err := options.complete(c, topic, handler)
+	if err != nil {
+		return err
+	}
+	if err := c.enter(); err != nil {
+		return err
+	}
+	defer c.users.Done()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.stopping, cancel)()
+	return c.consume(ctx, topic, options, handler)
+}
+
+func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, handle func(context.Context, *Delivery) error) error {
+	for {
+		_, err := c.cluster.topic(ctx, topic)
+		if ctx.Err() != nil {
+			return nil
+		}
+		if err == nil {
+			break
+		}
+		if !errors.Is(err, ErrUnavailable) {
+			return err
+		}
+		sleep(ctx, retryPauseMax)
+	}
+	stopping, stop := context.WithCancel(ctx)
+	defer stop()
+	handling, stopHandling := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopHandling()
+	defer context.AfterFunc(c.alive, stopHandling)()
+	reporting, stopReporting := context.WithCancel(c.alive)
+	k := &consumer{
+		client: c, topic: topic, options: options, handle: handle, id: rand.Uint64() | 1,
+		log: c.log.With("topic", topic, "group", options.Group), stopping: stopping, handling: handling, reporting: reporting,
+		held: map[leased]*work{}, abandoned: map[leased]time.Time{}, shards: map[uint32]*reporter{},
+		streams: map[*subscription]struct{}{},
+	}
+
+	var failure error
+	hasWorked := false
+	c.cluster.onEachNode(stopping, k.subscribe, func(err *Error) {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		hasWorked = hasWorked || len(k.shards) > 0
+		switch {
+		case err.retryable:
+		case !hasWorked && (err.Name == "PERMISSION_DENIED" || err.Name == "CONSUMER_KIND_CONFLICT"):
+			failure = err
+			stop()
+		default:
+			k.logRarely(slog.LevelError, "tallymq: the subscription was refused, and will be tried again", err)
+		}
+	})
+
+	k.mu.Lock()
+	for _, w := range k.waiting {
+		k.settle(w, errGiveBack)
+	}
+	k.waiting = nil
+	k.mu.Unlock()
+	grace := time.AfterFunc(c.config.Timeout, stopHandling)
+	k.workers.Wait()
+	grace.Stop()
+	flushing, cancel := context.WithTimeout(reporting, attemptTimeout)
+	defer cancel()
+	for _, r := range k.shards {
+		r.flush(flushing)
+	}
+	stopReporting()
+	k.reporters.Wait()
+	return failure
+}
+
+func (k *consumer) logRarely(level slog.Level, message string, err error) {
+	k.client.logRarely(level, k.options.Group+" "+k.topic, message, "topic", k.topic, "group", k.options.Group, "error", err)
+}
+
+// dispatch starts the waiting messages for which there are workers. The caller holds k.mu.
+func (k *consumer) dispatch() {
+	for len(k.waiting) > 0 && k.running < k.options.Workers && k.stopping.Err() == nil {
+		w := k.waiting[0]
+		k.waiting[0], k.waiting = nil, k.waiting[1:]
+		k.waitingBytes -= w.size
+		k.running++
+		k.workers.Go(func() { k.process(w) })
+	}
+	for s := range k.streams {
+		if k.owesCredit(s) {
+			signal(s.wake)
+		}
+	}
+}
+
+// process handles a message and reports the outcome.
+func (k *consumer) process(w *work) {
+	began, err := time.Now(), errGoexit
+	unlock := func() {}
+	defer func() {
+		k.mu.Lock()
+		k.settle(w, err)
+		k.mu.Unlock()
+		if w.batch.Suspect {
+			// If the next suspect killed the process before this outcome is stored, both would use an attempt.
+			w.reporter.flush(k.handling)
+		}
+		unlock()
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.running--
+		if elapsed := time.Since(began); k.duration == 0 {
+			k.duration = elapsed
+		} else {
+			k.duration += (elapsed - k.duration) / 8
+		}
+		k.dispatch()
+	}()
+	for retries, losses := 0, 0; ; retries++ {
+		unlock = k.takeTurn(w.batch.Suspect || losses >= freeLossesMax)
+		result := k.attempt(w)
+		var waits *outage
+		if errors.As(result, &waits) && waits.lostConnection {
+			losses++
+		}
+		if waits == nil || losses > freeLossesMax {
+			err = result
+			return
+		}
+		unlock()
+		unlock = func() {}
+		k.logRarely(slog.LevelWarn, "tallymq: messages wait, without using attempts", result)
+		sleep(k.stopping, backoff(retries+3, outagePauseMax))
+	}
+}
+
+// takeTurn waits until a handler may run, and returns the function that ends its turn.
+func (k *consumer) takeTurn(isSuspect bool) func() {
+	if !isSuspect {
+		k.alone.RLock()
+		return k.alone.RUnlock
+	}
+	k.alone.Lock()
+	k.client.suspects.Lock()
+	return func() {
+		k.client.suspects.Unlock()
+		k.alone.Unlock()
+	}
+}
+
+// attempt calls the handler once, unless the message must be given back.
+func (k *consumer) attempt(w *work) error {
+	if w.batch.Suspect && k.stopping.Err() == nil {
+		// From now on, an expiry of the lease uses an attempt.
+		if err := w.reporter.extend(k.stopping, []*work{w}, true); err != nil {
+			return &outage{cause: err}
+		}
+	}
+	k.mu.Lock()
+	isLost := w.isLost
+	k.mu.Unlock()
+	if isLost || k.stopping.Err() != nil {
+		return errGiveBack
+	}
+	m, err := k.client.deliveryOf(w.batch, int(w.offset-w.batch.FirstOffset), k.options.Group)
+	if err != nil {
+		err = Reject(err)
+	} else {
+		err = recovered(func() error {
+			ctx, cancel := context.WithCancel(k.handling)
+			defer cancel()
+			if extract := k.client.config.ExtractTrace; extract != nil {
+				ctx = extract(ctx, m.Headers)
+			}
+			return k.handle(ctx, m)
+		})
+	}
+	var waits *outage
+	switch {
+	case err == nil || errors.As(err, &waits):
+	case k.handling.Err() != nil:
+		return errGiveBack // The shutdown has interrupted the handler.
+	default:
+		k.log.Warn("tallymq: a message failed", "id", m.ID, "attempt", m.Attempt, "error", err)
+	}
+	return err
+}
+
+// settle queues the outcome of a message, unless its lease is lost. The caller holds k.mu.
+func (k *consumer) settle(w *work, err error) {
+	if k.held[w.leased] == w {
+		delete(k.held, w.leased)
+	}
+	if !w.isLost {
+		w.reporter.add(w.leased, err)
+	}
+}

@@ -1,0 +1,371 @@
+package tallymq
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tallymq.example/tallymq/internal/tables"
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+const (
+	// fenceIDsMax is the most ids that one transaction fences, since one locked id makes all of them wait. After
+	// lockedMax lock timeouts, the rest of a check stays undecided.
+	fenceIDsMax = 20
+	lockedMax   = 3
+	formerMax   = 64
+	// confirmedMax is the most markers that wait for deletion. Further ones are left to the sweep.
+	confirmedMax   = 50_000
+	deleteInterval = 10 * time.Second
+	// sweepInterval is shorter than the hour for which the cluster remembers a decision.
+	sweepInterval = 10 * time.Minute
+	// A fence must outlive the longest database transaction, which could otherwise commit after its rollback.
+	fenceKept = 7 * 24 * time.Hour
+)
+
+// database is the part of a store that does not depend on the driver's types: checks, and the upkeep of the markers.
+type database struct {
+	client   *Client
+	dialect  tables.Dialect
+	beginOwn func(context.Context) (tables.Transaction, error)
+
+	// home is the pool's database, as the last heartbeat found it.
+	home       atomic.Pointer[tables.Identity]
+	opening    chan struct{} // held during the first heartbeat
+	wakeBeat   chan struct{}
+	wakeDelete chan struct{}
+
+	mu sync.Mutex
+	// former are the servers that this process has seen replaced. Their stamps outlast them for a moment.
+	former []tables.Stamp
+	// deletable are the markers whose commits the cluster has confirmed.
+	deletable []string
+}
+
+// origin is the database that a half message names. One of an old client or of the simple API names none.
+type origin struct {
+	stamp   tables.Stamp
+	isNamed bool
+}
+
+// own runs work in a transaction of the client's own, and commits it.
+func (db *database) own(ctx context.Context, work func(context.Context, tables.Conn) error) error {
+	ctx, cancel := context.WithTimeout(ctx, db.client.config.Timeout)
+	defer cancel()
+	tx, err := db.beginOwn(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.rollBack(ctx, tx)
+	if err := work(ctx, tables.Conn{Dialect: db.dialect, Querier: tx}); err != nil {
+		return err
+	}
+	return tx.Commit(ctx)
+}
+
+// rollBack rolls back even if ctx has ended, and reports whether the connection was broken.
+func (db *database) rollBack(ctx context.Context, tx tables.Transaction) (isLost bool) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
+	defer cancel()
+	return tx.Rollback(ctx) != nil
+}
+
+// open identifies the database, and starts to answer checks and to clean up. It is called before a transaction takes
+// its connection, so that a pool of one connection suffices.
+func (db *database) open(ctx context.Context) error {
+	if db.home.Load() != nil {
+		return nil
+	}
+	select {
+	case db.opening <- struct{}{}:
+		defer func() { <-db.opening }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if db.home.Load() != nil {
+		return nil
+	}
+	if err := db.heartbeat(ctx); err != nil {
+		return explain(err)
+	}
+	db.client.answerChecks()
+	db.every(tables.HeartbeatInterval, tables.HeartbeatInterval, db.wakeBeat, db.heartbeat)
+	db.every(deleteInterval, deleteInterval, db.wakeDelete, db.deleteMarkers)
+	after := ""
+	db.every(time.Second, sweepInterval, nil, func(ctx context.Context) error {
+		return errors.Join(db.sweepFences(ctx), db.sweepMarkers(ctx, &after))
+	})
+	return nil
+}
+
+// explain adds the remedy to an error that is due to a missing table or right.
+func explain(err error) error {
+	switch {
+	case tables.IsMissingTable(err):
+		return fmt.Errorf("tallymq: a table is missing; call Store.Migrate or run `tallymq migrate`: %w", err)
+	case tables.IsForbidden(err):
+		return fmt.Errorf("tallymq: grant SELECT, INSERT, UPDATE and DELETE on the tallymq_ tables: %w", err)
+	}
+	return err
+}
+
+// every runs upkeep in the background: after a first pause, then at an interval, and whenever it is woken.
+func (db *database) every(pause, interval time.Duration, wake chan struct{}, work func(context.Context) error) {
+	ctx := db.client.alive
+	db.client.background(func() {
+		for {
+			select {
+			case <-time.After(jitter(pause)):
+			case <-wake:
+			case <-ctx.Done():
+				return
+			}
+			if pause = interval; ctx.Err() == nil {
+				if err := work(ctx); err != nil {
+					db.client.logRarely(slog.LevelWarn, "", "tallymq: the upkeep of the tables failed, and will be "+
+						"repeated", "error", explain(err))
+					pause = min(interval, tables.HeartbeatInterval)
+					sleep(ctx, time.Second)
+				}
+			}
+		}
+	})
+}
+
+// heartbeat records that the pool's server is the primary now.
+func (db *database) heartbeat(ctx context.Context) error {
+	var found tables.Identity
+	err := db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+		if err := conn.Probe(ctx, "tallymq_txn"); err != nil {
+			return err
+		}
+		if found, err = conn.Identify(ctx); err != nil {
+			return err
+		}
+		return conn.Heartbeat(ctx, found.Stamp())
+	})
+	if found.Name != "" && (tables.IsMissingTable(err) || tables.IsForbidden(err)) {
+		db.client.logRarely(slog.LevelWarn, "", "tallymq: tallymq_relay cannot be written, so transactions that a "+
+			"restart or failover of the database aborts may stay in doubt", "error", err)
+	} else if err != nil {
+		return err
+	}
+	if before := db.home.Swap(&found); before != nil && before.Name == found.Name && before.Server != found.Server {
+		db.mu.Lock()
+		defer db.mu.Unlock()
+		db.former = append(db.former[max(0, len(db.former)-formerMax+1):], before.Stamp())
+	}
+	return nil
+}
+
+// stampOf returns the stamp for the messages of a transaction whose database has this key.
+func (db *database) stampOf(ctx context.Context, conn tables.Conn, key string) (tables.Stamp, error) {
+	home := db.home.Load()
+	if key != "" && key == home.Key {
+		return home.Stamp(), nil
+	}
+	found, err := conn.Identify(ctx)
+	if err != nil {
+		return tables.Stamp{}, err
+	}
+	if found != *home {
+		signal(db.wakeBeat) // The database may have restarted or failed over.
+	}
+	if found.Name != home.Name {
+		return tables.Stamp{}, fmt.Errorf("tallymq: the transaction finds tallymq_txn in %s, but checks look in %s, so "+
+			"it cannot commit; keep the tallymq_ tables out of tenants' schemas", found.Name, home.Name)
+	}
+	return found.Stamp(), nil
+}
+
+// resolve returns the decisions that the marker table gives for half messages of one origin, by their ids. A marker
+// proves a commit in any database. A missing marker proves a rollback only in the database that the messages name,
+// and only once a fence has taken its place.
+func (db *database) resolve(ctx context.Context, named origin, preparedMs int64, halves []*Half) map[string]Decision {
+	decisions := map[string]Decision{}
+	failed := func(err error) map[string]Decision {
+		db.client.logRarely(slog.LevelWarn, "", "tallymq: a check failed in the database, and will be repeated",
+			"error", explain(err))
+		return decisions
+	}
+	var ids []string
+	for _, half := range halves {
+		ids = append(ids, half.id.String())
+	}
+	for chunk := range slices.Chunk(ids, tables.IDsMax) {
+		marked, err := db.markers(ctx, chunk)
+		if err != nil {
+			return failed(err)
+		}
+		for _, id := range marked {
+			decisions[id] = Commit
+		}
+	}
+	ids = slices.DeleteFunc(ids, func(id string) bool { return decisions[id] == Commit })
+	chunks := slices.Collect(slices.Chunk(ids, fenceIDsMax))
+	for locked := 0; len(chunks) > 0 && locked < lockedMax; {
+		chunk := chunks[0]
+		chunks = chunks[1:]
+		states, isForeign, err := db.fence(ctx, named, preparedMs, chunk)
+		switch {
+		case isForeign:
+			db.client.logRarely(slog.LevelError, named.stamp.String(), "tallymq: a transaction ran in another database, "+
+				"and waits for a client of that one; give each database and each copy its own service name",
+				"id", chunk[0], "service", db.client.config.Service,
+				"if_this_database_replaced_it", "tallymq transaction adopt "+named.stamp.String()+" DATABASE_URL")
+			return decisions
+		case tables.IsLocked(err) && len(chunk) > 1:
+			chunks = slices.AppendSeq(chunks, slices.Chunk(chunk, 1))
+		case tables.IsLocked(err):
+			locked++ // The transaction is still committing.
+		case err != nil:
+			return failed(err)
+		default:
+			for id, state := range states {
+				decisions[id] = map[tables.State]Decision{tables.Marker: Commit, tables.Fence: Rollback}[state]
+			}
+		}
+	}
+	return decisions
+}
+
+// markers returns the ids that have a marker which a failover cannot lose.
+func (db *database) markers(ctx context.Context, ids []string) (marked []string, err error) {
+	err = db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+		marked, err = conn.Markers(ctx, ids)
+		return err
+	})
+	return marked, err
+}
+
+// fence fences transactions unless they ran in another database. One transaction does both, so that the fence is
+// written to the server that was examined.
+func (db *database) fence(ctx context.Context, named origin, preparedMs int64, ids []string) (states map[string]tables.State, isForeign bool, err error) {
+	db.mu.Lock()
+	isFormer := slices.Contains(db.former, named.stamp)
+	db.mu.Unlock()
+	err = db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+		if named.isNamed && !isFormer {
+			own, err := conn.Identify(ctx)
+			if err != nil {
+				return err
+			}
+			holds, err := conn.Holds(ctx, own.Stamp(), named.stamp, preparedMs)
+			if err != nil {
+				return err
+			}
+			if isForeign = !holds; isForeign {
+				return conn.NoteForeign(ctx, db.client.config.Service, named.stamp)
+			}
+		}
+		states, err = conn.Fence(ctx, ids)
+		return err
+	})
+	return states, isForeign, err
+}
+
+// confirmed queues a marker for deletion. Without the marker, a check would roll back a committed transaction, so the
+// cluster must have confirmed the commit.
+func (db *database) confirmed(id ID) {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	if len(db.deletable) < confirmedMax {
+		db.deletable = append(db.deletable, id.String())
+	}
+	if len(db.deletable) >= tables.IDsMax {
+		signal(db.wakeDelete)
+	}
+}
+
+func (db *database) deleteMarkers(ctx context.Context) error {
+	db.mu.Lock()
+	ids := db.deletable
+	db.deletable = nil
+	db.mu.Unlock()
+	for len(ids) > 0 {
+		chunk := ids[:min(len(ids), tables.IDsMax)]
+		err := db.own(ctx, func(ctx context.Context, conn tables.Conn) error { return conn.Delete(ctx, tables.Marker, chunk) })
+		if err != nil {
+			db.mu.Lock()
+			defer db.mu.Unlock()
+			db.deletable = append(ids, db.deletable...)[:min(len(ids)+len(db.deletable), confirmedMax)]
+			return err
+		}
+		ids = ids[len(chunk):]
+	}
+	return nil
+}
+
+// sweepFences deletes the fences that are old by the database's clock, which also dated them.
+func (db *database) sweepFences(ctx context.Context) error {
+	for after, isDone := "", false; !isDone; {
+		err := db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
+			nowMs, err := conn.ClockMs(ctx)
+			if err != nil {
+				return err
+			}
+			page, err := conn.Old(ctx, tables.Fence, after, 0, nowMs-fenceKept.Milliseconds())
+			if isDone = len(page) == 0; isDone {
+				return err
+			}
+			after = page[len(page)-1]
+			return conn.Delete(ctx, tables.Fence, page)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sweepMarkers resolves one page of the markers that dead processes have left: those that are a minute to a day old.
+// A marker that the cluster does not know stays, and does no harm.
+func (db *database) sweepMarkers(ctx context.Context, after *string) error {
+	var page []string
+	beforeMs := db.client.cluster.nowMs() - time.Minute.Milliseconds()
+	if err := db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+		page, err = conn.Old(ctx, tables.Marker, *after, beforeMs-(24*time.Hour).Milliseconds(), beforeMs)
+		return err
+	}); err != nil {
+		return err
+	}
+	for _, text := range page {
+		if raw, err := hex.DecodeString(text); err == nil && len(raw) == len(ID{}) {
+			if err := db.sweepMarker(ctx, ID(raw)); err != nil {
+				return err
+			}
+		}
+		*after = text
+	}
+	if len(page) < tables.IDsMax {
+		*after = ""
+	}
+	return nil
+}
+
+func (db *database) sweepMarker(ctx context.Context, id ID) error {
+	var reply pb.GetTransactionReply
+	err := db.client.cluster.callAny(ctx, pb.Admin_GetTransaction_FullMethodName,
+		&pb.GetTransactionRequest{TransactionId: id[:]}, &reply)
+	found := reply.GetTransaction()
+	switch {
+	case errors.Is(err, &Error{Name: "UNKNOWN_TRANSACTION"}) || errors.Is(err, &Error{Name: "PERMISSION_DENIED"}):
+	case err != nil:
+		return err
+	case found.GetProducerGroup() != db.client.config.Service: // Another service shares the database.
+	case found.State == pb.TransactionState_TRANSACTION_STATE_COMMITTED:
+		db.confirmed(id)
+	case found.State == pb.TransactionState_TRANSACTION_STATE_ROLLED_BACK:
+		db.client.log.Error("tallymq: the database and the cluster disagree about a transaction",
+			"id", id, "committed_in_database", true)
+	}
+	// A transaction that is still in doubt gets a check, which finds the marker.
+	return nil
+}

@@ -1,0 +1,135 @@
+package tallymq
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"reflect"
+	"runtime"
+	"strconv"
+	"strings"
+	"time"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+// Delivery is a message that a consumer has received. DeliverAt is not set.
+type Delivery struct {
+	Message
+	// ID is the same in every delivery of the message.
+	ID ID
+	// Attempt counts the group's deliveries of the message, including this one, and without those that were refunded.
+	Attempt int
+	// Queue and Offset say where the message is stored.
+	Queue  int
+	Offset uint64
+	// VisibleAt is when consumers could first get the message.
+	VisibleAt time.Time
+	// FencingToken grows with every delivery of the key on a topic that is ordered by key, and is otherwise 0. A store
+	// checks it. Without one, keep the highest token of each key, and ignore deliveries with a lower one.
+	FencingToken uint64
+
+	batch  *pb.Delivery
+	number int
+	group  string
+	// inboxID and outboxID are the keys of the message's inbox rows. The second may be empty.
+	inboxID, outboxID string
+	isDerived         bool
+	// repairMs is not 0 if the group may have handled the message before, at or after that time.
+	repairMs int64
+	skipHeld bool
+}
+
+// deliveryOf returns a record of a batch. It fails if the body cannot be decompressed.
+func (c *Client) deliveryOf(batch *pb.Delivery, number int, group string) (*Delivery, error) {
+	record, position := batch.Records.Records[number], batch.FirstPosition+uint32(number)
+	if len(batch.Positions) > 0 {
+		position = batch.Positions[number]
+	}
+	message, err := c.messageOf(batch.Topic, record)
+	m := &Delivery{
+		Message: message, ID: newID(batch.Instance, batch.Sequence, position), Attempt: int(batch.Attempt),
+		Queue: int(batch.Queue), Offset: batch.FirstOffset + uint64(number), VisibleAt: time.UnixMilli(batch.VisibleTimeMs),
+		batch: batch, number: number, group: group,
+	}
+	if batch.OrderedByKey {
+		m.FencingToken = batch.Lease
+	}
+	m.outboxID, m.isDerived = outboxID(batch.Topic, record)
+	m.inboxID, m.outboxID = inboxID(m.ID.String(), batch.ReplayEpoch), inboxID(m.outboxID, batch.ReplayEpoch)
+	switch {
+	case batch.ReplayEpoch > batch.VisibleTimeMs: // It is applied again after the repair, so its effects are new.
+	case batch.Redriven: // A redrive overrides the header, which is how an operator releases a message.
+		m.repairMs, m.skipHeld = batch.RepairTimeMs, batch.SkipHeld
+	case m.isDerived:
+		if timeMs, err := strconv.ParseUint(headerOf(record, repairHeader), 10, 63); err == nil {
+			m.repairMs = int64(timeMs)
+		}
+	}
+	return m, err
+}
+
+// timeMs returns the time to compare with a horizon. A replay epoch is the time of its reset, and has its own rows.
+func (m *Delivery) timeMs() int64 { return max(m.batch.VisibleTimeMs, m.batch.ReplayEpoch) }
+
+// causeID returns the id from which the ids of the handler's messages are derived.
+func (m *Delivery) causeID() string { return cmp.Or(m.outboxID, m.inboxID) }
+
+// HandlerOptions configures a consumer. The zero value is valid.
+//
+// A new group starts at the oldest retained message. The `tallymq group` commands set a group's attempts, backoff,
+// filter and position.
+type HandlerOptions struct {
+	// Group is the consumer group, whose consumers share the messages. The default is Config.Service.
+	Group string
+	// Name says which handler this is. The cluster reports a group in which different handlers consume one topic,
+	// since each gets only some of the messages. Two names match if they are equal, or if one ends with a dot and the
+	// other. So "credit" shares a group with Python's "bank.handlers.credit". The default is the name of the Go
+	// function without its package, or of the function that contains it if it is anonymous.
+	Name string
+	// Workers is the most messages that are handled at a time: 1 (the default) to 1,024. On a topic that is ordered by
+	// key, the messages of a key are still handled one after the other.
+	Workers int
+	// Lease is how long the messages of a dead process wait for another: 1 s to 12 hours, and 30 s by default. A live
+	// process renews its leases for as long as its handlers run.
+	Lease time.Duration
+	// KeepInbox turns on the pruning of the inbox. Rows are kept for at least this long after the group has finished
+	// their messages, and at least a minute. By default they are kept for ever. Only Store.Handle uses it.
+	KeepInbox time.Duration
+}
+
+// complete validates the options and fills in the defaults.
+func (o HandlerOptions) complete(c *Client, topic string, handler any) (HandlerOptions, error) {
+	function := reflect.ValueOf(handler)
+	if function.IsNil() {
+		return o, errors.New("tallymq: the handler is nil")
+	}
+	o.Group, o.Workers, o.Lease = cmp.Or(o.Group, c.config.Service), cmp.Or(o.Workers, 1), cmp.Or(o.Lease, 30*time.Second)
+	o.Name = cmp.Or(o.Name, handlerName(runtime.FuncForPC(function.Pointer()).Name()))
+	switch {
+	case !isName(topic):
+		return o, fmt.Errorf("tallymq: the topic %q is not a legal name", topic)
+	case !isName(o.Group):
+		return o, fmt.Errorf("tallymq: the group %q is not a legal name; set HandlerOptions.Group or Config.Service", o.Group)
+	case !isText(o.Name):
+		return o, errors.New("tallymq: HandlerOptions.Name has 1 to 255 bytes of UTF-8")
+	case o.Workers < 1 || o.Workers > 1024:
+		return o, errors.New("tallymq: HandlerOptions.Workers is 1 to 1,024")
+	case o.Lease < time.Second || o.Lease > 12*time.Hour:
+		return o, errors.New("tallymq: HandlerOptions.Lease is 1 s to 12 hours")
+	case o.KeepInbox != 0 && o.KeepInbox < time.Minute:
+		return o, errors.New("tallymq: HandlerOptions.KeepInbox is at least a minute")
+	}
+	return o, nil
+}
+
+// handlerName shortens the name of a Go function, such as "example.com/shop.(*Biller).bill-fm" or "main.run.func1",
+// to its last identifier. The numbers of anonymous functions would change with unrelated edits.
+func handlerName(function string) string {
+	function = strings.TrimSuffix(strings.ReplaceAll(function, "[...]", ""), "-fm")
+	parts := strings.Split(function[strings.LastIndex(function, "/")+1:], ".")
+	for len(parts) > 1 && strings.Trim(strings.TrimPrefix(parts[len(parts)-1], "func"), "0123456789") == "" {
+		parts = parts[:len(parts)-1]
+	}
+	return parts[len(parts)-1]
+}

@@ -1,0 +1,139 @@
+package tallymq
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"tallymq.example/tallymq/internal/tables"
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+// Errors to test for with errors.Is. Unless an error is ErrOutcomeUnknown, the call certainly had no effect.
+var (
+	// ErrOutcomeUnknown means that the call may have taken effect. After Transact, the messages are sent if and only
+	// if the database transaction has committed, so look into the database before you repeat the work.
+	ErrOutcomeUnknown = errors.New("tallymq: the outcome is unknown")
+	// ErrUnavailable means that the cluster did not take the request in time. The call can be repeated.
+	ErrUnavailable = errors.New("tallymq: the cluster is unavailable")
+	// ErrClosed means that the client has been closed.
+	ErrClosed = errors.New("tallymq: the client is closed")
+	// ErrInvalidMessage means that a message exceeds a limit or has an illegal field.
+	ErrInvalidMessage = errors.New("tallymq: invalid message")
+	// ErrTxControl means that a function tried to commit or roll back the transaction that a store gave to it.
+	ErrTxControl = tables.ErrControl
+	// ErrTxEnded means that a function returned nil although its transaction had failed or ended. If a statement
+	// committed implicitly, as DDL does on MySQL, the work before it stays committed without its messages.
+	ErrTxEnded = tables.ErrEnded
+	// ErrUnknownTopic means that the topic does not exist.
+	ErrUnknownTopic error = &Error{Name: "UNKNOWN_TOPIC"}
+	// ErrAlreadyCommitted means that a half message cannot be rolled back, because it has been committed.
+	ErrAlreadyCommitted error = &Error{Name: "ALREADY_COMMITTED", Message: "The transaction was committed before."}
+	// ErrAlreadyRolledBack means that a half message cannot be committed, because it has been rolled back.
+	ErrAlreadyRolledBack error = &Error{Name: "ALREADY_ROLLED_BACK", Message: "The transaction was rolled back before."}
+)
+
+// Error is a refusal by the cluster. errors.Is compares two of them by Name.
+type Error struct {
+	// Name is the stable name from docs/errors.md, such as "PERMISSION_DENIED".
+	Name string
+	// Code is the stable code, such as "TMQ-AUTH-002". It is empty if the client found the cause by itself.
+	Code string
+	// Message says what happened, and Hint what to do next.
+	Message, Hint string
+
+	definite, retryable bool
+	retryAfter          time.Duration
+}
+
+// Error returns the name, the message and the hint.
+func (e *Error) Error() string {
+	text := "tallymq: " + e.Name
+	if e.Message != "" {
+		text += ": " + e.Message
+	}
+	if e.Hint != "" {
+		text += " " + e.Hint
+	}
+	return text
+}
+
+// Is reports whether the target is an *Error with the same name.
+func (e *Error) Is(target error) bool {
+	other, ok := target.(*Error)
+	return ok && other.Name == e.Name
+}
+
+func refusalError(refusal *pb.Refusal) *Error {
+	return &Error{
+		Name: refusal.Name, Code: refusal.Code, Message: refusal.Message, Hint: refusal.Hint,
+		definite: refusal.Definite, retryable: refusal.Retryable,
+		retryAfter: time.Duration(refusal.RetryAfterMs) * time.Millisecond,
+	}
+}
+
+// statusError converts the error of a gRPC call. Without the service's details, the transport has failed.
+func statusError(err error) *Error {
+	if known := (*Error)(nil); errors.As(err, &known) {
+		return known
+	}
+	state := status.Convert(err)
+	for _, detail := range state.Details() {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.Domain == "tallymq" {
+			return &Error{
+				Name: info.Reason, Code: info.Metadata["code"], Message: state.Message(),
+				definite: info.Metadata["definite"] == "true", retryable: info.Metadata["retryable"] == "true",
+			}
+		}
+	}
+	if state.Code() == codes.Unimplemented {
+		return &Error{Name: "UNIMPLEMENTED", Message: state.Message(), definite: true}
+	}
+	return &Error{Name: "UNREACHABLE", Message: state.Message(), retryable: true}
+}
+
+// notSent returns the error for a request that never left the client.
+func notSent(format string, args ...any) *Error {
+	return &Error{Name: "UNREACHABLE", Message: fmt.Sprintf(format, args...), definite: true, retryable: true}
+}
+
+// unavailable returns the error of a call that has given up without an effect.
+func unavailable(cause error) error {
+	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
+}
+
+// unknownOutcome returns the error of a call that may have had an effect.
+func unknownOutcome(cause error) error {
+	return fmt.Errorf("%w: %w", ErrOutcomeUnknown, cause)
+}
+
+// verdict is a handler's decision about its message.
+type verdict struct {
+	cause      error
+	delay      time.Duration
+	deadLetter bool
+}
+
+func (v *verdict) Error() string {
+	if v.cause == nil {
+		return "the handler gave no reason"
+	}
+	return v.cause.Error()
+}
+
+func (v *verdict) Unwrap() error { return v.cause }
+
+// Reject returns an error with which a handler makes its message a dead letter at once.
+func Reject(cause error) error {
+	return &verdict{cause: cause, deadLetter: true}
+}
+
+// RetryAfter returns an error with which a handler fails the attempt, and asks for the next one after a delay of at
+// most a day.
+func RetryAfter(delay time.Duration, cause error) error {
+	return &verdict{cause: cause, delay: min(max(delay, 0), 24*time.Hour)}
+}

@@ -1,0 +1,310 @@
+package tallymq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"golang.org/x/sync/errgroup"
+
+	"tallymq.example/tallymq/internal/tables"
+)
+
+const (
+	conflictRetriesMax = 10
+	// youngAge is the age below which a message cannot have a pruned row, because rows are kept for much longer.
+	youngAge = 10 * time.Second
+	// keyLockKept is how long the lock row of an idle key is kept.
+	keyLockKept = 7 * 24 * time.Hour
+)
+
+var (
+	errStale = errors.New("the delivery came too late: the group has handled a later delivery of its key")
+	// The cluster recognizes the first two words.
+	errPruned = errors.New("inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it")
+)
+
+// Handler applies a message in tx, the transaction that holds the message's inbox row. Messages that it gives to out
+// are sent if that transaction commits.
+//
+// If it returns nil, the transaction commits, and the group never applies the message again. If it returns an error
+// or panics, the transaction rolls back and the attempt fails; see Reject and RetryAfter. It may run several times
+// for one message, so effects outside tx and out can repeat.
+type Handler[Tx any] func(ctx context.Context, tx Tx, m *Delivery, out *Out) error
+
+// inHandler is the key that marks the context of a database's handlers.
+type inHandler struct{ db *database }
+
+// inbox runs one handler.
+type inbox[Tx any] struct {
+	store   *Store[Tx]
+	place   tables.Inbox
+	options HandlerOptions
+	handler Handler[Tx]
+
+	keysLocked atomic.Int64
+	wakeClean  chan struct{}
+
+	mu           sync.Mutex
+	horizons     map[int64]int64
+	horizonsRead time.Time
+}
+
+// Handle registers the handler of a topic, for Run to run. Like http.Handle, it panics on a mistake in the program:
+// invalid options, a second handler for a topic and group, or a call after Run.
+func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler[Tx]) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	options, err := options.complete(s.client, topic, handler)
+	if err != nil {
+		panic(err)
+	}
+	if s.hasStarted {
+		panic("tallymq: Handle was called after Run")
+	}
+	place := tables.Inbox{Group: options.Group, Topic: topic}
+	for _, other := range s.handlers {
+		if other.place == place {
+			panic(fmt.Sprintf("tallymq: the group %s has a handler for %s already, and each would get only some of "+
+				"the messages; give the new one a Group of its own", place.Group, topic))
+		}
+	}
+	s.handlers = append(s.handlers, &inbox[Tx]{
+		store: s, place: place, options: options, handler: handler, wakeClean: make(chan struct{}, 1),
+	})
+}
+
+// Run runs the handlers, answers checks and prunes the inbox, until ctx ends or the client is closed. It then gives
+// back the messages that have not begun, waits for running handlers, and returns nil. Handlers that are still running
+// after Config.Timeout have their context cancelled.
+//
+// Run waits out an outage of the cluster or the database, and messages use no attempts meanwhile. It returns an error
+// if it cannot start for another reason, such as a missing table, topic or grant.
+func (s *Store[Tx]) Run(ctx context.Context) error {
+	s.mu.Lock()
+	s.hasStarted = true
+	s.mu.Unlock()
+	if err := s.client.enter(); err != nil {
+		return err
+	}
+	defer s.client.users.Done()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.client.stopping, cancel)()
+
+	for retries := 0; ; retries++ {
+		err := s.probe(ctx)
+		if err == nil {
+			break
+		}
+		if tables.IsMissingTable(err) || tables.IsForbidden(err) {
+			return err
+		}
+		if ctx.Err() == nil {
+			s.client.logRarely(slog.LevelWarn, "", "tallymq: the database is unavailable; Run waits for it", "error", err)
+		}
+		if !sleep(ctx, backoff(retries, outagePauseMax)) {
+			return nil
+		}
+	}
+	group, ctx := errgroup.WithContext(ctx)
+	for _, in := range s.handlers {
+		group.Go(func() error { return s.client.consume(ctx, in.place.Topic, in.options, in.handle) })
+		group.Go(func() error { in.cleanKeyLocks(ctx); return nil })
+		if in.options.KeepInbox > 0 {
+			group.Go(func() error { s.db.keepPruning(ctx, in.place, in.options.KeepInbox); return nil })
+		}
+	}
+	<-ctx.Done()
+	return group.Wait()
+}
+
+// probe tests that the tables which the handlers need can be read.
+func (s *Store[Tx]) probe(ctx context.Context) error {
+	if err := s.db.open(ctx); err != nil || len(s.handlers) == 0 {
+		return err
+	}
+	needed := "tallymq_inbox, tallymq_turn"
+	for _, in := range s.handlers {
+		if in.options.KeepInbox > 0 {
+			needed = "tallymq_inbox, tallymq_turn, tallymq_pruned, tallymq_pruner"
+		}
+	}
+	return explain(s.db.own(ctx, func(ctx context.Context, conn tables.Conn) error { return conn.Probe(ctx, needed) }))
+}
+
+// handle applies a message unless the inbox has it. After a deadlock or a serialization failure it tries again.
+func (in *inbox[Tx]) handle(ctx context.Context, m *Delivery) error {
+	ctx = context.WithValue(ctx, inHandler{in.store.db}, true)
+	for retries := 0; ; retries++ {
+		err := in.try(ctx, m)
+		if retries == conflictRetriesMax || isVerdict(err) || !tables.IsConflict(err) ||
+			!sleep(ctx, backoff(retries, 250*time.Millisecond)) {
+			return err
+		}
+	}
+}
+
+func isVerdict(err error) bool {
+	var decided *verdict
+	return errors.As(err, &decided)
+}
+
+// try runs one transaction. It returns an *outage for a failure that is not the message's fault.
+func (in *inbox[Tx]) try(ctx context.Context, m *Delivery) error {
+	began := time.Now()
+	t, err := in.store.begin(ctx)
+	if err != nil {
+		return &outage{cause: err}
+	}
+	defer t.rollBack(ctx)
+	out := &Out{ctx: ctx, client: in.store.client, cause: m}
+	rows := in.rowsOf(m)
+	isNew, err := t.conn.Claim(ctx, in.place, rows)
+	if err == nil && isNew {
+		err = in.admit(ctx, t.conn, m, began)
+	} else if err == nil {
+		err = in.skip(ctx, t, m, rows, out)
+	}
+	if err != nil && !isVerdict(err) && !errors.Is(err, errStale) {
+		return &outage{cause: explain(err)}
+	}
+	if err != nil || !isNew {
+		return err
+	}
+
+	// Each run gets its own copy of the message, in case the handler changes it.
+	own, err := in.store.client.deliveryOf(m.batch, m.number, m.group)
+	if err != nil {
+		return err
+	}
+	err = t.call(out, func(tx Tx, out *Out) error {
+		return recovered(func() error { return in.handler(ctx, tx, own, out) })
+	})
+	if err == nil {
+		if err = t.commit(ctx, out); errors.Is(err, ErrUnavailable) {
+			return &outage{cause: err}
+		} else if errors.Is(err, ErrOutcomeUnknown) {
+			return &outage{cause: err, lostConnection: true}
+		}
+	}
+	if err != nil && t.rollBack(ctx) && !isVerdict(err) {
+		return &outage{cause: err, lostConnection: true}
+	}
+	return err
+}
+
+// rowsOf returns a message's inbox rows. An outbox or a handler that has lost its progress sends a message again under
+// a new id, so the id that stays the same gets a row too.
+func (in *inbox[Tx]) rowsOf(m *Delivery) []tables.InboxRow {
+	row := tables.InboxRow{
+		ID: m.inboxID, Queue: int64(m.Queue), Offset: int64(m.Offset), CreatedMs: in.store.client.cluster.nowMs(),
+	}
+	if m.outboxID == "" {
+		return []tables.InboxRow{row}
+	}
+	second := row
+	if second.ID = m.outboxID; m.isDerived {
+		second.Offset = contentOffset(m.Key, m.Body)
+	}
+	return []tables.InboxRow{row, second}
+}
+
+// admit locks the key of a message that has no inbox row, and refuses the message if its row may have been pruned.
+func (in *inbox[Tx]) admit(ctx context.Context, conn tables.Conn, m *Delivery, began time.Time) error {
+	nowMs := in.store.client.cluster.nowMs()
+	if m.FencingToken != 0 {
+		name := tables.KeyLockName(xxhash.Sum64String(m.Key))
+		isStale, err := conn.LockKey(ctx, in.place, name, int64(m.Queue), int64(m.FencingToken), nowMs)
+		if err != nil {
+			return err
+		}
+		if isStale {
+			return errStale
+		}
+		if in.keysLocked.Add(1)%tables.IDsMax == 0 {
+			signal(in.wakeClean)
+		}
+	}
+	timeMs := m.timeMs()
+	if m.repairMs != 0 && !m.batch.Redriven {
+		// Its sender ran again, so the row that matters is that of the first copy.
+		timeMs = min(timeMs, max(m.repairMs, m.batch.ReplayEpoch))
+	}
+	if timeMs > nowMs-youngAge.Milliseconds() {
+		return nil
+	}
+	in.mu.Lock()
+	horizons, read := in.horizons, in.horizonsRead
+	in.mu.Unlock()
+	if time.Since(read) >= tables.HorizonCached {
+		var err error
+		if horizons, err = conn.Horizons(ctx, in.place); err != nil {
+			return err
+		}
+		// The transaction's snapshot may be as old as the transaction.
+		in.mu.Lock()
+		in.horizons, in.horizonsRead = horizons, began
+		in.mu.Unlock()
+	}
+	if timeMs < horizons[int64(m.Queue)] {
+		return Reject(errPruned)
+	}
+	return nil
+}
+
+// skip commits the transaction of a duplicate. Rows that were written for an earlier copy then get the duplicate's
+// time: if they were pruned sooner, the duplicate would seem new or lost.
+func (in *inbox[Tx]) skip(ctx context.Context, t *transaction[Tx], m *Delivery, rows []tables.InboxRow, out *Out) error {
+	client := in.store.client
+	var older []string
+	for _, row := range rows {
+		stored, found, err := t.conn.Lookup(ctx, in.place, row.ID)
+		if err != nil {
+			return err
+		}
+		if found && stored.CreatedMs < m.timeMs() {
+			older = append(older, row.ID)
+		}
+		if found && row.Offset < 0 && stored.Offset < 0 && stored.Offset != row.Offset {
+			client.log.Warn("tallymq: a message that a handler published again is skipped, although its key or body "+
+				"differs from the copy that was applied", "topic", m.Topic, "group", m.group, "id", m.ID)
+		}
+	}
+	if err := t.commit(ctx, out); err != nil {
+		return err
+	}
+	for _, id := range older {
+		err := t.db.own(ctx, func(ctx context.Context, conn tables.Conn) error { return conn.Renew(ctx, in.place, id, m.timeMs()) })
+		if tables.IsForbidden(err) {
+			client.logRarely(slog.LevelWarn, "", "tallymq: to prune safely, grant UPDATE on tallymq_inbox")
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// cleanKeyLocks scans a page of key locks for each page's worth that the handler takes, which bounds their table.
+func (in *inbox[Tx]) cleanKeyLocks(ctx context.Context) {
+	after := tables.RandomID()[:16] // Processes start at different keys.
+	for {
+		select {
+		case <-in.wakeClean:
+		case <-ctx.Done():
+			return
+		}
+		beforeMs := in.store.client.cluster.nowMs() - keyLockKept.Milliseconds()
+		if err := in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+			after, err = conn.CleanKeyLocks(ctx, in.place, after, beforeMs)
+			return err
+		}); err != nil && ctx.Err() == nil {
+			in.store.client.logRarely(slog.LevelInfo, "", "tallymq: old key locks were not deleted", "error", err)
+		}
+	}
+}

@@ -1,0 +1,218 @@
+// Package tables holds the SQL of the client's tables, for any driver. It does what the Python SDK does, so that
+// processes in both languages can share a database; docs/native-protocol.md states the rules.
+//
+// Statements are written with "?" parameters, and values never appear in their text.
+package tables
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// Dialect is a kind of database.
+type Dialect string
+
+// The dialects. MySQL includes MariaDB.
+const (
+	PostgreSQL Dialect = "postgresql"
+	MySQL      Dialect = "mysql"
+	SQLite     Dialect = "sqlite"
+)
+
+// IDsMax is the most rows that one statement names. Older SQLite versions allow only 999 parameters.
+const IDsMax = 500
+
+// Querier runs statements in a transaction. Their parameters are already in the dialect's style.
+type Querier interface {
+	// Exec returns the number of rows that the statement changed.
+	Exec(ctx context.Context, sql string, args ...any) (int64, error)
+	// Query returns all rows, with each column as text and NULL as "".
+	Query(ctx context.Context, sql string, args ...any) ([][]string, error)
+}
+
+// Transaction is an open transaction. Commit and Rollback return its connection to the pool.
+type Transaction interface {
+	Querier
+	Commit(ctx context.Context) error
+	// Rollback returns an error only if the connection is broken. It does nothing after the transaction has ended.
+	Rollback(ctx context.Context) error
+}
+
+// Driver adapts a pool whose transactions have the type Tx.
+type Driver[Tx any] interface {
+	Dialect() Dialect
+	// BeginOwn begins one of the client's own transactions: writable, at READ COMMITTED, and with a lock timeout of
+	// one second. It fails on a replica.
+	BeginOwn(ctx context.Context) (Transaction, error)
+	// Begin begins a transaction of the application. The returned Tx passes each statement to the guard first. The
+	// transaction has a mark that is lost when it ends; see Conn.Confirm.
+	Begin(ctx context.Context, guard *Guard) (Transaction, Tx, error)
+	// Adopt adapts a transaction that the application has begun by itself.
+	Adopt(tx Tx) (Querier, error)
+}
+
+// Conn runs the client's statements in one transaction.
+type Conn struct {
+	Dialect Dialect
+	Querier Querier
+}
+
+func (c Conn) exec(ctx context.Context, sql string, args ...any) (int64, error) {
+	return c.Querier.Exec(ctx, c.bind(sql), args...)
+}
+
+func (c Conn) run(ctx context.Context, sql string, args ...any) error {
+	_, err := c.exec(ctx, sql, args...)
+	return err
+}
+
+func (c Conn) query(ctx context.Context, sql string, args ...any) ([][]string, error) {
+	return c.Querier.Query(ctx, c.bind(sql), args...)
+}
+
+// row returns the first row of a query that must have one.
+func (c Conn) row(ctx context.Context, sql string, args ...any) ([]string, error) {
+	rows, err := c.query(ctx, sql, args...)
+	if err != nil {
+		return nil, err
+	}
+	if len(rows) == 0 {
+		return nil, fmt.Errorf("the database returned no row for %q", sql)
+	}
+	return rows[0], nil
+}
+
+func (c Conn) exists(ctx context.Context, sql string, args ...any) (bool, error) {
+	rows, err := c.query(ctx, sql, args...)
+	return len(rows) > 0, err
+}
+
+// column returns the first column of each row.
+func (c Conn) column(ctx context.Context, sql string, args ...any) ([]string, error) {
+	rows, err := c.query(ctx, sql, args...)
+	values := make([]string, len(rows))
+	for i, row := range rows {
+		values[i] = row[0]
+	}
+	return values, err
+}
+
+// bind converts "?" parameters to the dialect's style.
+func (c Conn) bind(sql string) string {
+	if c.Dialect != PostgreSQL {
+		return sql
+	}
+	var bound strings.Builder
+	for n := 1; ; n++ {
+		before, after, found := strings.Cut(sql, "?")
+		bound.WriteString(before)
+		if !found {
+			return bound.String()
+		}
+		bound.WriteString("$" + strconv.Itoa(n))
+		sql = after
+	}
+}
+
+// insertOrIgnore returns an INSERT that skips the rows whose keys exist.
+func (c Conn) insertOrIgnore(into string) string {
+	switch c.Dialect {
+	case PostgreSQL:
+		return "INSERT INTO " + into + " ON CONFLICT DO NOTHING"
+	case MySQL:
+		return "INSERT IGNORE INTO " + into
+	}
+	return "INSERT OR IGNORE INTO " + into
+}
+
+// deleteByKey returns the start of a DELETE that names its rows by their keys. Without the hint, MySQL may scan a
+// small table and wait for the rows of open transactions.
+func (c Conn) deleteByKey(table string) string {
+	if c.Dialect == MySQL {
+		return "DELETE gone FROM " + table + " AS gone FORCE INDEX (PRIMARY)"
+	}
+	return "DELETE FROM " + table
+}
+
+func (c Conn) forUpdate() string {
+	if c.Dialect == SQLite {
+		return ""
+	}
+	return " FOR UPDATE"
+}
+
+// clock returns the expression for the database's time in Unix milliseconds.
+func (c Conn) clock() string {
+	switch c.Dialect {
+	case PostgreSQL:
+		return "CAST(EXTRACT(EPOCH FROM clock_timestamp()) * 1000 AS BIGINT)"
+	case MySQL:
+		return "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)"
+	}
+	return "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)"
+}
+
+// ClockMs returns the database's time in Unix milliseconds.
+func (c Conn) ClockMs(ctx context.Context) (int64, error) {
+	row, err := c.row(ctx, "SELECT "+c.clock())
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseInt(row[0], 10, 64)
+}
+
+// Probe fails unless the table exists and can be read.
+func (c Conn) Probe(ctx context.Context, table string) error {
+	_, err := c.query(ctx, "SELECT 1 FROM "+table+" WHERE 1 = 0")
+	return err
+}
+
+// replicateReads makes COMMIT wait until a synchronous replica has all that the transaction has read.
+//
+// A restarted primary shows commits that its replica never got, and only a COMMIT that follows a write waits for the
+// replica. So this function writes a row and takes it back. On MySQL a savepoint would also take the write out of the
+// binary log, so undo deletes the row.
+func (c Conn) replicateReads(ctx context.Context, write, undo func() error) error {
+	switch c.Dialect {
+	case PostgreSQL:
+		if err := c.run(ctx, "SAVEPOINT tallymq_replicate"); err != nil {
+			return err
+		}
+		if err := write(); err != nil {
+			return err
+		}
+		return c.run(ctx, "ROLLBACK TO SAVEPOINT tallymq_replicate")
+	case MySQL:
+		if err := write(); err != nil {
+			return err
+		}
+		if err := undo(); !IsForbidden(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// repeat returns n copies of an item, separated by commas.
+func repeat(item string, n int) string {
+	return strings.Repeat(item+", ", n-1) + item
+}
+
+func withIDs(ids []string, first ...any) []any {
+	for _, id := range ids {
+		first = append(first, id)
+	}
+	return first
+}
+
+// number parses an integer column. NULL is 0.
+func number(column string) int64 {
+	n, _ := strconv.ParseInt(column, 10, 64)
+	return n
+}
+
+// ErrUnreadable means that a table may have rows that the role cannot see.
+var ErrUnreadable = errors.New("this role may not see all rows")

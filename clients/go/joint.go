@@ -1,0 +1,127 @@
+package tallymq
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+// prepareAll stores the messages of one database transaction as one transaction of the cluster. It returns the half
+// message that stands for all of them, and the id of each.
+func (p *producer) prepareAll(ctx context.Context, messages []outgoing) (*Half, []ID, error) {
+	if len(messages) == 1 {
+		it, err := p.send(ctx, preparing, messages[0])
+		if err != nil {
+			return nil, nil, err
+		}
+		return &Half{p, it.id, it.handle}, []ID{it.id}, nil
+	}
+	var size int64
+	for _, message := range messages {
+		size += int64(len(message.record) + itemOverhead)
+	}
+	if limit := p.client.config.BufferBytes; size > limit {
+		return nil, nil, fmt.Errorf("%w: the messages of the transaction take %d bytes, and Config.BufferBytes is %d",
+			ErrInvalidMessage, size, limit)
+	}
+	deadline := time.Now().Add(p.client.config.Timeout)
+	if err := p.reserve(ctx, size, deadline); err != nil {
+		return nil, nil, err
+	}
+	defer p.buffer.Release(size)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	for retries := 0; ; retries++ {
+		half, ids, err := p.prepareJoint(ctx, messages)
+		if err == nil {
+			return half, ids, nil
+		}
+		if again, err := p.pauseIfStale(ctx, err, retries, deadline); !again {
+			return nil, nil, err
+		}
+	}
+}
+
+// prepareJoint stores the participant frames, each of which names the coordinator frame, and then the coordinator,
+// which lists them. Only the coordinator is decided and checked. The cluster rolls back what an error leaves behind.
+func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (*Half, []ID, error) {
+	items := make([]*item, len(messages))
+	for i, message := range messages {
+		items[i] = &item{outgoing: message}
+		var err error
+		if items[i].handle.shard, err = p.place(ctx, items[i]); err != nil {
+			return nil, nil, err
+		}
+	}
+	identity, home := p.newIdentity(ctx), items[0].handle.shard
+	participant := &pb.PrepareRequest_Coordinator{Coordinator: &pb.Coordinator{
+		Shard: home, Instance: identity.Instance, Sequence: identity.Sequence, DeadlineMs: identity.DeadlineMs,
+	}}
+	var (
+		group  errgroup.Group
+		mu     sync.Mutex
+		listed pb.Participants
+		last   []*item
+	)
+	// The shards proceed concurrently, and the frames of one shard in order. The coordinator is the last of its shard.
+	for _, rest := range groupBy(items, func(it *item) uint32 { return it.handle.shard }) {
+		shard := rest[0].handle.shard
+		group.Go(func() error {
+			for len(rest) > 0 {
+				frame := rest[:fitting(rest, batchBytesMax)]
+				if rest = rest[len(frame):]; shard == home && len(rest) == 0 {
+					last = frame
+					break
+				}
+				reply, err := p.prepareFrame(ctx, shard, frame, &pb.PrepareRequest{Identity: p.newIdentity(ctx), Joint: participant})
+				if err != nil {
+					return err
+				}
+				if !reply.Joint {
+					return p.undoJoint(frame, errNoJoint)
+				}
+				mu.Lock()
+				for _, half := range reply.Batches {
+					listed.Halves = append(listed.Halves, &pb.Participant{Shard: half.Shard, Index: half.Index, Batch: half.Batch})
+				}
+				mu.Unlock()
+			}
+			return nil
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return nil, nil, err
+	}
+	reply, err := p.prepareFrame(ctx, home, last,
+		&pb.PrepareRequest{Identity: identity, Joint: &pb.PrepareRequest_Participants{Participants: &listed}})
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case !reply.Joint:
+		return nil, nil, p.undoJoint(last, errNoJoint)
+	case last[0].handle.shard != home && len(listed.Halves) > 0:
+		p.cluster.topics.Delete(last[0].topic)
+		moved := &Error{Name: "QUEUE_COUNT_CHANGED", Message: "A topic was recreated on another shard."}
+		return nil, nil, p.undoJoint(last[:1], &staleError{moved})
+	}
+	ids := make([]ID, len(items))
+	for i, it := range items {
+		ids[i] = it.id
+	}
+	return &Half{p, last[0].id, last[0].handle}, ids, nil
+}
+
+var errNoJoint = &Error{Name: "JOINT_UNSUPPORTED", Message: "A node is too old for a transaction with several messages."}
+
+// undoJoint rolls back half messages that were not stored as intended, and returns the cause.
+func (p *producer) undoJoint(items []*item, cause error) error {
+	for _, it := range items {
+		p.decideSoon(&Half{p, it.id, it.handle}, false, nil)
+	}
+	return cause
+}

@@ -1,0 +1,186 @@
+package tallymq
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+
+	"google.golang.org/grpc"
+	grpcbackoff "google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+const (
+	replyBytesMax = 8 << 20
+	// probePause is the least time between two probes of a node that cannot be reached.
+	probePause = 500 * time.Millisecond
+	// startToleranceMs allows for a node reading its clock and its uptime one after the other.
+	startToleranceMs = 500
+)
+
+// reach says how a node can be reached.
+type reach int
+
+const (
+	// down is a node that has not answered.
+	down reach = iota
+	// direct is a node that answers at the address that it advertises.
+	direct
+	// hidden is a node that answers only forwarded calls, as behind a load balancer or in a container.
+	hidden
+)
+
+// node is a member of the cluster. cluster.mu guards its last four fields.
+type node struct {
+	name, address string
+	reach         reach
+	wasDirect     bool
+	isProbing     bool
+	probed        time.Time
+}
+
+// probeIfNeeded finds out in the background how a node can be reached, unless its connection works. The caller holds
+// c.mu.
+func (c *cluster) probeIfNeeded(n *node, entry string, entryForwards bool) {
+	if n.address == entry || !entryForwards {
+		n.reach, n.wasDirect = direct, true
+		return
+	}
+	conn := c.conns[n.address]
+	works := n.reach == direct && conn != nil && conn.GetState() == connectivity.Ready
+	if works || n.isProbing || time.Since(n.probed) < probePause {
+		return
+	}
+	n.isProbing = true
+	c.client.background(func() {
+		found := c.probe(n, entry)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		n.reach, n.isProbing, n.probed = found, false, time.Now()
+		n.wasDirect = found == direct || n.wasDirect && found == down
+		c.publishView()
+	})
+}
+
+// probe asks for a node's report, both at its address and by way of the entry. The start times in the two reports
+// tell the node from its namesake in another cluster, which differs in nothing else if both keep the default names.
+func (c *cluster) probe(n *node, entry string) reach {
+	ctx, cancel := context.WithTimeout(c.client.alive, askTimeout)
+	defer cancel()
+	const method = pb.Admin_GetNode_FullMethodName
+	var found, expected pb.GetNodeReply
+	forwarded := make(chan error, 1)
+	go func() {
+		ctx := metadata.AppendToOutgoingContext(ctx, "tallymq-forward", "node:"+n.name)
+		forwarded <- c.invoke(ctx, target{address: entry}, method, &pb.GetNodeRequest{}, &expected)
+	}()
+	directErr := c.invoke(ctx, target{address: n.address}, method, &pb.GetNodeRequest{}, &found)
+	forwardedErr := <-forwarded
+	// A caller without the right to read reports is refused, which still shows that a node has answered.
+	isDenied := func(err error) bool { return err != nil && statusError(err).Name == "PERMISSION_DENIED" }
+	startMs := func(reply *pb.GetNodeReply) int64 {
+		return reply.GetReport().GetTimeMs() - int64(reply.GetReport().GetUptimeMs())
+	}
+	switch {
+	case isDenied(directErr):
+		return direct
+	case directErr != nil && (forwardedErr == nil || isDenied(forwardedErr)):
+		return hidden
+	case directErr != nil:
+		return down
+	case found.GetNode().GetNode() != n.name:
+		return hidden
+	case forwardedErr == nil && max(startMs(&found)-startMs(&expected), startMs(&expected)-startMs(&found)) > startToleranceMs:
+		return hidden
+	}
+	return direct
+}
+
+// conn returns the connection to an address. gRPC connects on the first call, and reconnects by itself.
+func (c *cluster) conn(address string) (*grpc.ClientConn, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.client.alive.Err() != nil {
+		return nil, ErrClosed
+	}
+	if conn := c.conns[address]; conn != nil {
+		return conn, nil
+	}
+	security := insecure.NewCredentials()
+	if config := c.client.config; config.TLS != nil {
+		security = credentials.NewTLS(config.TLS)
+	} else if config.Token != nil && !isLoopback(address) {
+		return nil, fmt.Errorf("a token is sent only over TLS or loopback, not to %s", address)
+	}
+	// With passthrough, each new connection resolves the name again.
+	conn, err := grpc.NewClient("passthrough:///"+address,
+		grpc.WithTransportCredentials(security),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{
+			Time: 10 * time.Second, Timeout: 10 * time.Second, PermitWithoutStream: true,
+		}),
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           grpcbackoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 2, Jitter: 0.2, MaxDelay: time.Second},
+			MinConnectTimeout: 10 * time.Second,
+		}),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(replyBytesMax)),
+		// Fixed windows turn off gRPC's bandwidth probes, each of which costs the node a ping.
+		grpc.WithStaticStreamWindowSize(replyBytesMax), grpc.WithStaticConnWindowSize(2*replyBytesMax),
+	)
+	if err == nil {
+		c.conns[address] = conn
+	}
+	return conn, err
+}
+
+// dial returns the connection to a target, and a context with the metadata of a call to it.
+func (c *cluster) dial(ctx context.Context, at target) (context.Context, *grpc.ClientConn, error) {
+	conn, err := c.conn(at.address)
+	if err != nil {
+		return nil, nil, notSent("%v", err)
+	}
+	if name := *c.name.Load(); name != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "tallymq-cluster", name)
+	}
+	if at.forwards {
+		ctx = metadata.AppendToOutgoingContext(ctx, "tallymq-forward", "leader")
+	}
+	if source := c.client.config.Token; source != nil {
+		token, err := source(ctx)
+		if err != nil {
+			return nil, nil, notSent("Config.Token failed: %v", err)
+		}
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
+	}
+	return ctx, conn, nil
+}
+
+// invoke makes one attempt of a unary call.
+func (c *cluster) invoke(ctx context.Context, at target, method string, request, reply any) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	ctx, conn, err := c.dial(ctx, at)
+	if err != nil {
+		return err
+	}
+	return conn.Invoke(ctx, method, request, reply)
+}
+
+func (c *cluster) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, conn := range c.conns {
+		_ = conn.Close()
+	}
+}
+
+func isLoopback(address string) bool {
+	host, _, _ := net.SplitHostPort(address)
+	return host == "localhost" || net.ParseIP(host).IsLoopback()
+}

@@ -1,0 +1,100 @@
+package tallymq
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"sync"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+var (
+	errOutClosed = errors.New("tallymq: Out.Publish was called after its function had returned, so the message is not sent")
+	// The cluster recognizes the first two words.
+	errRepairHeld = errors.New("repair held: its messages may take effect twice. `tallymq reconcile --repair " +
+		"--skip-held` applies it without them, and a redrive by its id or this reason with them")
+)
+
+// Out collects the messages of one database transaction. They are delivered all or not at all.
+type Out struct {
+	ctx    context.Context
+	client *Client
+	// cause is the delivery whose handler is publishing, or nil in Transact.
+	cause *Delivery
+
+	mu       sync.Mutex
+	messages []outgoing
+	counts   map[[2]string]int // the handler's messages so far, by topic and tag
+	ids      []ID
+	err      error
+	isClosed bool
+}
+
+// Publish adds a message to the transaction. It sends nothing yet. An error also fails the transaction, so a caller
+// may ignore it. Once the transaction's function has returned, Publish logs and returns an error.
+func (o *Out) Publish(message Message) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.isClosed {
+		o.client.log.Error(errOutClosed.Error(), "topic", message.Topic)
+		return errOutClosed
+	}
+	record, err := o.client.newRecord(o.ctx, &message)
+	if err != nil {
+		o.err = err
+		return err
+	}
+	if o.cause != nil && !o.identify(message.Topic, record) && o.cause.repairMs != 0 {
+		// The handler has run before, and no inbox would recognize this second copy.
+		if !o.cause.skipHeld {
+			o.err = Reject(errRepairHeld)
+		}
+		return o.err
+	}
+	o.messages = append(o.messages, encode(&message, record))
+	return nil
+}
+
+// identify gives a handler's message an id that stays the same if the handler runs again, so that the next inbox
+// skips the second copy. It reports false if the message has no space for that.
+func (o *Out) identify(topic string, record *pb.Record) bool {
+	if o.counts == nil {
+		o.counts = map[[2]string]int{}
+	}
+	kind, headers := [2]string{topic, record.Tag}, record.Headers
+	o.counts[kind]++
+	id := newDerivedID(o.cause.group, o.cause.causeID(), topic, record.Tag, o.counts[kind])
+	addHeader(record, derivedHeader, derivedValue(id, topic, record))
+	if o.cause.repairMs != 0 {
+		addHeader(record, repairHeader, strconv.FormatInt(o.cause.repairMs, 10))
+	}
+	// The spare space is what the Python SDK leaves, so that both give ids to the same messages.
+	if !hasSpace(record, 1, 128) {
+		record.Headers = headers
+		return false
+	}
+	return true
+}
+
+// IDs returns the ids of the messages in the order of Publish, once Transact has returned nil or ErrOutcomeUnknown.
+func (o *Out) IDs() []ID {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return slices.Clone(o.ids)
+}
+
+func (o *Out) setIDs(ids []ID) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.ids = ids
+}
+
+// close refuses further messages, and returns the error of any that was invalid.
+func (o *Out) close() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.isClosed = true
+	return o.err
+}

@@ -1,0 +1,375 @@
+package tallymq
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"golang.org/x/sync/semaphore"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+const (
+	// A lane sends at once when it is idle. While a frame is in flight it gathers items, and sends a further frame
+	// only for fullFrame items, with at most laneWindow frames in flight.
+	fullFrame  = 128
+	laneWindow = 4
+	// sharedFrameBytes keeps a shared frame within one Raft entry.
+	sharedFrameBytes = 512 << 10
+	// itemOverhead is what an item counts against the buffer, in addition to its record.
+	itemOverhead = 256
+)
+
+type kind uint8
+
+const (
+	publishing kind = iota
+	preparing
+	deciding
+)
+
+// item is a message or a decision on its way to the cluster.
+type item struct {
+	outgoing
+	queue, queueCount uint32
+	commit            bool
+	deadline          time.Time
+
+	// The frame's sender sets these. A decision has its id and handle from the start.
+	id      ID
+	handle  handle
+	refusal error
+
+	// Once the item is finished, err is its result and done is closed. Without a waiting caller, then is called.
+	err  error
+	done chan struct{}
+	then func(error)
+
+	// lane.mu guards these.
+	isSent, isFinished, isAbandoned bool
+}
+
+// laneKey names a lane. Messages of different topics never share a frame, so a topic that is paused or throttled
+// holds up no other. Decisions have no topic.
+type laneKey struct {
+	topic string
+	shard uint32
+	kind  kind
+}
+
+// lane gathers the items that can share a frame. It has a goroutine only for each frame in flight.
+type lane struct {
+	laneKey
+	mu      sync.Mutex
+	pending []*item
+	senders int
+	// isCutting is set while a sender is about to take the pending items.
+	isCutting bool
+	// abandoned counts the messages in flight whose callers have given up. A caller otherwise waits for each message
+	// before it sends the next, which keeps their order through any retry. While there are such messages, no further
+	// frame is sent, so that the caller's next message cannot overtake one.
+	abandoned int
+}
+
+// producer sends messages and decisions.
+type producer struct {
+	client   *Client
+	cluster  *cluster
+	instance uint64
+	frames   atomic.Uint64
+	turn     atomic.Uint32 // spreads messages without a key over the queues
+	buffer   *semaphore.Weighted
+	busy     atomic.Int64 // the senders of all lanes
+
+	lanesMu sync.RWMutex
+	lanes   map[laneKey]*lane
+
+	mu      sync.Mutex
+	streams map[target]*produceStream
+	// open has the transactions that this process will still decide.
+	open map[ID]struct{}
+}
+
+func newProducer(client *Client) *producer {
+	var random [8]byte
+	rand.Read(random[:])
+	return &producer{
+		client: client, cluster: client.cluster, instance: cmp.Or(binary.BigEndian.Uint64(random[:]), 1),
+		buffer: semaphore.NewWeighted(client.config.BufferBytes),
+		lanes:  map[laneKey]*lane{}, streams: map[target]*produceStream{}, open: map[ID]struct{}{},
+	}
+}
+
+// send stores one message in a shared frame, and waits for the result.
+func (p *producer) send(ctx context.Context, kind kind, message outgoing) (*item, error) {
+	deadline := time.Now().Add(p.client.config.Timeout)
+	for retries := 0; ; retries++ {
+		it := &item{outgoing: message, deadline: deadline, done: make(chan struct{})}
+		shard, err := p.place(ctx, it)
+		if err != nil {
+			return nil, err
+		}
+		if err := p.reserve(ctx, it.cost(), deadline); err != nil {
+			return nil, err
+		}
+		l := p.lane(laneKey{it.topic, shard, kind})
+		p.add(l, it)
+		if err = p.await(ctx, l, it); err == nil {
+			return it, nil
+		}
+		if again, err := p.pauseIfStale(ctx, err, retries, deadline); !again {
+			return nil, err
+		}
+	}
+}
+
+// pauseIfStale reports whether to route messages again after an error, and otherwise returns the error to give up with.
+func (p *producer) pauseIfStale(ctx context.Context, err error, retries int, deadline time.Time) (bool, error) {
+	var stale *staleError
+	if !errors.As(err, &stale) {
+		return false, err
+	}
+	pause := backoff(retries, retryPauseMax)
+	return time.Until(deadline) > pause && sleep(ctx, pause), unavailable(stale.cause)
+}
+
+// place chooses an item's queue, and returns the shard of that queue.
+func (p *producer) place(ctx context.Context, it *item) (uint32, error) {
+	route, err := p.cluster.topic(ctx, it.topic)
+	if err != nil {
+		return 0, err
+	}
+	it.queueCount = uint32(len(route.QueueShards))
+	switch {
+	case it.key != "":
+		it.queue = queueOfKey(it.key, it.queueCount)
+	case route.OrderedByKey:
+		p.cluster.topics.Delete(it.topic) // The topic may be recreated without key order.
+		return 0, fmt.Errorf("%w: the topic %q is ordered by key, so each message needs a key", ErrInvalidMessage, it.topic)
+	default:
+		// Runs of messages go to one queue, because a frame with few batches is cheaper.
+		it.queue = (uint32(p.instance) + p.turn.Add(1)/fullFrame) % it.queueCount
+	}
+	return route.QueueShards[it.queue], nil
+}
+
+func queueOfKey(key string, queueCount uint32) uint32 {
+	return uint32(xxhash.Sum64String(key) % uint64(queueCount))
+}
+
+func (it *item) cost() int64 { return int64(len(it.record) + itemOverhead) }
+
+// reserve waits for space in the buffer.
+func (p *producer) reserve(ctx context.Context, bytes int64, deadline time.Time) error {
+	if ctx.Err() == nil && p.buffer.TryAcquire(bytes) {
+		return nil
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	if err := p.buffer.Acquire(ctx, bytes); err != nil {
+		return unavailable(fmt.Errorf("the message was not queued: %w", err))
+	}
+	return nil
+}
+
+func (p *producer) lane(key laneKey) *lane {
+	p.lanesMu.RLock()
+	l := p.lanes[key]
+	p.lanesMu.RUnlock()
+	if l != nil {
+		return l
+	}
+	p.lanesMu.Lock()
+	defer p.lanesMu.Unlock()
+	if p.lanes[key] == nil {
+		p.lanes[key] = &lane{laneKey: key}
+	}
+	return p.lanes[key]
+}
+
+func (p *producer) add(l *lane, it *item) {
+	l.mu.Lock()
+	l.pending = append(l.pending, it)
+	p.startSender(l)
+	l.mu.Unlock()
+}
+
+// startSender starts a frame if one is due. The caller holds l.mu.
+func (p *producer) startSender(l *lane) {
+	isDue := len(l.pending) > 0 && l.senders == 0 || len(l.pending) >= fullFrame && l.senders < laneWindow
+	if isDue && !l.isCutting && l.abandoned == 0 {
+		l.senders++
+		l.isCutting = true
+		p.busy.Add(1)
+		go p.sendFrame(l)
+	}
+}
+
+// await waits for an item's result. If ctx ends first, a message that is still queued is withdrawn.
+func (p *producer) await(ctx context.Context, l *lane, it *item) error {
+	select {
+	case <-it.done:
+		return it.err
+	case <-ctx.Done():
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case it.isFinished:
+		return it.err
+	case l.kind == deciding:
+		return unknownOutcome(ctx.Err()) // The decision is still sent.
+	case !it.isSent:
+		it.isAbandoned = true
+		return unavailable(ctx.Err())
+	}
+	it.isAbandoned = true
+	l.abandoned++
+	return unknownOutcome(ctx.Err())
+}
+
+// sendFrame takes the pending items of a lane, and sends them as one frame.
+func (p *producer) sendFrame(l *lane) {
+	defer p.busy.Add(-1)
+	runtime.Gosched() // Callers that were woken together get into the same frame.
+	items := p.cut(l)
+	var err error
+	if len(items) > 0 {
+		latest := slices.MaxFunc(items, func(a, b *item) int { return a.deadline.Compare(b.deadline) })
+		ctx, cancel := context.WithDeadline(p.client.alive, latest.deadline)
+		switch l.kind {
+		case publishing:
+			err = p.publishFrame(ctx, l.shard, items)
+		case preparing:
+			_, err = p.prepareFrame(ctx, l.shard, items, &pb.PrepareRequest{Identity: p.newIdentity(ctx)})
+		case deciding:
+			err = p.decideFrame(ctx, l.shard, items)
+		}
+		cancel()
+	}
+
+	var reserved int64
+	l.mu.Lock()
+	for _, it := range items {
+		it.isFinished, it.err = true, cmp.Or(err, it.refusal)
+		reserved += it.cost()
+		if it.isAbandoned {
+			l.abandoned--
+		}
+	}
+	l.senders--
+	p.startSender(l)
+	l.mu.Unlock()
+	if l.kind != deciding {
+		p.buffer.Release(reserved)
+	}
+	for _, it := range items {
+		switch {
+		case it.then != nil:
+			it.then(it.err)
+		case it.isAbandoned && l.kind == preparing && it.err == nil:
+			p.decideSoon(&Half{p, it.id, it.handle}, false, nil)
+		default:
+			close(it.done)
+		}
+	}
+}
+
+// cut takes the items of the next frame from a lane.
+func (p *producer) cut(l *lane) []*item {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.isCutting = false
+	if l.abandoned > 0 {
+		return nil
+	}
+	count := fitting(l.pending, sharedFrameBytes)
+	items := make([]*item, 0, count)
+	for _, it := range l.pending[:count] {
+		if it.isSent = true; it.isAbandoned {
+			p.buffer.Release(it.cost())
+		} else {
+			items = append(items, it)
+		}
+	}
+	l.pending = slices.Delete(l.pending, 0, count)
+	p.startSender(l)
+	return items
+}
+
+// decide stores a decision, and waits for the result.
+func (p *producer) decide(ctx context.Context, half *Half, commit bool) error {
+	it := p.decision(half, commit)
+	it.done = make(chan struct{})
+	l := p.lane(laneKey{shard: half.handle.shard, kind: deciding})
+	p.add(l, it)
+	return p.await(ctx, l, it)
+}
+
+// decideSoon stores a decision in the background, and then calls confirmed unless that is nil. After a failure, a
+// check decides instead.
+func (p *producer) decideSoon(half *Half, commit bool, confirmed func(ID)) {
+	it := p.decision(half, commit)
+	it.then = func(err error) {
+		switch {
+		case errors.Is(err, ErrAlreadyRolledBack) || errors.Is(err, ErrAlreadyCommitted):
+			p.client.log.Error("tallymq: the database and the cluster disagree about a transaction",
+				"id", half.id, "committed_in_database", commit, "error", err)
+		case err != nil:
+			p.client.logRarely(slog.LevelWarn, "", "tallymq: a decision was not stored; a check will decide",
+				"id", half.id, "error", err)
+		case confirmed != nil:
+			confirmed(half.id)
+		}
+	}
+	p.add(p.lane(laneKey{shard: half.handle.shard, kind: deciding}), it)
+}
+
+func (p *producer) decision(half *Half, commit bool) *item {
+	return &item{id: half.id, handle: half.handle, commit: commit, deadline: time.Now().Add(p.client.config.Timeout)}
+}
+
+// flush waits until no frame is queued or in flight.
+func (p *producer) flush(ctx context.Context) error {
+	for p.busy.Load() > 0 {
+		if !sleep(ctx, time.Millisecond) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (p *producer) setOpen(items []*item, isOpen bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, it := range items {
+		if isOpen {
+			p.open[it.id] = struct{}{}
+		} else {
+			delete(p.open, it.id)
+		}
+	}
+}
+
+// forget leaves a transaction to the checks.
+func (p *producer) forget(id ID) {
+	p.setOpen([]*item{{id: id}}, false)
+}
+
+func (p *producer) isOpen(id ID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_, isOpen := p.open[id]
+	return isOpen
+}

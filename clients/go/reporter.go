@@ -1,0 +1,199 @@
+package tallymq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+const (
+	rangesMax      = 1024
+	reasonBytesMax = 1024
+)
+
+var errLeaseLost = errors.New("the process was paused, the leader was unreachable, or the group was reset")
+
+// failure says how an attempt has failed. Messages with equal failures share a request.
+type failure struct {
+	reason     string
+	delay      time.Duration
+	deadLetter bool
+}
+
+// outcomes are what a reporter has yet to send.
+type outcomes struct {
+	done, released []leased
+	failed         map[failure][]leased
+	// flushed are closed once these outcomes are sent.
+	flushed []chan struct{}
+}
+
+// reporter sends a consumer's outcomes to one shard, and renews its leases there. Each shard has its own, so that a
+// shard without a leader holds up no other.
+type reporter struct {
+	consumer *consumer
+	shard    uint32
+	wake     chan struct{}
+	queued   outcomes // consumer.mu guards it
+}
+
+// add queues the outcome of a message. The caller holds consumer.mu.
+func (r *reporter) add(message leased, err error) {
+	switch {
+	case err == nil:
+		r.queued.done = append(r.queued.done, message)
+	case errors.Is(err, errGiveBack):
+		r.queued.released = append(r.queued.released, message)
+	default:
+		f := failure{reason: err.Error()}
+		if decided := (*verdict)(nil); errors.As(err, &decided) {
+			f.delay, f.deadLetter = decided.delay, decided.deadLetter
+		}
+		f.reason = strings.ToValidUTF8(f.reason[:min(len(f.reason), reasonBytesMax)], "")
+		if r.queued.failed == nil {
+			r.queued.failed = map[failure][]leased{}
+		}
+		r.queued.failed[f] = append(r.queued.failed[f], message)
+	}
+	signal(r.wake)
+}
+
+// flush waits until the outcomes that are queued have been sent, or until ctx ends.
+func (r *reporter) flush(ctx context.Context) {
+	flushed := make(chan struct{})
+	r.consumer.mu.Lock()
+	r.queued.flushed = append(r.queued.flushed, flushed)
+	r.consumer.mu.Unlock()
+	signal(r.wake)
+	select {
+	case <-flushed:
+	case <-ctx.Done():
+	}
+}
+
+// report sends the outcomes, with one request in flight. Releases go last; see releaseMissing.
+func (r *reporter) report() {
+	k := r.consumer
+	ctx, group := k.reporting, k.options.Group
+	for {
+		select {
+		case <-r.wake:
+		case <-ctx.Done():
+			return
+		}
+		k.mu.Lock()
+		queued := r.queued
+		r.queued = outcomes{}
+		k.mu.Unlock()
+		lost, err := r.call(ctx, pb.Messaging_Acknowledge_FullMethodName, r.rangesOf(queued.done, true),
+			func(ranges []*pb.LeasedRange) any {
+				return &pb.AcknowledgeRequest{ConsumerGroup: group, Ranges: ranges}
+			})
+		if len(lost) > 0 {
+			k.logRarely(slog.LevelWarn, "tallymq: a message was handled after its lease had ended", errLeaseLost)
+		}
+		for f, messages := range queued.failed {
+			_, failedErr := r.call(ctx, pb.Messaging_NegativeAcknowledge_FullMethodName, r.rangesOf(messages, false),
+				func(ranges []*pb.LeasedRange) any {
+					return &pb.NegativeAcknowledgeRequest{
+						ConsumerGroup: group, Ranges: ranges, DelayMs: uint32(f.delay.Milliseconds()), Reason: f.reason,
+						DeadLetter: f.deadLetter,
+					}
+				})
+			err = cmp.Or(err, failedErr)
+		}
+		_, releaseErr := r.call(ctx, pb.Messaging_Release_FullMethodName, r.rangesOf(queued.released, false),
+			func(ranges []*pb.LeasedRange) any { return &pb.ReleaseRequest{ConsumerGroup: group, Ranges: ranges} })
+		if err = cmp.Or(err, releaseErr); err != nil {
+			k.logRarely(slog.LevelWarn, "tallymq: outcomes were not stored, so their messages will be delivered again", err)
+		}
+		for _, flushed := range queued.flushed {
+			close(flushed)
+		}
+	}
+}
+
+// renew extends the leases that are a third over.
+func (r *reporter) renew() {
+	k := r.consumer
+	lease := k.options.Lease
+	for sleep(k.reporting, lease/6) {
+		var due []*work
+		k.mu.Lock()
+		for _, w := range k.held {
+			if w.reporter == r && !w.isLost && time.Since(w.extended) >= lease/3 {
+				due = append(due, w)
+			}
+		}
+		maps.DeleteFunc(k.abandoned, func(_ leased, since time.Time) bool { return time.Since(since) > 2*lease })
+		k.mu.Unlock()
+		if err := r.extend(k.reporting, due, false); err != nil && k.reporting.Err() == nil {
+			k.logRarely(slog.LevelWarn, "tallymq: leases were not renewed", err)
+		}
+	}
+}
+
+// extend renews the leases of messages, and marks those that are lost.
+func (r *reporter) extend(ctx context.Context, works []*work, beginAttempt bool) error {
+	k, began := r.consumer, time.Now()
+	messages := make([]leased, len(works))
+	for i, w := range works {
+		messages[i] = w.leased
+	}
+	lost, err := r.call(ctx, pb.Messaging_Extend_FullMethodName, r.rangesOf(messages, false), func(ranges []*pb.LeasedRange) any {
+		return &pb.ExtendRequest{
+			ConsumerGroup: k.options.Group, Ranges: ranges, LeaseMs: uint32(k.options.Lease.Milliseconds()),
+			BeginAttempt: beginAttempt,
+		}
+	})
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, w := range works {
+		if w.isLost = w.isLost || lost[w.leased]; err == nil {
+			w.extended = began
+		}
+	}
+	return err
+}
+
+// rangesOf returns the ranges of messages. The cluster refuses a whole range if one of its messages is lost, so only
+// acknowledgements, which are many, merge consecutive offsets.
+func (r *reporter) rangesOf(messages []leased, merges bool) (ranges []*pb.LeasedRange) {
+	slices.SortFunc(messages, func(a, b leased) int {
+		return cmp.Or(cmp.Compare(a.queue, b.queue), cmp.Compare(a.lease, b.lease), cmp.Compare(a.offset, b.offset))
+	})
+	var last *pb.LeasedRange
+	for _, m := range slices.Compact(messages) {
+		if merges && last != nil && m == (leased{last.Queue, last.Lease, last.FirstOffset + uint64(last.Count)}) {
+			last.Count++
+			continue
+		}
+		last = &pb.LeasedRange{Topic: r.consumer.topic, Queue: m.queue, Lease: m.lease, FirstOffset: m.offset, Count: 1}
+		ranges = append(ranges, last)
+	}
+	return ranges
+}
+
+// call sends ranges to the shard's leader, and returns the first message of each range whose lease is lost.
+func (r *reporter) call(ctx context.Context, method string, ranges []*pb.LeasedRange, request func([]*pb.LeasedRange) any) (map[leased]bool, error) {
+	lost := map[leased]bool{}
+	for part := range slices.Chunk(ranges, rangesMax) {
+		var reply pb.LeaseReply
+		if err := r.consumer.client.cluster.callLeader(ctx, r.shard, method, request(part), &reply); err != nil {
+			return lost, err
+		}
+		for i, result := range reply.Results[:min(len(reply.Results), len(part))] {
+			if result == pb.LeaseResult_LEASE_RESULT_LOST {
+				lost[leased{part[i].Queue, part[i].Lease, part[i].FirstOffset}] = true
+			}
+		}
+	}
+	return lost, nil
+}

@@ -1,0 +1,232 @@
+package tallymq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"tallymq.example/tallymq/internal/tables"
+)
+
+// Store joins a client to the service's database. Tx is the type of the transactions that it hands out.
+//
+// From its first Transact or Run until the client is closed, a store answers the cluster's checks and cleans up its
+// tables, on connections of the same pool.
+type Store[Tx any] struct {
+	client *Client
+	driver tables.Driver[Tx]
+	db     *database
+
+	mu         sync.Mutex
+	handlers   []*inbox[Tx]
+	hasStarted bool
+}
+
+// NewStore is for the packages tallypgx and tallysql. Applications call their New instead.
+func NewStore[Tx any](client *Client, driver tables.Driver[Tx]) (*Store[Tx], error) {
+	if client == nil || client.config.Service == "" {
+		return nil, errors.New("tallymq: a store needs a client with Config.Service")
+	}
+	db := &database{
+		client: client, dialect: driver.Dialect(), beginOwn: driver.BeginOwn,
+		opening: make(chan struct{}, 1), wakeBeat: make(chan struct{}, 1), wakeDelete: make(chan struct{}, 1),
+	}
+	if !client.database.CompareAndSwap(nil, db) {
+		return nil, errors.New("tallymq: the client has a store already; another database needs a client of its own, " +
+			"with another Config.Service")
+	}
+	return &Store[Tx]{client: client, driver: driver, db: db}, nil
+}
+
+// Migrate creates the client's tables, if any are missing. It needs no cluster, and any number of processes may call
+// it at once. It waits for locks a second at a time, until the Timeout.
+func (s *Store[Tx]) Migrate(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, s.client.config.Timeout)
+	defer cancel()
+	for {
+		err := s.db.own(ctx, func(ctx context.Context, conn tables.Conn) error { return conn.Migrate(ctx) })
+		if err == nil {
+			return nil
+		}
+		if !tables.IsLocked(err) || !sleep(ctx, jitter(retryPauseMax)) {
+			return fmt.Errorf("tallymq: the tables cannot be created: %w", err)
+		}
+	}
+}
+
+// Transact calls work in a database transaction. If work returns nil, the transaction commits, and the messages that
+// work gave to out are delivered. If it returns an error or panics, neither happens.
+//
+// Transact returns once the database has committed; the messages become visible a moment later, even if the process
+// dies. After ErrOutcomeUnknown, both may have happened. After any other error, neither has. Transact does not run work
+// again. Once COMMIT is sent, Transact waits for its result even if ctx ends.
+//
+// The transaction has the default isolation level of the pool's connections. Rolling back to a savepoint does not
+// withdraw messages, so publish after the savepoint is released.
+func (s *Store[Tx]) Transact(ctx context.Context, work func(tx Tx, out *Out) error) error {
+	if ctx.Value(inHandler{s.db}) != nil {
+		return errors.New("tallymq: Transact was called in a handler, where it would commit apart from the inbox row " +
+			"and could take effect twice; use the handler's tx and out")
+	}
+	if err := s.client.enter(); err != nil {
+		return err
+	}
+	defer s.client.users.Done()
+	t, err := s.begin(ctx)
+	if err != nil {
+		return err
+	}
+	defer t.rollBack(ctx)
+	out := &Out{ctx: ctx, client: s.client}
+	if err := t.call(out, work); err != nil {
+		return err
+	}
+	return t.commit(ctx, out)
+}
+
+// Enqueue writes messages into the outbox table, in a transaction that the caller has begun and will commit. It needs
+// no cluster. `tallymq relay DATABASE_URL --group SERVICE` sends them afterwards, once and in order for each key.
+//
+// Messages from Transact can overtake those that wait in the outbox, so send all messages of a key in the same way.
+// After an error, roll the transaction back.
+func (s *Store[Tx]) Enqueue(ctx context.Context, tx Tx, messages ...Message) error {
+	querier, err := s.driver.Adopt(tx)
+	if err != nil {
+		return fmt.Errorf("tallymq: Enqueue cannot use this value: %w; in Transact and in handlers, use out.Publish", err)
+	}
+	rows := make([]tables.OutboxRow, len(messages))
+	for i, message := range messages {
+		record, err := s.client.newRecord(ctx, &message)
+		if err != nil {
+			return err
+		}
+		// By this id, an inbox recognizes the message if the database forgets that it was sent.
+		addHeader(record, outboxHeader, tables.RandomID()[:16]+contentHash(message.Topic, record))
+		if !hasSpace(record, 0, 0) {
+			return fmt.Errorf("%w: a message in the outbox needs space for one more header of 46 bytes", ErrInvalidMessage)
+		}
+		encoded := encode(&message, record)
+		rows[i] = tables.OutboxRow{
+			Group: s.client.config.Service, Topic: message.Topic, Key: message.Key, Record: encoded.record,
+			DeliveryTimeMs: encoded.deliveryTimeMs, CreatedMs: time.Now().UnixMilli(),
+		}
+	}
+	for _, row := range rows {
+		if err := (tables.Conn{Dialect: s.db.dialect, Querier: querier}).Enqueue(ctx, row); err != nil {
+			return explain(err)
+		}
+	}
+	return nil
+}
+
+// transaction is a database transaction of the application.
+type transaction[Tx any] struct {
+	db    *database
+	inner tables.Transaction
+	conn  tables.Conn
+	tx    Tx
+	guard tables.Guard
+	// half is set while a stored half message waits for the outcome of the transaction.
+	half *Half
+}
+
+func (s *Store[Tx]) begin(ctx context.Context) (*transaction[Tx], error) {
+	// The limit turns a pool that is exhausted for good, as by nested transactions, into an error.
+	ctx, cancel := context.WithTimeout(ctx, s.client.config.Timeout)
+	defer cancel()
+	err := s.db.open(ctx)
+	t := &transaction[Tx]{db: s.db}
+	if err == nil {
+		t.inner, t.tx, err = s.driver.Begin(ctx, &t.guard)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("tallymq: no transaction could be begun: %w", err)
+	}
+	t.conn = tables.Conn{Dialect: s.db.dialect, Querier: t.inner}
+	return t, nil
+}
+
+// call runs the application's function, and returns the reason why the transaction must not commit, if there is one.
+func (t *transaction[Tx]) call(out *Out, work func(Tx, *Out) error) error {
+	defer out.close()
+	err := work(t.tx, out)
+	for _, ignored := range []error{t.guard.Err(), out.close()} {
+		if ignored != nil && !errors.Is(err, ignored) {
+			err = errors.Join(err, ignored)
+		}
+	}
+	return err
+}
+
+// commit stores the half messages, writes the marker, commits, and sends the decision. That order makes the marker
+// reliable, and a check resolves a crash at any step.
+func (t *transaction[Tx]) commit(ctx context.Context, out *Out) error {
+	client := t.db.client
+	key, err := t.conn.Confirm(ctx, len(out.messages) > 0)
+	if err == nil && len(out.messages) > 0 {
+		err = t.prepare(ctx, key, out)
+	}
+	if err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	// Cancelling a COMMIT would only lose its result.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), client.config.Timeout)
+	defer cancel()
+	err = t.inner.Commit(ctx)
+	if err != nil && t.db.dialect.RulesOutCommit(err) {
+		return err
+	}
+	half := t.half
+	t.half = nil
+	if err != nil {
+		if half != nil {
+			half.Abandon()
+		}
+		return unknownOutcome(fmt.Errorf("the database's COMMIT failed: %w", err))
+	}
+	if half != nil {
+		client.producer.decideSoon(half, true, t.db.confirmed)
+	}
+	return nil
+}
+
+func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) error {
+	stamp, err := t.db.stampOf(ctx, t.conn, key)
+	if err != nil {
+		return err
+	}
+	for i, message := range out.messages {
+		out.messages[i] = message.stamped(stamp)
+	}
+	half, ids, err := t.db.client.producer.prepareAll(ctx, out.messages)
+	if errors.Is(err, ErrOutcomeUnknown) {
+		// Whether or not the half messages are stored, they will never have a marker.
+		return fmt.Errorf("%w: the messages were not confirmed, so the transaction was rolled back (%v)",
+			errors.Join(ErrUnavailable, ctx.Err()), err)
+	}
+	if err != nil {
+		return err
+	}
+	t.half = half
+	out.setIDs(ids)
+	if err := t.conn.WriteMarker(ctx, half.id.String(), t.db.client.cluster.nowMs()); err != nil {
+		return fmt.Errorf("tallymq: the marker was not written; a check may have rolled the transaction back: %w", explain(err))
+	}
+	return nil
+}
+
+// rollBack ends a transaction that has not committed, and reports whether its connection was broken. It does nothing
+// after a COMMIT that has or may have succeeded.
+func (t *transaction[Tx]) rollBack(ctx context.Context) (isLost bool) {
+	isLost = t.db.rollBack(ctx, t.inner)
+	if t.half != nil {
+		t.db.client.producer.decideSoon(t.half, false, nil)
+		t.half = nil
+	}
+	return isLost
+}

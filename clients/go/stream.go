@@ -1,0 +1,208 @@
+package tallymq
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+// stuckAfter is how long a frame waits for its reply before the client asks whether the leader has changed.
+const stuckAfter = 500 * time.Millisecond
+
+// produceStream is one Produce stream, which all lanes share. Replies may arrive in any order.
+type produceStream struct {
+	requests chan *pb.ProduceRequest
+	// broken is closed when the stream has ended, for the reason in err.
+	broken chan struct{}
+	err    *Error
+
+	mu          sync.Mutex
+	correlation uint64
+	waiting     map[uint64]chan *pb.ProduceReply
+}
+
+// streamTo returns the stream to a target, and opens one if necessary.
+func (p *producer) streamTo(at target) *produceStream {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if s := p.streams[at]; s != nil {
+		return s
+	}
+	s := &produceStream{
+		requests: make(chan *pb.ProduceRequest), broken: make(chan struct{}),
+		waiting: map[uint64]chan *pb.ProduceReply{},
+	}
+	p.streams[at] = s
+	go func() {
+		s.err = statusError(s.serve(p.client.alive, p.cluster, at))
+		p.mu.Lock()
+		delete(p.streams, at)
+		p.mu.Unlock()
+		close(s.broken)
+	}()
+	return s
+}
+
+func (s *produceStream) serve(ctx context.Context, cluster *cluster, at target) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	callCtx, conn, err := cluster.dial(ctx, at)
+	if err != nil {
+		return err
+	}
+	stream, err := pb.NewMessagingClient(conn).Produce(callCtx)
+	if err != nil {
+		return err
+	}
+	go func() {
+		for {
+			select {
+			case request := <-s.requests:
+				if stream.Send(request) != nil {
+					return // Recv reports the cause.
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	for {
+		reply, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		s.mu.Lock()
+		if waiter := s.waiting[reply.Correlation]; waiter != nil {
+			waiter <- reply
+			delete(s.waiting, reply.Correlation)
+		}
+		s.mu.Unlock()
+	}
+}
+
+// roundTrip sends a request to a shard's leader once, and waits for the reply until the leader changes or ctx ends.
+func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.ProduceRequest) (*pb.ProduceReply, *Error) {
+	current := p.cluster.view.Load()
+	at, problem := p.cluster.leader(shard)
+	if problem != nil {
+		return nil, problem
+	}
+	s, replied := p.streamTo(at), make(chan *pb.ProduceReply, 1)
+	s.mu.Lock()
+	s.correlation++
+	request := &pb.ProduceRequest{Correlation: s.correlation, Request: frame.Request}
+	s.waiting[request.Correlation] = replied
+	s.mu.Unlock()
+	defer func() {
+		s.mu.Lock()
+		delete(s.waiting, request.Correlation)
+		s.mu.Unlock()
+	}()
+
+	stuck := time.NewTicker(stuckAfter)
+	defer stuck.Stop()
+	unsent := s.requests // nil once the request is sent
+	giveUp := func(why string) *Error {
+		return &Error{Name: "UNREACHABLE", Message: at.address + why, definite: unsent != nil, retryable: true}
+	}
+	for {
+		select {
+		case unsent <- request:
+			unsent = nil
+		case reply := <-replied:
+			return reply, nil
+		case <-s.broken:
+			if len(replied) > 0 {
+				return <-replied, nil
+			}
+			// A node that ends a stream for one of these reasons has first answered every frame that it has read.
+			failure := *s.err
+			isDenied := failure.Name == "UNAUTHENTICATED" || failure.Name == "PERMISSION_DENIED"
+			failure.definite = unsent != nil || failure.definite && (isDenied || failure.Name == "OTHER_CLUSTER")
+			return nil, &failure
+		case <-stuck.C:
+			signal(p.cluster.wake)
+		case <-current.changed:
+			current = p.cluster.view.Load()
+			if leader, ok := current.leaders[shard]; ok && leader != at {
+				return nil, giveUp(" no longer leads the shard.")
+			}
+		case <-ctx.Done():
+			return nil, giveUp(" did not answer in time.")
+		}
+	}
+}
+
+// exchange sends a frame until the leader takes it or refuses it for good, or until ctx ends. Every attempt has the
+// same identity and the same bytes, so the cluster stores the frame once. The error is ErrOutcomeUnknown unless every
+// attempt certainly had no effect.
+func (p *producer) exchange(ctx context.Context, shard uint32, frame *pb.ProduceRequest) (*pb.ProduceReply, error) {
+	mayBeStored := false
+	for retries := 0; ; retries++ {
+		reply, problem := p.roundTrip(ctx, shard, frame)
+		if refusal := reply.GetRefusal(); refusal != nil {
+			problem = refusalError(refusal)
+			p.cluster.setClock(refusal.TimeMs, true)
+		}
+		if problem == nil {
+			return reply, nil
+		}
+		mayBeStored = mayBeStored || !problem.definite
+		isStale := p.dropStaleRoutes(frame, problem, retries)
+		signal(p.cluster.wake)
+		// A token that has expired ends its stream, and the next stream gets a new token.
+		mayRetry := problem.retryable || problem.Name == "UNAUTHENTICATED" && retries == 0
+		pause := max(problem.retryAfter, backoff(retries, retryPauseMax))
+		deadline, _ := ctx.Deadline()
+		switch {
+		case isStale && !mayBeStored:
+			return nil, &staleError{problem}
+		// A retry in the last moment could turn a definite error into an unknown outcome.
+		case mayRetry && time.Until(deadline) > pause+refreshPause && sleep(ctx, pause):
+		case mayBeStored:
+			return nil, unknownOutcome(problem)
+		case p.client.alive.Err() != nil:
+			return nil, ErrClosed
+		case problem.retryable:
+			return nil, unavailable(problem)
+		default:
+			return nil, problem
+		}
+	}
+}
+
+// staleError means that a frame was not stored, and that its messages need a new frame with fresh routes.
+type staleError struct {
+	cause *Error
+}
+
+func (e *staleError) Error() string { return e.cause.Error() }
+func (e *staleError) Unwrap() error { return e.cause }
+
+// dropStaleRoutes forgets the routes of a frame's topics if a refusal casts doubt on them, and reports whether
+// sending the same frame again is futile.
+func (p *producer) dropStaleRoutes(frame *pb.ProduceRequest, problem *Error, retries int) (isStale bool) {
+	batches := frame.GetPublish().GetBatches()
+	if batches == nil {
+		batches = frame.GetPrepare().GetBatches()
+	}
+	switch problem.Name {
+	case "QUEUE_COUNT_CHANGED", "UNKNOWN_QUEUE", "SEVERAL_SHARDS", "KEY_MISSING", "TOPIC_DELETING",
+		"DEADLINE_PASSED", "DEADLINE_TOO_FAR", "FENCED":
+		isStale = true
+	case "NOT_LEADER":
+		// A topic that was recreated on another shard would be redirected for ever.
+		if isStale = retries >= 6; !isStale {
+			return false
+		}
+	case "QUEUES_ADDED", "UNKNOWN_TOPIC":
+	default:
+		return false
+	}
+	for _, batch := range batches {
+		p.cluster.topics.Delete(batch.Header.Topic)
+	}
+	return isStale && batches != nil
+}

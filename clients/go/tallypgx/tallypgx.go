@@ -1,0 +1,148 @@
+// Package tallypgx connects a TallyMQ client to a PostgreSQL database through a pgx pool.
+package tallypgx
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"tallymq.example/tallymq"
+	"tallymq.example/tallymq/internal/tables"
+)
+
+// Store runs transactions and handlers on a pgx pool.
+//
+// The pgx.Tx that it hands out refuses Commit, Rollback and the SQL statements of the same meaning, and the
+// transaction then fails. Begin sets a savepoint as usual.
+type Store = tallymq.Store[pgx.Tx]
+
+// New returns the client's store. The pool must lead to the primary, and must stay open until the client is closed.
+// A client has one store, because the checks of its service are answered from one database.
+func New(client *tallymq.Client, pool *pgxpool.Pool) (*Store, error) {
+	if pool == nil {
+		return nil, errors.New("tallypgx: the pool is nil")
+	}
+	return tallymq.NewStore[pgx.Tx](client, driver{pool})
+}
+
+type driver struct {
+	pool *pgxpool.Pool
+}
+
+func (driver) Dialect() tables.Dialect { return tables.PostgreSQL }
+
+func (d driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
+	const begin = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL lock_timeout = '1s'"
+	tx, err := d.pool.BeginTx(ctx, pgx.TxOptions{BeginQuery: begin})
+	return transaction{tx}, err
+}
+
+func (d driver) Begin(ctx context.Context, guard *tables.Guard) (tables.Transaction, pgx.Tx, error) {
+	tx, err := d.pool.BeginTx(ctx, pgx.TxOptions{BeginQuery: "BEGIN; " + tables.PostgreSQL.Mark()})
+	return transaction{tx}, &guarded{Tx: tx, guard: guard}, err
+}
+
+func (driver) Adopt(tx pgx.Tx) (tables.Querier, error) {
+	if _, isOurs := tx.(*guarded); isOurs || tx == nil {
+		return nil, errors.New("it needs a transaction that the caller has begun")
+	}
+	return transaction{tx}, nil
+}
+
+// transaction is the library's side of a pgx.Tx.
+type transaction struct {
+	tx pgx.Tx
+}
+
+func (t transaction) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
+	tag, err := t.tx.Exec(ctx, sql, args...)
+	return tag.RowsAffected(), err
+}
+
+func (t transaction) Query(ctx context.Context, sql string, args ...any) ([][]string, error) {
+	rows, err := t.tx.Query(ctx, sql, args...)
+	if err != nil {
+		return nil, err
+	}
+	return pgx.CollectRows(rows, func(row pgx.CollectableRow) ([]string, error) {
+		values, err := row.Values()
+		columns := make([]string, len(values))
+		for i, value := range values {
+			if value != nil {
+				columns[i] = fmt.Sprint(value)
+			}
+		}
+		return columns, err
+	})
+}
+
+func (t transaction) Commit(ctx context.Context) error { return t.tx.Commit(ctx) }
+
+func (t transaction) Rollback(ctx context.Context) error {
+	if err := t.tx.Rollback(ctx); !errors.Is(err, pgx.ErrTxClosed) {
+		return err
+	}
+	return nil
+}
+
+// guarded is the application's side of a pgx.Tx.
+type guarded struct {
+	pgx.Tx
+	guard       *tables.Guard
+	isSavepoint bool
+}
+
+func (g *guarded) Begin(ctx context.Context) (pgx.Tx, error) {
+	savepoint, err := g.Tx.Begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &guarded{Tx: savepoint, guard: g.guard, isSavepoint: true}, nil
+}
+
+func (g *guarded) Commit(ctx context.Context) error {
+	if !g.isSavepoint {
+		return g.guard.Refuse()
+	}
+	return g.Tx.Commit(ctx)
+}
+
+func (g *guarded) Rollback(ctx context.Context) error {
+	if !g.isSavepoint {
+		return g.guard.Refuse()
+	}
+	return g.Tx.Rollback(ctx)
+}
+
+func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	if err := g.guard.Admit(sql); err != nil {
+		return pgconn.CommandTag{}, err
+	}
+	return g.Tx.Exec(ctx, sql, args...)
+}
+
+func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
+	if err := g.guard.Admit(sql); err != nil {
+		return nil, err
+	}
+	return g.Tx.Prepare(ctx, name, sql)
+}
+
+func (g *guarded) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	return g.Tx.Query(g.guard.Context(ctx, sql), sql, args...)
+}
+
+func (g *guarded) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	return g.Tx.QueryRow(g.guard.Context(ctx, sql), sql, args...)
+}
+
+func (g *guarded) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
+	for _, query := range batch.QueuedQueries {
+		ctx = g.guard.Context(ctx, query.SQL)
+	}
+	return g.Tx.SendBatch(ctx, batch)
+}

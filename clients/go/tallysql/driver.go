@@ -1,0 +1,235 @@
+package tallysql
+
+import (
+	"context"
+	"database/sql"
+	sqldriver "database/sql/driver"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"tallymq.example/tallymq/internal/tables"
+)
+
+// busyPause is the pause between attempts to take SQLite's write lock, for connections without a busy timeout.
+const busyPause = 10 * time.Millisecond
+
+type driver struct {
+	db      *sql.DB
+	dialect tables.Dialect
+	// writer queues the library's transactions on SQLite, which has one writer at a time.
+	writer chan struct{}
+}
+
+// plan says how to begin a transaction.
+type plan struct {
+	isolation sql.IsolationLevel
+	// setup runs right after BEGIN.
+	setup []string
+	// reset runs after the transaction, and restores the session settings that setup has changed.
+	reset string
+}
+
+// lockSQLite takes the write lock and changes nothing. A transaction that began by reading could not wait for it.
+const lockSQLite = "DELETE FROM tallymq_txn WHERE 0"
+
+func (d *driver) Dialect() tables.Dialect { return d.dialect }
+
+func (d *driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
+	t, err := d.begin(ctx, map[tables.Dialect]plan{
+		tables.PostgreSQL: {sql.LevelReadCommitted, []string{"SET TRANSACTION READ WRITE", "SET LOCAL lock_timeout = '1s'"}, ""},
+		tables.MySQL: {
+			sql.LevelReadCommitted,
+			[]string{"SET @tallymq_rows = @@innodb_lock_wait_timeout, @tallymq_tables = @@lock_wait_timeout, " +
+				"innodb_lock_wait_timeout = 1, lock_wait_timeout = 1"},
+			"SET innodb_lock_wait_timeout = @tallymq_rows, lock_wait_timeout = @tallymq_tables",
+		},
+		tables.SQLite: {setup: []string{lockSQLite}},
+	}[d.dialect])
+	if err != nil || d.dialect != tables.MySQL {
+		return t, err
+	}
+	// read_only does not stop an administrator, whose fence on a lagging replica would roll back a committed
+	// transaction. The question is asked inside the transaction, so that a proxy sends it where the writes go.
+	rows, err := t.Query(ctx, "SELECT @@GLOBAL.read_only")
+	if err == nil && rows[0][0] != "0" && rows[0][0] != "OFF" {
+		err = errors.New("the server has read_only on; the database must be the primary")
+	}
+	if err != nil {
+		_ = t.Rollback(ctx)
+	}
+	return t, err
+}
+
+func (d *driver) Begin(ctx context.Context, guard *tables.Guard) (tables.Transaction, Tx, error) {
+	var p plan
+	switch d.dialect {
+	case tables.MySQL:
+		// A deadlock rolls the transaction back. If the application ignored that error, each further statement would
+		// commit by itself. Without autocommit, they begin a transaction that lacks the mark and will be rolled back.
+		p.setup = []string{"SET @tallymq_autocommit = @@autocommit, autocommit = 0"}
+		p.reset = "SET autocommit = @tallymq_autocommit"
+	case tables.SQLite:
+		p.setup = []string{lockSQLite}
+	}
+	p.setup = append(p.setup, d.dialect.Mark())
+	t, err := d.begin(ctx, p)
+	if err != nil {
+		return nil, nil, err
+	}
+	return t, &guarded{tx: t.tx, guard: guard, isSQLite: d.dialect == tables.SQLite}, nil
+}
+
+func (d *driver) Adopt(tx Tx) (tables.Querier, error) {
+	if _, isTransaction := tx.(interface{ Commit() error }); !isTransaction {
+		return nil, errors.New("it needs a transaction that the caller has begun, such as a *sql.Tx")
+	}
+	return querier{tx}, nil
+}
+
+func (d *driver) begin(ctx context.Context, p plan) (*transaction, error) {
+	for {
+		t, err := d.tryBegin(ctx, p)
+		if !tables.IsBusy(err) {
+			return t, err
+		}
+		select {
+		case <-ctx.Done():
+			return nil, errors.Join(ctx.Err(), err)
+		case <-time.After(busyPause):
+		}
+	}
+}
+
+func (d *driver) tryBegin(ctx context.Context, p plan) (*transaction, error) {
+	conn, err := d.db.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// database/sql would roll back when the context of BeginTx ends, so the caller's context applies only to BEGIN.
+	lifetime, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer context.AfterFunc(ctx, cancel)()
+	t := &transaction{conn: conn, reset: p.reset, cancel: cancel, isSQLite: d.dialect == tables.SQLite}
+	if t.isSQLite {
+		select {
+		case d.writer <- struct{}{}:
+			t.writer = d.writer
+		case <-ctx.Done():
+			t.release(true)
+			return nil, ctx.Err()
+		}
+	}
+	if t.tx, err = conn.BeginTx(lifetime, &sql.TxOptions{Isolation: p.isolation}); err != nil {
+		t.release(tables.IsBusy(err))
+		return nil, err
+	}
+	t.querier = querier{t.tx}
+	for _, statement := range p.setup {
+		// The marker table is missing before the first migration.
+		if _, err := t.tx.ExecContext(ctx, statement); err != nil && !tables.IsMissingTable(err) {
+			_ = t.Rollback(context.WithoutCancel(ctx))
+			return nil, err
+		}
+	}
+	return t, nil
+}
+
+// transaction is the library's side of a transaction.
+type transaction struct {
+	querier
+	tx       *sql.Tx
+	conn     *sql.Conn
+	reset    string
+	cancel   context.CancelFunc
+	writer   chan struct{}
+	isSQLite bool
+	ended    atomic.Bool
+}
+
+func (t *transaction) Commit(ctx context.Context) error { return t.end(ctx, t.tx.Commit) }
+
+func (t *transaction) Rollback(ctx context.Context) error {
+	err := t.end(ctx, t.tx.Rollback)
+	if t.isSQLite {
+		return nil // It has no connection to lose, but reports an error if it has rolled back by itself.
+	}
+	return err
+}
+
+// end commits or rolls back. Those calls take no context, so they are abandoned if the server does not answer.
+func (t *transaction) end(ctx context.Context, finish func() error) error {
+	if t.ended.Swap(true) {
+		return nil
+	}
+	done := make(chan error, 1)
+	go func() {
+		err := finish()
+		isClean := err == nil
+		if isClean && t.reset != "" {
+			_, resetErr := t.conn.ExecContext(ctx, t.reset)
+			isClean = resetErr == nil
+		}
+		t.release(isClean)
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		t.cancel()
+		return ctx.Err()
+	}
+}
+
+// release returns the connection to the pool, or closes it if its state is unknown.
+func (t *transaction) release(isClean bool) {
+	if !isClean {
+		_ = t.conn.Raw(func(any) error { return sqldriver.ErrBadConn })
+	}
+	_ = t.conn.Close()
+	t.cancel()
+	if t.writer != nil {
+		<-t.writer
+	}
+}
+
+type querier struct {
+	tx Tx
+}
+
+func (q querier) Exec(ctx context.Context, query string, args ...any) (int64, error) {
+	result, err := q.tx.ExecContext(ctx, query, args...)
+	if err != nil {
+		return 0, err
+	}
+	return result.RowsAffected()
+}
+
+func (q querier) Query(ctx context.Context, query string, args ...any) ([][]string, error) {
+	rows, err := q.tx.QueryContext(ctx, query, args...)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	names, err := rows.Columns()
+	if err != nil {
+		return nil, err
+	}
+	values := make([]sql.NullString, len(names))
+	targets := make([]any, len(names))
+	for i := range values {
+		targets[i] = &values[i]
+	}
+	var found [][]string
+	for rows.Next() {
+		if err := rows.Scan(targets...); err != nil {
+			return nil, err
+		}
+		row := make([]string, len(values))
+		for i, value := range values {
+			row[i] = value.String
+		}
+		found = append(found, row)
+	}
+	return found, rows.Err()
+}

@@ -1,0 +1,1 @@
+"""The Go library in clients/go."""

@@ -1,0 +1,73 @@
+"""Runs the Go tests in clients/go/integration, with the race detector, against real nodes and databases."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support import toolchains
+from tests.support.credentials import enable_authorization
+from tests.support.gateways import running_gateways
+from tests.support.hidden import hidden_cluster
+from tests.support.nodes import Cluster
+from tallymq.cli.authority import Authority
+from tests.support.servers import MariaDb
+
+pytestmark = [pytest.mark.needs_go, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
+
+
+@pytest.fixture(scope="module")
+def go_test(tmp_path_factory):
+    """Return a function that runs some of the Go tests on these nodes."""
+    folder = toolchains.GO_LIBRARY / "integration"
+    program = str(tmp_path_factory.mktemp("go") / "integration.test")
+    # Linking the system's SQLite saves a minute of compiling.
+    toolchains.go(folder, "test", "-race", "-tags", "libsqlite3", "-c", "-o", program)
+
+    def run(selection, nodes, **variables):
+        environment = {"TEST_NODES": nodes, "TEST_CLI": str(Path(sys.executable).with_name("tallymq")), **variables}
+        output = toolchains.run(folder, program, selection, "-test.parallel=8", "-test.v", **environment)
+        assert "--- PASS" in output
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def mariadb():
+    with MariaDb() as server:
+        yield f"127.0.0.1:{server.port}"
+
+
+def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb):
+    go_test("-test.skip=^TestAlone", cluster.addresses, TEST_POSTGRES=f"127.0.0.1:{postgres.port}", TEST_MARIADB=mariadb)
+
+
+def test_a_read_only_server_answers_no_check(go_test, cluster, mariadb):
+    go_test("-test.run=^TestAloneReadOnlyServer$", cluster.addresses, TEST_MARIADB=mariadb)
+
+
+@pytest.mark.soak
+def test_through_a_gateway(go_test, cluster):
+    with running_gateways(cluster) as (gateway,):
+        go_test("-test.run=^TestPrepareAndCheckFunction$|^TestLeaseIsRenewed", gateway.client_address)
+
+
+def test_failover(go_test, tmp_path):
+    with Cluster.create(tmp_path, settings={"balance_interval_ms": 500}) as own:
+        own.start()
+        own.wait_balanced()
+        go_test("-test.run=^TestAloneFailover$", own.addresses, TEST_PIDS=",".join(str(each.pid) for each in own.processes()))
+
+
+def test_forwarding_when_a_namesake_cluster_has_the_advertised_addresses(go_test, cluster, tmp_path):
+    with hidden_cluster(tmp_path) as hidden, hidden.advertising("other", cluster.nodes[0].client_address):
+        go_test("-test.run=^TestAloneForwarding$", hidden.proxy.address)
+
+
+def test_tls_and_tokens(go_test, tmp_path):
+    with Cluster.create(tmp_path, operator="operator") as own:
+        Authority.open(tmp_path / "certs").issue("stranger", ["127.0.0.1"], days=1)
+        own.start()
+        own.create_topic("secure", order="key")
+        token = enable_authorization(own)
+        go_test("-test.run=^TestAloneSecure$", own.addresses, TEST_TOKEN=token, TEST_CERTIFICATES=str(tmp_path / "certs"))
