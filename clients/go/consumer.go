@@ -267,7 +267,7 @@ func (k *consumer) attempt(w *work) error {
 	var waits *outage
 	switch {
 	case err == nil || errors.As(err, &waits):
-	case k.handling.Err() != nil:
+	case k.handling.Err() != nil || k.stopping.Err() != nil && errors.Is(err, ErrClosed):
 		return errGiveBack // The shutdown has interrupted the handler.
 	default:
 		k.log.Warn("tallymq: a message failed", "id", m.ID, "attempt", m.Attempt, "error", err)

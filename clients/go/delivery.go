@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"regexp"
 	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"time"
@@ -84,8 +86,8 @@ type HandlerOptions struct {
 	Group string
 	// Name says which handler this is. The cluster reports a group in which different handlers consume one topic,
 	// since each gets only some of the messages. Two names match if they are equal, or if one ends with a dot and the
-	// other. So "credit" shares a group with Python's "bank.handlers.credit". The default is the name of the Go
-	// function without its package, or of the function that contains it if it is anonymous.
+	// other. So "credit" shares a group with Python's "bank.handlers.credit". The default is the import path and
+	// name of the Go function, or of the function that contains it if it is anonymous.
 	Name string
 	// Workers is the most messages that are handled at a time: 1 (the default) to 1,024. On a topic that is ordered by
 	// key, the messages of a key are still handled one after the other.
@@ -105,7 +107,10 @@ func (o HandlerOptions) complete(c *Client, topic string, handler any) (HandlerO
 		return o, errors.New("tallymq: the handler is nil")
 	}
 	o.Group, o.Workers, o.Lease = cmp.Or(o.Group, c.config.Service), cmp.Or(o.Workers, 1), cmp.Or(o.Lease, 30*time.Second)
-	o.Name = cmp.Or(o.Name, handlerName(runtime.FuncForPC(function.Pointer()).Name()))
+	if o.Name == "" {
+		build, _ := debug.ReadBuildInfo()
+		o.Name = handlerName(runtime.FuncForPC(function.Pointer()).Name(), cmp.Or(build, &debug.BuildInfo{}).Path)
+	}
 	switch {
 	case !isName(topic):
 		return o, fmt.Errorf("tallymq: the topic %q is not a legal name", topic)
@@ -123,13 +128,15 @@ func (o HandlerOptions) complete(c *Client, topic string, handler any) (HandlerO
 	return o, nil
 }
 
-// handlerName shortens the name of a Go function, such as "example.com/shop.(*Biller).bill-fm" or "main.run.func1",
-// to its last identifier. The numbers of anonymous functions would change with unrelated edits.
-func handlerName(function string) string {
-	function = strings.TrimSuffix(strings.ReplaceAll(function, "[...]", ""), "-fm")
-	parts := strings.Split(function[strings.LastIndex(function, "/")+1:], ".")
-	for len(parts) > 1 && strings.Trim(strings.TrimPrefix(parts[len(parts)-1], "func"), "0123456789") == "" {
-		parts = parts[:len(parts)-1]
+// handlerName returns the default name of a handler, given Go's name of its function. The package "main" is replaced
+// by the program's import path, which tells two programs apart. The numbers of anonymous functions are left out,
+// because they change with unrelated edits.
+func handlerName(function, program string) string {
+	if rest, isMain := strings.CutPrefix(function, "main."); isMain && program != "" {
+		function = program + "." + rest
 	}
-	return parts[len(parts)-1]
+	name := functionDetails.ReplaceAllString(function, "")
+	return strings.ToValidUTF8(name[max(0, len(name)-nameBytesMax):], "")
 }
+
+var functionDetails = regexp.MustCompile(`[(*)]|\[\.\.\.\]|-fm$|\.func[0-9]+(\.(func)?[0-9]+)*$`)

@@ -89,6 +89,9 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 	if problem != nil {
 		return nil, problem
 	}
+	if ctx.Err() != nil {
+		return nil, notSent("The frame waited behind others until its time was up.")
+	}
 	s, replied := p.streamTo(at), make(chan *pb.ProduceReply, 1)
 	s.mu.Lock()
 	s.correlation++

@@ -150,11 +150,11 @@ func TestClientVectors(t *testing.T) {
 
 func TestHandlerName(t *testing.T) {
 	for function, name := range map[string]string{
-		"main.credit":                          "credit",
-		"example.com/shop.(*Biller).bill-fm":   "bill",
-		"example.com/shop.run.func1.2":         "run",
-		"example.com/shop.Typed[...].function": "function",
+		"main.credit":                          "example.com/bank.credit",
+		"example.com/shop.(*Biller).bill-fm":   "example.com/shop.Biller.bill",
+		"example.com/shop.run.func1.2":         "example.com/shop.run",
+		"example.com/shop.Typed[...].function": "example.com/shop.Typed.function",
 	} {
-		equal(t, handlerName(function), name)
+		equal(t, handlerName(function, "example.com/bank"), name)
 	}
 }

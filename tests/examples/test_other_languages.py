@@ -1,4 +1,4 @@
-"""The Go, Java and Node.js examples keep the contract, on PostgreSQL and three nodes behind a round-robin proxy."""
+"""The Java and Node.js examples keep the contract, on PostgreSQL and three nodes behind a round-robin proxy."""
 
 import os
 import subprocess
@@ -25,7 +25,6 @@ from tests.workloads.transaction_states import is_anything_in_doubt
 pytestmark = [pytest.mark.needs_postgres, pytest.mark.needs_haproxy]
 
 LANGUAGES = [
-    pytest.param(toolchains.build_go, id="go", marks=[pytest.mark.needs_go, pytest.mark.soak]),
     pytest.param(toolchains.build_java, id="java", marks=[pytest.mark.needs_java, pytest.mark.soak]),
     pytest.param(toolchains.build_node, id="node", marks=pytest.mark.needs_npm),
 ]

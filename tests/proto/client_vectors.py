@@ -13,6 +13,8 @@ from typing import Any
 
 import xxhash
 
+from tallymq.proto import messaging_pb2
+
 PATH = Path(__file__).resolve().parents[2] / "proto" / "client_vectors.json"
 ID = "5fca32b1908d4a7e0000000700000001"
 BORN_MS = 1_795_365_296_123
@@ -46,6 +48,7 @@ def message(topic: str, key: str, tag: str, body: bytes) -> dict[str, Any]:
     names = json.dumps(["bank-b", ID, topic, tag, 2])
     derived = hashlib.sha256(names.encode()).hexdigest()[:32]
     key_hash = xxhash.xxh64_intdigest(key.encode()) if key else 0
+    plain = messaging_pb2.Record(key=key.encode(), tag=tag, body=body).SerializeToString()
     return {
         "topic": topic,
         "key": key,
@@ -53,6 +56,7 @@ def message(topic: str, key: str, tag: str, body: bytes) -> dict[str, Any]:
         "body": body.hex(),
         "born_time_ms": BORN_MS,
         "content_hash": content,
+        "request_fingerprint": hashlib.sha256(f" {topic} {len(plain)} ".encode() + plain).hexdigest()[:32],
         "outbox_key_hash": str(xxhash.xxh64_intdigest(f"{topic}\0{key}".encode()) - 2**63 if key else 0),
         "group": "bank-b",
         "cause": ID,

@@ -10,7 +10,7 @@ from tallymq._inbox.causes import Cause
 from tallymq._inbox.copies import rows_of
 from tallymq._inbox.sql import key_locks, pruning
 from tallymq._outbox.rows import key_hash
-from tallymq.proto import headers, messaging_pb2
+from tallymq.proto import headers, messaging_pb2, request_ids
 from tests.proto import client_vectors
 
 VECTORS = json.loads(client_vectors.PATH.read_text(encoding="utf-8"))
@@ -40,6 +40,7 @@ def test_messages():
         )
         outgoing = Outgoing(topic, key, record.SerializeToString())
         assert headers.content_hash(topic, record) == each["content_hash"]
+        assert request_ids.fingerprint("", [(topic, record)]).hex() == each["request_fingerprint"]
         assert key_hash(outgoing) == int(each["outbox_key_hash"])
         assert pruning._notice_id(each["group"], topic) == each["pruning_notice"]
 

@@ -28,9 +28,9 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"tallymq.example/tallymq"
+	pb "tallymq.example/tallymq/tallymqv1"
 	"tallymq.example/tallymq/tallypgx"
 	"tallymq.example/tallymq/tallysql"
-	pb "tallymq.example/tallymq/tallymqv1"
 )
 
 const patience = 90 * time.Second
@@ -240,7 +240,7 @@ func (w *world) deadLetters(count int) []*pb.DeadLetter {
 	w.Helper()
 	var reply *pb.BrowseDeadLettersReply
 	eventually(w.T, "dead letters", func() bool {
-		reply, _ = w.admin.BrowseDeadLetters(w.ctx, &pb.BrowseDeadLettersRequest{Group: w.name, Topic: w.name})
+		reply, _ = w.admin.BrowseDeadLetters(w.ctx, &pb.BrowseDeadLettersRequest{Group: w.name, Topic: w.name, Limit: 100})
 		return reply != nil && len(reply.DeadLetters) >= count
 	})
 	return reply.DeadLetters

@@ -12,9 +12,9 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"tallymq.example/tallymq"
+	pb "tallymq.example/tallymq/tallymqv1"
 	"tallymq.example/tallymq/tallypgx"
 	"tallymq.example/tallymq/tallysql"
-	pb "tallymq.example/tallymq/tallymqv1"
 )
 
 func TestTransactCommitsBothOrNeither(t *testing.T) {

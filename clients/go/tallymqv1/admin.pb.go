@@ -8084,7 +8084,7 @@ type DecideTransactionRequest struct {
 	Commit bool `protobuf:"varint,2,opt,name=commit,proto3" json:"commit,omitempty"`
 	// The operator's name. [text, 1 to 64 bytes]
 	Operator string `protobuf:"bytes,3,opt,name=operator,proto3" json:"operator,omitempty"`
-	// The reason, stored with the transaction. [text, 1 to 255 bytes]
+	// The reason, stored with the transaction. A longer one is clipped. [text, 1 to 255 bytes]
 	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

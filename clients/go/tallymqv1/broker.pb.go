@@ -527,6 +527,7 @@ func (*EndTransactionReply) Descriptor() ([]byte, []int) {
 type ChecksRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ProducerGroup string                 `protobuf:"bytes,1,opt,name=producer_group,json=producerGroup,proto3" json:"producer_group,omitempty"`
+	HeartbeatMs   uint32                 `protobuf:"varint,2,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"` // 1,000 to 60,000: send a heartbeat after so long without a check. Default: never.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -568,6 +569,13 @@ func (x *ChecksRequest) GetProducerGroup() string {
 	return ""
 }
 
+func (x *ChecksRequest) GetHeartbeatMs() uint32 {
+	if x != nil {
+		return x.HeartbeatMs
+	}
+	return 0
+}
+
 type TransactionCheck struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TransactionId string                 `protobuf:"bytes,1,opt,name=transaction_id,json=transactionId,proto3" json:"transaction_id,omitempty"` // Pass it to Commit or Rollback. If the outcome is not known yet, do nothing.
@@ -576,7 +584,8 @@ type TransactionCheck struct {
 	Messages      []*CheckedMessage      `protobuf:"bytes,4,rep,name=messages,proto3" json:"messages,omitempty"`
 	Truncated     bool                   `protobuf:"varint,5,opt,name=truncated,proto3" json:"truncated,omitempty"` // Some messages were left out, to stay below 4 MiB or because a shard is down.
 	PrepareTimeMs int64                  `protobuf:"varint,6,opt,name=prepare_time_ms,json=prepareTimeMs,proto3" json:"prepare_time_ms,omitempty"`
-	Attempt       uint32                 `protobuf:"varint,7,opt,name=attempt,proto3" json:"attempt,omitempty"` // 1 for the first check.
+	Attempt       uint32                 `protobuf:"varint,7,opt,name=attempt,proto3" json:"attempt,omitempty"`     // 1 for the first check.
+	Heartbeat     bool                   `protobuf:"varint,8,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"` // This is no check, and its other fields are empty. Sent only on request.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -658,6 +667,13 @@ func (x *TransactionCheck) GetAttempt() uint32 {
 		return x.Attempt
 	}
 	return 0
+}
+
+func (x *TransactionCheck) GetHeartbeat() bool {
+	if x != nil {
+		return x.Heartbeat
+	}
+	return false
 }
 
 type CheckedMessage struct {
@@ -763,8 +779,15 @@ type ReceiveRequest struct {
 	StartAtTimeMs int64                  `protobuf:"varint,7,opt,name=start_at_time_ms,json=startAtTimeMs,proto3" json:"start_at_time_ms,omitempty"` // A new group starts at the first message visible since this time.
 	Tags          string                 `protobuf:"bytes,8,opt,name=tags,proto3" json:"tags,omitempty"`                                             // Optional: the group's filter, `a || b` or `*`. See docs/guides/filters.md.
 	Where         string                 `protobuf:"bytes,9,opt,name=where,proto3" json:"where,omitempty"`                                           // Optional: an SQL-92 condition on headers. With neither, the stored one applies.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Decompress    bool                   `protobuf:"varint,11,opt,name=decompress,proto3" json:"decompress,omitempty"`                               // Return compressed bodies decompressed, unless they are damaged or too large.
+	// A lease that runs out uses no attempt, and makes its message a suspect: it may have killed the consumer. A reply
+	// with a suspect has no other message, and that lease does use an attempt if it runs out.
+	RefundExpired bool `protobuf:"varint,12,opt,name=refund_expired,json=refundExpired,proto3" json:"refund_expired,omitempty"`
+	// With refund_expired, for a process that runs several handlers at once: suspects may come with other messages, and
+	// use no attempt until the consumer calls Extend with begin_attempt. It must then run the suspect alone.
+	ManualAttempts bool `protobuf:"varint,13,opt,name=manual_attempts,json=manualAttempts,proto3" json:"manual_attempts,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReceiveRequest) Reset() {
@@ -860,6 +883,27 @@ func (x *ReceiveRequest) GetWhere() string {
 	return ""
 }
 
+func (x *ReceiveRequest) GetDecompress() bool {
+	if x != nil {
+		return x.Decompress
+	}
+	return false
+}
+
+func (x *ReceiveRequest) GetRefundExpired() bool {
+	if x != nil {
+		return x.RefundExpired
+	}
+	return false
+}
+
+func (x *ReceiveRequest) GetManualAttempts() bool {
+	if x != nil {
+		return x.ManualAttempts
+	}
+	return false
+}
+
 type ReceiveReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Messages      []*ReceivedMessage     `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"` // Empty if the wait ended.
@@ -912,8 +956,8 @@ type ReceivedMessage struct {
 	Tag             string                 `protobuf:"bytes,4,opt,name=tag,proto3" json:"tag,omitempty"`
 	Headers         map[string]string      `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Body            []byte                 `protobuf:"bytes,6,opt,name=body,proto3" json:"body,omitempty"`
-	Compression     string                 `protobuf:"bytes,7,opt,name=compression,proto3" json:"compression,omitempty"`                              // Empty, or "zstd" or "lz4" if an SDK producer compressed the body.
-	Receipt         string                 `protobuf:"bytes,8,opt,name=receipt,proto3" json:"receipt,omitempty"`                                      // Pass it to Ack, Nack or Extend.
+	Compression     string                 `protobuf:"bytes,7,opt,name=compression,proto3" json:"compression,omitempty"`                              // Empty, or "zstd" or "lz4" if the body is compressed.
+	Receipt         string                 `protobuf:"bytes,8,opt,name=receipt,proto3" json:"receipt,omitempty"`                                      // Pass it to Ack, Nack, Release or Extend.
 	Attempt         uint32                 `protobuf:"varint,9,opt,name=attempt,proto3" json:"attempt,omitempty"`                                     // 1 for the first delivery.
 	VisibleTimeMs   int64                  `protobuf:"varint,10,opt,name=visible_time_ms,json=visibleTimeMs,proto3" json:"visible_time_ms,omitempty"` // When the message became visible.
 	LeaseUntilMs    int64                  `protobuf:"varint,11,opt,name=lease_until_ms,json=leaseUntilMs,proto3" json:"lease_until_ms,omitempty"`    // When the lease ends.
@@ -926,6 +970,7 @@ type ReceivedMessage struct {
 	InboxId         string                 `protobuf:"bytes,18,opt,name=inbox_id,json=inboxId,proto3" json:"inbox_id,omitempty"`                 // The key of the inbox row: `id`, unless there is a replay epoch.
 	Priority        uint32                 `protobuf:"varint,19,opt,name=priority,proto3" json:"priority,omitempty"`
 	FirstCopyTimeMs int64                  `protobuf:"varint,20,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"` // Not 0 if its sender ran again for a repair: the earliest time of a first copy.
+	Suspect         bool                   `protobuf:"varint,21,opt,name=suspect,proto3" json:"suspect,omitempty"`                                            // With refund_expired: an earlier lease of this message ran out.
 	Origin          string                 `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`                                              // The cluster that a mirror copied it from; empty if it was published here.
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1101,6 +1146,13 @@ func (x *ReceivedMessage) GetFirstCopyTimeMs() int64 {
 	return 0
 }
 
+func (x *ReceivedMessage) GetSuspect() bool {
+	if x != nil {
+		return x.Suspect
+	}
+	return false
+}
+
 func (x *ReceivedMessage) GetOrigin() string {
 	if x != nil {
 		return x.Origin
@@ -1118,6 +1170,7 @@ type BroadcastRequest struct {
 	Tags            string                 `protobuf:"bytes,6,opt,name=tags,proto3" json:"tags,omitempty"`                                                 // As for Receive, but for this call only.
 	Where           string                 `protobuf:"bytes,7,opt,name=where,proto3" json:"where,omitempty"`
 	StartAtTimeMs   int64                  `protobuf:"varint,8,opt,name=start_at_time_ms,json=startAtTimeMs,proto3" json:"start_at_time_ms,omitempty"` // Without a cursor, start at the first message visible since this time.
+	Decompress      bool                   `protobuf:"varint,9,opt,name=decompress,proto3" json:"decompress,omitempty"`                                // As for Receive.
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1206,6 +1259,13 @@ func (x *BroadcastRequest) GetStartAtTimeMs() int64 {
 		return x.StartAtTimeMs
 	}
 	return 0
+}
+
+func (x *BroadcastRequest) GetDecompress() bool {
+	if x != nil {
+		return x.Decompress
+	}
+	return false
 }
 
 type BroadcastReply struct {
@@ -1324,7 +1384,7 @@ type NackRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Receipts      []string               `protobuf:"bytes,1,rep,name=receipts,proto3" json:"receipts,omitempty"`
 	DelayMs       uint32                 `protobuf:"varint,2,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`          // Before redelivery, up to 86,400,000; default: the group's backoff.
-	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`                            // Stored with the dead letter.
+	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`                            // Stored with the dead letter, clipped to 1,024 bytes.
 	DeadLetter    bool                   `protobuf:"varint,4,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"` // Make them dead letters now.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1388,17 +1448,62 @@ func (x *NackRequest) GetDeadLetter() bool {
 	return false
 }
 
+type ReleaseLeaseRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Receipts      []string               `protobuf:"bytes,1,rep,name=receipts,proto3" json:"receipts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseLeaseRequest) Reset() {
+	*x = ReleaseLeaseRequest{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseLeaseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseLeaseRequest) ProtoMessage() {}
+
+func (x *ReleaseLeaseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseLeaseRequest.ProtoReflect.Descriptor instead.
+func (*ReleaseLeaseRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ReleaseLeaseRequest) GetReceipts() []string {
+	if x != nil {
+		return x.Receipts
+	}
+	return nil
+}
+
 type ExtendLeaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Receipts      []string               `protobuf:"bytes,1,rep,name=receipts,proto3" json:"receipts,omitempty"`
-	LeaseMs       uint32                 `protobuf:"varint,2,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"` // From now: 1,000 to 43,200,000; default 30,000.
+	LeaseMs       uint32                 `protobuf:"varint,2,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`                // From now: 1,000 to 43,200,000; default 30,000.
+	BeginAttempt  bool                   `protobuf:"varint,3,opt,name=begin_attempt,json=beginAttempt,proto3" json:"begin_attempt,omitempty"` // See manual_attempts: if these leases now run out, they use an attempt.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExtendLeaseRequest) Reset() {
 	*x = ExtendLeaseRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1515,7 @@ func (x *ExtendLeaseRequest) String() string {
 func (*ExtendLeaseRequest) ProtoMessage() {}
 
 func (x *ExtendLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1528,7 @@ func (x *ExtendLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ExtendLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{19}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ExtendLeaseRequest) GetReceipts() []string {
@@ -1440,6 +1545,13 @@ func (x *ExtendLeaseRequest) GetLeaseMs() uint32 {
 	return 0
 }
 
+func (x *ExtendLeaseRequest) GetBeginAttempt() bool {
+	if x != nil {
+		return x.BeginAttempt
+	}
+	return false
+}
+
 type SettleReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1448,7 +1560,7 @@ type SettleReply struct {
 
 func (x *SettleReply) Reset() {
 	*x = SettleReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1572,7 @@ func (x *SettleReply) String() string {
 func (*SettleReply) ProtoMessage() {}
 
 func (x *SettleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1585,7 @@ func (x *SettleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleReply.ProtoReflect.Descriptor instead.
 func (*SettleReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{20}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{21}
 }
 
 var File_tallymq_proto_broker_proto protoreflect.FileDescriptor
@@ -1520,9 +1632,10 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\tduplicate\x18\x04 \x01(\bR\tduplicate\">\n" +
 	"\x15EndTransactionRequest\x12%\n" +
 	"\x0etransaction_id\x18\x01 \x01(\tR\rtransactionId\"\x15\n" +
-	"\x13EndTransactionReply\"6\n" +
+	"\x13EndTransactionReply\"Y\n" +
 	"\rChecksRequest\x12%\n" +
-	"\x0eproducer_group\x18\x01 \x01(\tR\rproducerGroup\"\x80\x02\n" +
+	"\x0eproducer_group\x18\x01 \x01(\tR\rproducerGroup\x12!\n" +
+	"\fheartbeat_ms\x18\x02 \x01(\rR\vheartbeatMs\"\x9e\x02\n" +
 	"\x10TransactionCheck\x12%\n" +
 	"\x0etransaction_id\x18\x01 \x01(\tR\rtransactionId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -1531,7 +1644,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\bmessages\x18\x04 \x03(\v2\x1a.tallymq.v1.CheckedMessageR\bmessages\x12\x1c\n" +
 	"\ttruncated\x18\x05 \x01(\bR\ttruncated\x12&\n" +
 	"\x0fprepare_time_ms\x18\x06 \x01(\x03R\rprepareTimeMs\x12\x18\n" +
-	"\aattempt\x18\a \x01(\rR\aattempt\"\x8f\x02\n" +
+	"\aattempt\x18\a \x01(\rR\aattempt\x12\x1c\n" +
+	"\theartbeat\x18\b \x01(\bR\theartbeat\"\x8f\x02\n" +
 	"\x0eCheckedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -1542,7 +1656,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\vcompression\x18\a \x01(\tR\vcompression\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8f\x03\n" +
 	"\x0eReceiveRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12%\n" +
 	"\x0econsumer_group\x18\x02 \x01(\tR\rconsumerGroup\x12!\n" +
@@ -1552,9 +1666,14 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0fstart_at_latest\x18\x06 \x01(\bR\rstartAtLatest\x12'\n" +
 	"\x10start_at_time_ms\x18\a \x01(\x03R\rstartAtTimeMs\x12\x12\n" +
 	"\x04tags\x18\b \x01(\tR\x04tags\x12\x14\n" +
-	"\x05where\x18\t \x01(\tR\x05where\"G\n" +
+	"\x05where\x18\t \x01(\tR\x05where\x12\x1e\n" +
+	"\n" +
+	"decompress\x18\v \x01(\bR\n" +
+	"decompress\x12%\n" +
+	"\x0erefund_expired\x18\f \x01(\bR\rrefundExpired\x12'\n" +
+	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\"G\n" +
 	"\fReceiveReply\x127\n" +
-	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xbe\x05\n" +
+	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xd8\x05\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -1576,11 +1695,12 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\freplay_epoch\x18\x11 \x01(\x03R\vreplayEpoch\x12\x19\n" +
 	"\binbox_id\x18\x12 \x01(\tR\ainboxId\x12\x1a\n" +
 	"\bpriority\x18\x13 \x01(\rR\bpriority\x12+\n" +
-	"\x12first_copy_time_ms\x18\x14 \x01(\x03R\x0ffirstCopyTimeMs\x12\x17\n" +
+	"\x12first_copy_time_ms\x18\x14 \x01(\x03R\x0ffirstCopyTimeMs\x12\x18\n" +
+	"\asuspect\x18\x15 \x01(\bR\asuspect\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfb\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x02\n" +
 	"\x10BroadcastRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x12!\n" +
@@ -1589,7 +1709,10 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x11start_at_earliest\x18\x05 \x01(\bR\x0fstartAtEarliest\x12\x12\n" +
 	"\x04tags\x18\x06 \x01(\tR\x04tags\x12\x14\n" +
 	"\x05where\x18\a \x01(\tR\x05where\x12'\n" +
-	"\x10start_at_time_ms\x18\b \x01(\x03R\rstartAtTimeMs\"\x8d\x01\n" +
+	"\x10start_at_time_ms\x18\b \x01(\x03R\rstartAtTimeMs\x12\x1e\n" +
+	"\n" +
+	"decompress\x18\t \x01(\bR\n" +
+	"decompress\"\x8d\x01\n" +
 	"\x0eBroadcastReply\x127\n" +
 	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x12\x16\n" +
@@ -1603,11 +1726,14 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\bdelay_ms\x18\x02 \x01(\rR\adelayMs\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vdead_letter\x18\x04 \x01(\bR\n" +
-	"deadLetter\"K\n" +
+	"deadLetter\"1\n" +
+	"\x13ReleaseLeaseRequest\x12\x1a\n" +
+	"\breceipts\x18\x01 \x03(\tR\breceipts\"p\n" +
 	"\x12ExtendLeaseRequest\x12\x1a\n" +
 	"\breceipts\x18\x01 \x03(\tR\breceipts\x12\x19\n" +
-	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\"\r\n" +
-	"\vSettleReply2\xf0\x05\n" +
+	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12#\n" +
+	"\rbegin_attempt\x18\x03 \x01(\bR\fbeginAttempt\"\r\n" +
+	"\vSettleReply2\xb5\x06\n" +
 	"\x06Broker\x126\n" +
 	"\x04Send\x12\x17.tallymq.v1.SendRequest\x1a\x15.tallymq.v1.SendReply\x12<\n" +
 	"\x06Cancel\x12\x19.tallymq.v1.CancelRequest\x1a\x17.tallymq.v1.CancelReply\x12U\n" +
@@ -1618,7 +1744,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\aReceive\x12\x1a.tallymq.v1.ReceiveRequest\x1a\x18.tallymq.v1.ReceiveReply\x12@\n" +
 	"\x04Read\x12\x1c.tallymq.v1.BroadcastRequest\x1a\x1a.tallymq.v1.BroadcastReply\x126\n" +
 	"\x03Ack\x12\x16.tallymq.v1.AckRequest\x1a\x17.tallymq.v1.SettleReply\x128\n" +
-	"\x04Nack\x12\x17.tallymq.v1.NackRequest\x1a\x17.tallymq.v1.SettleReply\x12A\n" +
+	"\x04Nack\x12\x17.tallymq.v1.NackRequest\x1a\x17.tallymq.v1.SettleReply\x12C\n" +
+	"\aRelease\x12\x1f.tallymq.v1.ReleaseLeaseRequest\x1a\x17.tallymq.v1.SettleReply\x12A\n" +
 	"\x06Extend\x12\x1e.tallymq.v1.ExtendLeaseRequest\x1a\x17.tallymq.v1.SettleReplyBK\n" +
 	"\n" +
 	"tallymq.v1B\vBrokerProtoP\x01Z!tallymq.example/tallymq/tallymqv1\xaa\x02\n" +
@@ -1636,7 +1763,7 @@ func file_tallymq_proto_broker_proto_rawDescGZIP() []byte {
 	return file_tallymq_proto_broker_proto_rawDescData
 }
 
-var file_tallymq_proto_broker_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_tallymq_proto_broker_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_tallymq_proto_broker_proto_goTypes = []any{
 	(*Message)(nil),                   // 0: tallymq.v1.Message
 	(*SendRequest)(nil),               // 1: tallymq.v1.SendRequest
@@ -1657,20 +1784,21 @@ var file_tallymq_proto_broker_proto_goTypes = []any{
 	(*BroadcastReply)(nil),            // 16: tallymq.v1.BroadcastReply
 	(*AckRequest)(nil),                // 17: tallymq.v1.AckRequest
 	(*NackRequest)(nil),               // 18: tallymq.v1.NackRequest
-	(*ExtendLeaseRequest)(nil),        // 19: tallymq.v1.ExtendLeaseRequest
-	(*SettleReply)(nil),               // 20: tallymq.v1.SettleReply
-	nil,                               // 21: tallymq.v1.Message.HeadersEntry
-	nil,                               // 22: tallymq.v1.CheckedMessage.HeadersEntry
-	nil,                               // 23: tallymq.v1.ReceivedMessage.HeadersEntry
+	(*ReleaseLeaseRequest)(nil),       // 19: tallymq.v1.ReleaseLeaseRequest
+	(*ExtendLeaseRequest)(nil),        // 20: tallymq.v1.ExtendLeaseRequest
+	(*SettleReply)(nil),               // 21: tallymq.v1.SettleReply
+	nil,                               // 22: tallymq.v1.Message.HeadersEntry
+	nil,                               // 23: tallymq.v1.CheckedMessage.HeadersEntry
+	nil,                               // 24: tallymq.v1.ReceivedMessage.HeadersEntry
 }
 var file_tallymq_proto_broker_proto_depIdxs = []int32{
-	21, // 0: tallymq.v1.Message.headers:type_name -> tallymq.v1.Message.HeadersEntry
+	22, // 0: tallymq.v1.Message.headers:type_name -> tallymq.v1.Message.HeadersEntry
 	0,  // 1: tallymq.v1.SendRequest.messages:type_name -> tallymq.v1.Message
 	0,  // 2: tallymq.v1.PrepareTransactionRequest.messages:type_name -> tallymq.v1.Message
 	11, // 3: tallymq.v1.TransactionCheck.messages:type_name -> tallymq.v1.CheckedMessage
-	22, // 4: tallymq.v1.CheckedMessage.headers:type_name -> tallymq.v1.CheckedMessage.HeadersEntry
+	23, // 4: tallymq.v1.CheckedMessage.headers:type_name -> tallymq.v1.CheckedMessage.HeadersEntry
 	14, // 5: tallymq.v1.ReceiveReply.messages:type_name -> tallymq.v1.ReceivedMessage
-	23, // 6: tallymq.v1.ReceivedMessage.headers:type_name -> tallymq.v1.ReceivedMessage.HeadersEntry
+	24, // 6: tallymq.v1.ReceivedMessage.headers:type_name -> tallymq.v1.ReceivedMessage.HeadersEntry
 	14, // 7: tallymq.v1.BroadcastReply.messages:type_name -> tallymq.v1.ReceivedMessage
 	1,  // 8: tallymq.v1.Broker.Send:input_type -> tallymq.v1.SendRequest
 	3,  // 9: tallymq.v1.Broker.Cancel:input_type -> tallymq.v1.CancelRequest
@@ -1682,20 +1810,22 @@ var file_tallymq_proto_broker_proto_depIdxs = []int32{
 	15, // 15: tallymq.v1.Broker.Read:input_type -> tallymq.v1.BroadcastRequest
 	17, // 16: tallymq.v1.Broker.Ack:input_type -> tallymq.v1.AckRequest
 	18, // 17: tallymq.v1.Broker.Nack:input_type -> tallymq.v1.NackRequest
-	19, // 18: tallymq.v1.Broker.Extend:input_type -> tallymq.v1.ExtendLeaseRequest
-	2,  // 19: tallymq.v1.Broker.Send:output_type -> tallymq.v1.SendReply
-	4,  // 20: tallymq.v1.Broker.Cancel:output_type -> tallymq.v1.CancelReply
-	6,  // 21: tallymq.v1.Broker.Prepare:output_type -> tallymq.v1.PrepareTransactionReply
-	8,  // 22: tallymq.v1.Broker.Commit:output_type -> tallymq.v1.EndTransactionReply
-	8,  // 23: tallymq.v1.Broker.Rollback:output_type -> tallymq.v1.EndTransactionReply
-	10, // 24: tallymq.v1.Broker.Checks:output_type -> tallymq.v1.TransactionCheck
-	13, // 25: tallymq.v1.Broker.Receive:output_type -> tallymq.v1.ReceiveReply
-	16, // 26: tallymq.v1.Broker.Read:output_type -> tallymq.v1.BroadcastReply
-	20, // 27: tallymq.v1.Broker.Ack:output_type -> tallymq.v1.SettleReply
-	20, // 28: tallymq.v1.Broker.Nack:output_type -> tallymq.v1.SettleReply
-	20, // 29: tallymq.v1.Broker.Extend:output_type -> tallymq.v1.SettleReply
-	19, // [19:30] is the sub-list for method output_type
-	8,  // [8:19] is the sub-list for method input_type
+	19, // 18: tallymq.v1.Broker.Release:input_type -> tallymq.v1.ReleaseLeaseRequest
+	20, // 19: tallymq.v1.Broker.Extend:input_type -> tallymq.v1.ExtendLeaseRequest
+	2,  // 20: tallymq.v1.Broker.Send:output_type -> tallymq.v1.SendReply
+	4,  // 21: tallymq.v1.Broker.Cancel:output_type -> tallymq.v1.CancelReply
+	6,  // 22: tallymq.v1.Broker.Prepare:output_type -> tallymq.v1.PrepareTransactionReply
+	8,  // 23: tallymq.v1.Broker.Commit:output_type -> tallymq.v1.EndTransactionReply
+	8,  // 24: tallymq.v1.Broker.Rollback:output_type -> tallymq.v1.EndTransactionReply
+	10, // 25: tallymq.v1.Broker.Checks:output_type -> tallymq.v1.TransactionCheck
+	13, // 26: tallymq.v1.Broker.Receive:output_type -> tallymq.v1.ReceiveReply
+	16, // 27: tallymq.v1.Broker.Read:output_type -> tallymq.v1.BroadcastReply
+	21, // 28: tallymq.v1.Broker.Ack:output_type -> tallymq.v1.SettleReply
+	21, // 29: tallymq.v1.Broker.Nack:output_type -> tallymq.v1.SettleReply
+	21, // 30: tallymq.v1.Broker.Release:output_type -> tallymq.v1.SettleReply
+	21, // 31: tallymq.v1.Broker.Extend:output_type -> tallymq.v1.SettleReply
+	20, // [20:32] is the sub-list for method output_type
+	8,  // [8:20] is the sub-list for method input_type
 	8,  // [8:8] is the sub-list for extension type_name
 	8,  // [8:8] is the sub-list for extension extendee
 	0,  // [0:8] is the sub-list for field type_name
@@ -1712,7 +1842,7 @@ func file_tallymq_proto_broker_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_broker_proto_rawDesc), len(file_tallymq_proto_broker_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

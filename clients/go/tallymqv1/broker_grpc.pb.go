@@ -32,6 +32,7 @@ const (
 	Broker_Read_FullMethodName     = "/tallymq.v1.Broker/Read"
 	Broker_Ack_FullMethodName      = "/tallymq.v1.Broker/Ack"
 	Broker_Nack_FullMethodName     = "/tallymq.v1.Broker/Nack"
+	Broker_Release_FullMethodName  = "/tallymq.v1.Broker/Release"
 	Broker_Extend_FullMethodName   = "/tallymq.v1.Broker/Extend"
 )
 
@@ -58,6 +59,8 @@ type BrokerClient interface {
 	Ack(ctx context.Context, in *AckRequest, opts ...grpc.CallOption) (*SettleReply, error)
 	// Schedules messages for redelivery, or makes them dead letters after their last attempt.
 	Nack(ctx context.Context, in *NackRequest, opts ...grpc.CallOption) (*SettleReply, error)
+	// Gives messages back without using an attempt. They are due again at once, so pause before the next Receive.
+	Release(ctx context.Context, in *ReleaseLeaseRequest, opts ...grpc.CallOption) (*SettleReply, error)
 	// Gives the consumer more time. The receipts stay valid.
 	Extend(ctx context.Context, in *ExtendLeaseRequest, opts ...grpc.CallOption) (*SettleReply, error)
 }
@@ -179,6 +182,16 @@ func (c *brokerClient) Nack(ctx context.Context, in *NackRequest, opts ...grpc.C
 	return out, nil
 }
 
+func (c *brokerClient) Release(ctx context.Context, in *ReleaseLeaseRequest, opts ...grpc.CallOption) (*SettleReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SettleReply)
+	err := c.cc.Invoke(ctx, Broker_Release_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *brokerClient) Extend(ctx context.Context, in *ExtendLeaseRequest, opts ...grpc.CallOption) (*SettleReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SettleReply)
@@ -212,6 +225,8 @@ type BrokerServer interface {
 	Ack(context.Context, *AckRequest) (*SettleReply, error)
 	// Schedules messages for redelivery, or makes them dead letters after their last attempt.
 	Nack(context.Context, *NackRequest) (*SettleReply, error)
+	// Gives messages back without using an attempt. They are due again at once, so pause before the next Receive.
+	Release(context.Context, *ReleaseLeaseRequest) (*SettleReply, error)
 	// Gives the consumer more time. The receipts stay valid.
 	Extend(context.Context, *ExtendLeaseRequest) (*SettleReply, error)
 	mustEmbedUnimplementedBrokerServer()
@@ -253,6 +268,9 @@ func (UnimplementedBrokerServer) Ack(context.Context, *AckRequest) (*SettleReply
 }
 func (UnimplementedBrokerServer) Nack(context.Context, *NackRequest) (*SettleReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Nack not implemented")
+}
+func (UnimplementedBrokerServer) Release(context.Context, *ReleaseLeaseRequest) (*SettleReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
 }
 func (UnimplementedBrokerServer) Extend(context.Context, *ExtendLeaseRequest) (*SettleReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Extend not implemented")
@@ -451,6 +469,24 @@ func _Broker_Nack_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Broker_Release_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReleaseLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BrokerServer).Release(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Broker_Release_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BrokerServer).Release(ctx, req.(*ReleaseLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Broker_Extend_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExtendLeaseRequest)
 	if err := dec(in); err != nil {
@@ -511,6 +547,10 @@ var Broker_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Nack",
 			Handler:    _Broker_Nack_Handler,
+		},
+		{
+			MethodName: "Release",
+			Handler:    _Broker_Release_Handler,
 		},
 		{
 			MethodName: "Extend",

@@ -2755,7 +2755,10 @@ type SessionHello struct {
 	Client string `protobuf:"bytes,4,opt,name=client,proto3" json:"client,omitempty"`
 	// The most unanswered checks that this session accepts, from all nodes together. The service's setting (64) applies
 	// if this is 0 or higher than that setting. [checks, 0 to 10,000]
-	ChecksMax     uint32 `protobuf:"varint,5,opt,name=checks_max,json=checksMax,proto3" json:"checks_max,omitempty"`
+	ChecksMax uint32 `protobuf:"varint,5,opt,name=checks_max,json=checksMax,proto3" json:"checks_max,omitempty"`
+	// How often the server sends a heartbeat, so that the client can notice a silent connection; 0 = never. A server
+	// before 0.4.0 sends none. [ms, 0 or 1,000 to 60,000]
+	HeartbeatMs   uint32 `protobuf:"varint,6,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2821,6 +2824,13 @@ func (x *SessionHello) GetClient() string {
 func (x *SessionHello) GetChecksMax() uint32 {
 	if x != nil {
 		return x.ChecksMax
+	}
+	return 0
+}
+
+func (x *SessionHello) GetHeartbeatMs() uint32 {
+	if x != nil {
+		return x.HeartbeatMs
 	}
 	return 0
 }
@@ -2899,7 +2909,9 @@ type SessionReply struct {
 	//
 	//	*SessionReply_Welcome
 	//	*SessionReply_Check
-	Reply         isSessionReply_Reply `protobuf_oneof:"reply"`
+	Reply isSessionReply_Reply `protobuf_oneof:"reply"`
+	// If the client set heartbeat_ms: the message is a heartbeat, and has no other field.
+	Heartbeat     bool `protobuf:"varint,3,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2957,6 +2969,13 @@ func (x *SessionReply) GetCheck() *Check {
 		}
 	}
 	return nil
+}
+
+func (x *SessionReply) GetHeartbeat() bool {
+	if x != nil {
+		return x.Heartbeat
+	}
+	return false
 }
 
 type isSessionReply_Reply interface {
@@ -3355,6 +3374,8 @@ type SubscribeStart struct {
 	// True: the client acts on SubscribeReply.open_leases. `consumer` must then be the same on all streams of one
 	// consumer, and differ between consumers. The stream replaces that consumer's earlier stream to the same leader.
 	AcceptsOpenLeases bool `protobuf:"varint,13,opt,name=accepts_open_leases,json=acceptsOpenLeases,proto3" json:"accepts_open_leases,omitempty"`
+	// As SessionHello.heartbeat_ms. [ms, 0 or 1,000 to 60,000]
+	HeartbeatMs uint32 `protobuf:"varint,15,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	// The work that this consumer does, the same on all its streams. A consumer that sets it must read
 	// SubscribeReply.handler_conflict. A consumer without it is compared with no other. Servers before 0.4.0 ignore it.
 	Handler       *Handler `protobuf:"bytes,14,opt,name=handler,proto3" json:"handler,omitempty"`
@@ -3481,6 +3502,13 @@ func (x *SubscribeStart) GetAcceptsOpenLeases() bool {
 		return x.AcceptsOpenLeases
 	}
 	return false
+}
+
+func (x *SubscribeStart) GetHeartbeatMs() uint32 {
+	if x != nil {
+		return x.HeartbeatMs
+	}
+	return 0
 }
 
 func (x *SubscribeStart) GetHandler() *Handler {
@@ -3718,6 +3746,8 @@ type SubscribeReply struct {
 	// the client does not hold, once its earlier acknowledgements are answered. If a delivery with the same queue and
 	// lease token arrives later, release it unhandled. [0 to 1,024 elements]
 	OpenLeases []*LeasedRange `protobuf:"bytes,6,rep,name=open_leases,json=openLeases,proto3" json:"open_leases,omitempty"`
+	// If the client set heartbeat_ms: the message is a heartbeat, and has no other field.
+	Heartbeat bool `protobuf:"varint,8,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
 	// If the client set SubscribeStart.handler: sent in a reply of its own, on each of the consumer's streams, every few
 	// seconds while the conflict lasts, and once without handlers when it ends. Deliveries continue. Log each distinct
 	// pair of `message` and `is_lasting` once, and again every few minutes.
@@ -3809,6 +3839,13 @@ func (x *SubscribeReply) GetOpenLeases() []*LeasedRange {
 		return x.OpenLeases
 	}
 	return nil
+}
+
+func (x *SubscribeReply) GetHeartbeat() bool {
+	if x != nil {
+		return x.Heartbeat
+	}
+	return false
 }
 
 func (x *SubscribeReply) GetHandlerConflict() *HandlerConflict {
@@ -4747,7 +4784,7 @@ type NegativeAcknowledgeRequest struct {
 	Ranges []*LeasedRange `protobuf:"bytes,2,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	// The minimum delay before redelivery; 0 = the group's backoff. [ms, 0 to 86,400,000]
 	DelayMs uint32 `protobuf:"varint,3,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
-	// The reason for the failure, stored with the dead letter. [text, 0 to 1,024 bytes]
+	// The reason for the failure, stored with the dead letter. A longer one is clipped. [text, 0 to 1,024 bytes]
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	// True: make them dead letters now, whatever the attempt.
 	DeadLetter    bool `protobuf:"varint,5,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
@@ -5633,22 +5670,24 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x0eSessionRequest\x120\n" +
 	"\x05hello\x18\x01 \x01(\v2\x18.tallymq.v1.SessionHelloH\x00R\x05hello\x121\n" +
 	"\x06answer\x18\x02 \x01(\v2\x17.tallymq.v1.CheckAnswerH\x00R\x06answerB\t\n" +
-	"\arequest\"\xad\x01\n" +
+	"\arequest\"\xd0\x01\n" +
 	"\fSessionHello\x12%\n" +
 	"\x0eproducer_group\x18\x01 \x01(\tR\rproducerGroup\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\x06R\binstance\x12#\n" +
 	"\rwants_records\x18\x03 \x01(\bR\fwantsRecords\x12\x16\n" +
 	"\x06client\x18\x04 \x01(\tR\x06client\x12\x1d\n" +
 	"\n" +
-	"checks_max\x18\x05 \x01(\rR\tchecksMax\"j\n" +
+	"checks_max\x18\x05 \x01(\rR\tchecksMax\x12!\n" +
+	"\fheartbeat_ms\x18\x06 \x01(\rR\vheartbeatMs\"j\n" +
 	"\vCheckAnswer\x12\x14\n" +
 	"\x05check\x18\x01 \x01(\x04R\x05check\x12\x1f\n" +
 	"\vcommit_bits\x18\x02 \x01(\fR\n" +
 	"commitBits\x12$\n" +
-	"\x0eroll_back_bits\x18\x03 \x01(\fR\frollBackBits\"z\n" +
+	"\x0eroll_back_bits\x18\x03 \x01(\fR\frollBackBits\"\x98\x01\n" +
 	"\fSessionReply\x126\n" +
 	"\awelcome\x18\x01 \x01(\v2\x1a.tallymq.v1.SessionWelcomeH\x00R\awelcome\x12)\n" +
-	"\x05check\x18\x02 \x01(\v2\x11.tallymq.v1.CheckH\x00R\x05checkB\a\n" +
+	"\x05check\x18\x02 \x01(\v2\x11.tallymq.v1.CheckH\x00R\x05check\x12\x1c\n" +
+	"\theartbeat\x18\x03 \x01(\bR\theartbeatB\a\n" +
 	"\x05reply\">\n" +
 	"\x0eSessionWelcome\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
@@ -5671,7 +5710,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x14negative_acknowledge\x18\x05 \x01(\v2&.tallymq.v1.NegativeAcknowledgeRequestH\x00R\x13negativeAcknowledge\x123\n" +
 	"\x06extend\x18\x06 \x01(\v2\x19.tallymq.v1.ExtendRequestH\x00R\x06extend\x126\n" +
 	"\arelease\x18\a \x01(\v2\x1a.tallymq.v1.ReleaseRequestH\x00R\areleaseB\t\n" +
-	"\arequest\"\x9f\x04\n" +
+	"\arequest\"\xc2\x04\n" +
 	"\x0eSubscribeStart\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1a\n" +
@@ -5686,7 +5725,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	" \x01(\tR\x04tags\x12\x14\n" +
 	"\x05where\x18\v \x01(\tR\x05where\x126\n" +
 	"\x17accepts_more_deliveries\x18\f \x01(\bR\x15acceptsMoreDeliveries\x12.\n" +
-	"\x13accepts_open_leases\x18\r \x01(\bR\x11acceptsOpenLeases\x12-\n" +
+	"\x13accepts_open_leases\x18\r \x01(\bR\x11acceptsOpenLeases\x12!\n" +
+	"\fheartbeat_ms\x18\x0f \x01(\rR\vheartbeatMs\x12-\n" +
 	"\ahandler\x18\x0e \x01(\v2\x13.tallymq.v1.HandlerR\ahandler\">\n" +
 	"\aHandler\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
@@ -5703,7 +5743,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\amessage\x18\x06 \x01(\tR\amessage\"E\n" +
 	"\x06Credit\x12\x18\n" +
 	"\arecords\x18\x01 \x01(\rR\arecords\x12!\n" +
-	"\frecord_bytes\x18\x02 \x01(\x04R\vrecordBytes\"\x91\x03\n" +
+	"\frecord_bytes\x18\x02 \x01(\x04R\vrecordBytes\"\xaf\x03\n" +
 	"\x0eSubscribeReply\x12 \n" +
 	"\vcorrelation\x18\x01 \x01(\x04R\vcorrelation\x122\n" +
 	"\bdelivery\x18\x02 \x01(\v2\x14.tallymq.v1.DeliveryH\x00R\bdelivery\x12.\n" +
@@ -5711,7 +5751,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\arefusal\x18\x04 \x01(\v2\x13.tallymq.v1.RefusalH\x00R\arefusal\x12=\n" +
 	"\x0fmore_deliveries\x18\x05 \x03(\v2\x14.tallymq.v1.DeliveryR\x0emoreDeliveries\x128\n" +
 	"\vopen_leases\x18\x06 \x03(\v2\x17.tallymq.v1.LeasedRangeR\n" +
-	"openLeases\x12F\n" +
+	"openLeases\x12\x1c\n" +
+	"\theartbeat\x18\b \x01(\bR\theartbeat\x12F\n" +
 	"\x10handler_conflict\x18\a \x01(\v2\x1b.tallymq.v1.HandlerConflictR\x0fhandlerConflictB\a\n" +
 	"\x05reply\"\xb0\x05\n" +
 	"\bDelivery\x12\x14\n" +

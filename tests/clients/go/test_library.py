@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from tallymq.cli.authority import Authority
 from tests.support import toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.gateways import running_gateways
 from tests.support.hidden import hidden_cluster
 from tests.support.nodes import Cluster
-from tallymq.cli.authority import Authority
 from tests.support.servers import MariaDb
 
 pytestmark = [pytest.mark.needs_go, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
@@ -39,7 +39,9 @@ def mariadb():
 
 
 def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb):
-    go_test("-test.skip=^TestAlone", cluster.addresses, TEST_POSTGRES=f"127.0.0.1:{postgres.port}", TEST_MARIADB=mariadb)
+    go_test(
+        "-test.skip=^TestAlone", cluster.addresses, TEST_POSTGRES=f"127.0.0.1:{postgres.port}", TEST_MARIADB=mariadb
+    )
 
 
 def test_a_read_only_server_answers_no_check(go_test, cluster, mariadb):
@@ -56,7 +58,11 @@ def test_failover(go_test, tmp_path):
     with Cluster.create(tmp_path, settings={"balance_interval_ms": 500}) as own:
         own.start()
         own.wait_balanced()
-        go_test("-test.run=^TestAloneFailover$", own.addresses, TEST_PIDS=",".join(str(each.pid) for each in own.processes()))
+        go_test(
+            "-test.run=^TestAloneFailover$",
+            own.addresses,
+            TEST_PIDS=",".join(str(each.pid) for each in own.processes()),
+        )
 
 
 def test_forwarding_when_a_namesake_cluster_has_the_advertised_addresses(go_test, cluster, tmp_path):
@@ -70,4 +76,6 @@ def test_tls_and_tokens(go_test, tmp_path):
         own.start()
         own.create_topic("secure", order="key")
         token = enable_authorization(own)
-        go_test("-test.run=^TestAloneSecure$", own.addresses, TEST_TOKEN=token, TEST_CERTIFICATES=str(tmp_path / "certs"))
+        go_test(
+            "-test.run=^TestAloneSecure$", own.addresses, TEST_TOKEN=token, TEST_CERTIFICATES=str(tmp_path / "certs")
+        )
