@@ -27,6 +27,9 @@ class Kind(enum.Enum):
     READ = enum.auto()
     WRITE = enum.auto()
 
+    # Each statement is looked up in several sets, and Enum's own hash is a call in Python.
+    __hash__ = object.__hash__
+
 
 COMMITS = frozenset({Kind.COMMIT, Kind.BEGIN})
 ENDINGS = COMMITS | {Kind.ROLLBACK, Kind.IMPLICIT_COMMIT}

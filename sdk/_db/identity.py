@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import Generator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -44,15 +45,24 @@ class Stamp(NamedTuple):
 
     def put_on(self, message: Outgoing) -> Outgoing:
         """Return the message with the stamp. A message with no space for it is unchanged."""
-        database, server = self
         # Concatenated protobuf messages merge, so the record need not be parsed.
-        record = message.record + messaging_pb2.Record(database=database, database_server=server).SerializeToString()
+        record = message.record + _encoded(self)
         return message if len(record) > RECORD_BYTES_MAX else replace(message, record=record)
 
     @property
     def text(self) -> str:
         """The 32 digits by which an operator names it."""
         return f"{self.database:016x}{self.server:016x}"
+
+
+@functools.lru_cache(maxsize=16)
+def _encoded(stamp: Stamp) -> bytes:
+    return messaging_pb2.Record(database=stamp.database, database_server=stamp.server).SerializeToString()
+
+
+@functools.lru_cache(maxsize=16)
+def _stamp_of(name: str, server: str) -> Stamp:
+    return Stamp(*(xxhash.xxh64_intdigest(each.encode()) or 1 for each in (name, server)))
 
 
 NO_DATABASE = Stamp(1, 0)
@@ -77,7 +87,7 @@ class Identity:
     @property
     def stamp(self) -> Stamp:
         """Its hashes, which are never 0."""
-        return Stamp(*(xxhash.xxh64_intdigest(each.encode()) or 1 for each in (self.name, self.server)))
+        return _stamp_of(self.name, self.server)
 
     def stamped(self, message: Outgoing) -> Outgoing:
         """Return the message with this database's stamp."""

@@ -67,6 +67,8 @@ def route(kind: type, *names: str, connection_of: Callable[[Any], object] | None
     `connection_of` is for a class of cursors. Their overrides are those of their connection, named "cursor.NAME".
     The override of a property gets a function that reads or assigns it.
     """
+    if kind in _routed:
+        return
     with _routing:
         if kind not in _routed:
             for name in filter(vars(kind).__contains__, names):

@@ -106,7 +106,7 @@ def psycopg_command(connection: Any, sql: str) -> Any:
 
 def psycopg_calls(command: Callable[..., object], start: Callable[..., object]) -> Overrides:
     """Return overrides of the generators that send psycopg's own commands, and that precede each query of a cursor."""
-    cursors = pkgutil.resolve_name("psycopg._cursor_base:BaseCursor")
+    cursors = sys.modules["psycopg._cursor_base"].BaseCursor
     route(cursors, "_start_query", connection_of=lambda cursor: cursor.connection)
     return {"_exec_command": command, "cursor._start_query": start}
 

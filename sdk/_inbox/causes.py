@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -48,7 +47,7 @@ class Cause:
     def set(self, *names: str, repeat: Repeat = NO_REPEAT) -> None:
         """Begin a call for what these names identify. Without names, its messages get no ids."""
         self._names = names
-        self._positions = Counter[tuple[str, str]]()
+        self._positions: dict[tuple[str, str], int] = {}
         self.repeat = repeat
         self._is_held = self._has_returned = False
 
@@ -85,7 +84,7 @@ class Cause:
     def _with_id(self, message: Outgoing) -> Outgoing | None:
         record = messaging_pb2.Record.FromString(message.record)
         kind = (message.topic, record.tag)
-        self._positions[kind] += 1
+        self._positions[kind] = self._positions.get(kind, 0) + 1
         # Clients of different versions must agree on this.
         identity = hashlib.sha256(json.dumps([*self._names, *kind, self._positions[kind]]).encode()).hexdigest()[:32]
         record.headers.add(name=DERIVED_HEADER, value=derived_value(identity, message.topic, record).encode())
