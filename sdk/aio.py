@@ -480,7 +480,7 @@ class AsyncTally(Registry):
         from sqlalchemy.util import await_only
 
         runtime = await_only(self._opened(begun=True))
-        run(flow, lambda call: await_only(call.on(runtime)))
+        run(flow, lambda call: call.on(runtime) if call.is_notice else await_only(call.on(runtime)))
 
 
 class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransaction", None]):

@@ -51,7 +51,7 @@ class DaemonThreads(Executor):
         self._forgotten: set[Future[Any]] = set()
         self._name = name
         self._lock = threading.Lock()
-        self._work: queue.SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = queue.SimpleQueue()
+        self._work: queue.SimpleQueue[tuple[Future[Any] | None, Callable[[], Any]] | None] = queue.SimpleQueue()
         self._threads: list[threading.Thread] = []
         self._ended = False
 
@@ -85,15 +85,22 @@ class DaemonThreads(Executor):
     ) -> Future[Result]:
         """Run a function on the next free thread. Raises RuntimeError after shutdown(), or if no thread can start."""
         future: Future[Result] = _Job(self._leave)
+        self._put(future, partial(function, *arguments, **options))
+        return future
+
+    def start(self, function: Callable[[], None]) -> None:
+        """Like `submit`, without the cost of a future. The function must not raise, and cannot be cancelled."""
+        self._put(None, function)
+
+    def _put(self, future: Future[Any] | None, function: Callable[[], Any]) -> None:
         with self._lock:
             if self._ended:
                 raise RuntimeError("The thread pool was shut down.")
             if len(self._threads) < self._thread_count + len(self._left):
-                self._start()
-            self._work.put((future, partial(function, *arguments, **options)))
-        return future
+                self._add_thread()
+            self._work.put((future, function))
 
-    def _start(self) -> None:
+    def _add_thread(self) -> None:
         thread = threading.Thread(target=self._serve, name=f"{self._name}-{len(self._threads)}", daemon=True)
         # Start the thread before counting it or queueing work: the system may be out of threads.
         thread.start()
@@ -108,7 +115,7 @@ class DaemonThreads(Executor):
             if future.running() and future not in self._left and has_place and not self._ended:
                 self._left.add(future)
                 with contextlib.suppress(RuntimeError):
-                    self._start()
+                    self._add_thread()
 
     def _was_replaced(self, future: Future[Any]) -> bool:
         """Record that the work has ended. Return whether the current thread was replaced and must exit."""
@@ -141,15 +148,18 @@ class DaemonThreads(Executor):
                 job = self._work.get_nowait()
             except queue.Empty:
                 return
-            if job is not None:
+            if job is not None and job[0] is not None:
                 job[0].cancel()
 
     def _serve(self) -> None:
         while (job := self._work.get()) is not None:
-            future = job[0]
-            _run(*job)
-            del job
-            if self._was_replaced(future):
+            future, function = job
+            if future is None:
+                function()
+            else:
+                _run(future, function)
+            del job, function
+            if future is not None and self._was_replaced(future):
                 return
             del future
 

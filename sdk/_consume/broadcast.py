@@ -116,6 +116,10 @@ class BroadcastBuffer:
                 self.held[place] = work
                 self.work_queue.put(work)
 
+    def can_settle_later(self, work: Work) -> bool:
+        """Return False: only a settled message makes room for the next read."""
+        return False
+
     def settle(self, work: Work, failure: Nack | None) -> None:
         """Drop a message, whatever its outcome."""
         if self.held.pop(work.leased, None) is not None:

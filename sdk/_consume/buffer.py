@@ -80,6 +80,7 @@ class Buffer:
         if self._watcher is not None:
             await end_tasks([self._watcher])
         await self.subscription.close()
+        self._cluster.mailbox.open()
         self.release(self.waiting())
 
     async def close(self, timeout_s: float) -> None:
@@ -117,6 +118,7 @@ class Buffer:
                 self.work_queue.put(work)
         self._stalled = False
         self._received.set()
+        self._cluster.mailbox.open()
         self.subscription.update()
 
     def release_missing(self, leased: messaging_pb2.LeasedRange, shard: int) -> None:
@@ -133,7 +135,7 @@ class Buffer:
 
     def _add_shard(self, shard: int) -> None:
         if shard not in self._batchers:
-            self._batchers[shard] = OutcomeBatcher(shard, self._calls)
+            self._batchers[shard] = OutcomeBatcher(shard, self._calls, self._cluster.mailbox.open)
             self._failures[shard] = FailedKeys()
             self._tasks.append(asyncio.create_task(self._keep_leases(shard)))
 
@@ -153,6 +155,15 @@ class Buffer:
         self._batchers[work.shard].nack(work.leased, failure)
         if work.message.attempt_token and not failure.dead_letter:
             self._failures[work.shard].note(work.leased, work.message.key_hash, self._cluster.loop.time())
+
+    def can_settle_later(self, work: Work) -> bool:
+        """Return whether a handler's thread need not wake the loop for this message's success. Thread-safe.
+
+        That is so if no message waits for the worker, the node still has credit, and the acknowledgement would linger
+        anyway. The mailbox is opened by the next delivery, and before the lingering acknowledgements are sent.
+        """
+        is_spare = self.work_queue.is_empty and work.credit.has_unused
+        return is_spare and self._batchers[work.shard].is_lingering and self._may_linger(work)
 
     def _may_linger(self, work: Work) -> bool:
         """Return whether a message's acknowledgement can wait for others.

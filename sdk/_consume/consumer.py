@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from functools import partial
@@ -44,7 +45,7 @@ class Consumer:
         self._isolation = isolation
         self._buffer = BroadcastBuffer(cluster, spec) if spec.broadcast else Buffer(cluster, spec, self)
         locked: set[str] = set()
-        self._workers = [Worker(spec, number, locked) for number in range(spec.concurrency)]
+        self._workers = [Worker(spec, number, locked, cluster.mailbox) for number in range(spec.concurrency)]
         self._reserved: dict[Worker, Sequence[Work]] = {}
         """Messages that stay with a worker although they wait: releasing them would only start their wait over."""
         self._tasks: list[asyncio.Task[None]] = []
@@ -200,12 +201,13 @@ class Consumer:
             if works[0].suspect:
                 await self._buffer.extend(works[0].shard, works, begin_attempt=True)
                 check_wanted()
-            began = loop.time()
+            began = time.monotonic()
             try:
                 messages = await _readable(worker, works) if instead is None else [instead]
-                return await self._outage.handle(worker, messages, any_lost)
+                can_wait = partial(self._buffer.can_settle_later, works[0]) if len(works) == 1 else None
+                return await self._outage.handle(worker, messages, any_lost, can_wait)
             finally:
-                self._buffer.prefetch.observe((loop.time() - began) / len(works))
+                self._buffer.prefetch.observe(max(0.0, worker.ended_time - began) / len(works))
         finally:
             slow.cancel()
             for work in works:

@@ -81,6 +81,11 @@ class Credit:
         """Whether a grant waits to be sent."""
         return self._due.is_set()
 
+    @property
+    def has_unused(self) -> bool:
+        """Whether the node may deliver another message without a further grant. Thread-safe."""
+        return not self._stopping and self._unused_records > 0 and self._unused_bytes >= CREDIT_BYTES // 2
+
     def reset(self) -> None:
         """Begin a new stream, which has no credit yet."""
         self._unused_records = self._unused_bytes = 0
@@ -99,10 +104,10 @@ class Credit:
         self._held_records -= 1
         self._held_bytes -= size
 
-    def update(self) -> None:
-        """Schedule a grant if one is worth sending."""
-        records, size = self._available()
-        workers_idle = self._prefetch.target - self._wanted() < self._prefetch.in_handlers
+    def update(self, wanted: int) -> None:
+        """Schedule a grant if one is worth sending, given the current result of `wanted`."""
+        records, size = self._available(wanted)
+        workers_idle = self._prefetch.target - wanted < self._prefetch.in_handlers
         step = 1 if workers_idle and self._unused_records <= 0 else self._prefetch.step
         if records >= step or size >= CREDIT_BYTES // 2:
             self._due.set()
@@ -118,13 +123,13 @@ class Credit:
             await self._due.wait()
             if self._stopping:
                 return
-            records, size = self._available()
+            records, size = self._available(self._wanted())
             self._unused_records += records
             self._unused_bytes += size
             self._due.clear()
             credit = messaging_pb2.Credit(records=records, record_bytes=size)
             await stream.write(messaging_pb2.SubscribeRequest(credit=credit))
 
-    def _available(self) -> tuple[int, int]:
-        records = min(self._prefetch.node_max - self._held_records, self._wanted()) - self._unused_records
+    def _available(self, wanted: int) -> tuple[int, int]:
+        records = min(self._prefetch.node_max - self._held_records, wanted) - self._unused_records
         return max(0, records), max(0, CREDIT_BYTES - self._held_bytes - self._unused_bytes)

@@ -6,17 +6,19 @@ import asyncio
 import functools
 import inspect
 import logging
+import math
 import secrets
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from typing import Literal, TypeVar
 
 from tallymq._base import flows, tracing
 from tallymq._base.callables import finish, is_async, reject_generator
+from tallymq._base.mailbox import CanWait, Mailbox
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.handler_names import Identify
@@ -28,7 +30,7 @@ from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import HandlerTimeout, Inbox, Sender
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql.key_locks import probe_key_locks
-from tallymq.exceptions import StaleAttempt
+from tallymq.exceptions import ClosedError, StaleAttempt
 from tallymq.types import Decline, Message, Retry
 
 log = logging.getLogger("tallymq")
@@ -101,8 +103,12 @@ class HandlerExited(Exception):
 class _Call:
     """One call of the handler, shared by the loop and the thread that makes it."""
 
-    def __init__(self, messages: Sequence[Message]) -> None:
+    def __init__(self, messages: Sequence[Message], can_wait: CanWait | None = None) -> None:
         self.messages = messages
+        self.can_wait = can_wait
+        self.error: BaseException | None = None
+        self.ended_time = math.inf
+        """When its thread was done with it, on the monotonic clock. The loop may learn of that later."""
         self.reached_handler = False
         self.on_loop: Future[object] | None = None
         """The awaitable that the handler returned to its thread, while the loop runs it."""
@@ -132,8 +138,11 @@ class _Call:
 class Worker:
     """Handles one message, or one batch, at a time. Its thread and its database connection are its own."""
 
-    def __init__(self, spec: ConsumerSpec, number: int, locked: set[str] | None = None) -> None:
+    def __init__(
+        self, spec: ConsumerSpec, number: int, locked: set[str] | None = None, mailbox: Mailbox | None = None
+    ) -> None:
         self._spec = spec
+        self._mailbox = mailbox
         self._locked = set() if locked is None else locked
         """IDs of messages whose inbox row a timed-out call still locks; shared by the workers of a consumer."""
         self._name = f"tallymq-{spec.topic}-{number}"
@@ -159,6 +168,11 @@ class Worker:
         return self._call.reached_handler
 
     @property
+    def ended_time(self) -> float:
+        """When the last `handle` ended, on the monotonic clock."""
+        return min(self._call.ended_time, time.monotonic())
+
+    @property
     def conflicts(self) -> int:
         """How many deadlocks and serialization failures its transactions have met."""
         return 0 if self._inbox is None else self._inbox.conflicts
@@ -169,13 +183,14 @@ class Worker:
             log.warning("%d threads of %s hang in timed-out calls; it waits for one", len(self._abandoned), self._name)
             await asyncio.wait(self._abandoned, return_when=asyncio.FIRST_COMPLETED)
 
-    async def handle(self, messages: Sequence[Message]) -> bool:
+    async def handle(self, messages: Sequence[Message], can_wait: CanWait | None = None) -> bool:
         """Call the handler. Return False if the inbox shows that the message was already handled.
 
         A batch of distinct messages is one call and one transaction. Raises what the handler raises, and SplitBatch if
-        any message of a batch was already handled.
+        any message of a batch was already handled. While `can_wait` holds, the thread does not wake the loop for a
+        success: see `Mailbox`.
         """
-        call = self._call = _Call(messages)
+        call = self._call = _Call(messages, can_wait)
         try:
             spec = self._spec
             if (spans := tracing.active()) is None or (spec.group_commit and len(messages) > 1):
@@ -230,18 +245,41 @@ class Worker:
 
     async def _wait_for_call(self, call: _Call, thread: DaemonThreads) -> bool:
         loop = asyncio.get_running_loop()
-        result = loop.run_in_executor(thread, tracing.carried(self._in_thread), call, self._inbox, loop)
+        result = self._start_call(call, thread, loop)
         try:
             while self._spec.timeout_s is not None and not result.done():
                 if not (left_s := call.time_left_s(self._spec.timeout_s)):
                     self._abandon(call, thread)
                     raise self._timed_out()
                 await asyncio.wait([result], timeout=left_s)
-            return await result
+            is_new = await result
+            if call.error is not None:
+                raise call.error
+            return is_new
         finally:
             result.cancel()
+            call.error = None
             if call.on_loop is not None:
                 call.on_loop.cancel()
+
+    def _start_call(self, call: _Call, thread: DaemonThreads, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
+        """Give a call to the thread. Return the future of its result, which is also set if `call.error` is."""
+        result: asyncio.Future[bool] = loop.create_future()
+        mailbox, inbox, in_thread = self._mailbox or Mailbox(loop), self._inbox, tracing.carried(self._in_thread)
+
+        def run() -> None:
+            if result.cancelled():
+                return
+            try:
+                is_new, can_wait = in_thread(call, inbox, loop), call.can_wait
+            except Exception as error:  # noqa: BLE001 - the loop raises it
+                call.error, is_new, can_wait = error, False, None
+            call.ended_time = time.monotonic()
+            with suppress(ClosedError):
+                mailbox.post(lambda: None if result.done() else result.set_result(is_new), can_wait)
+
+        thread.start(run)
+        return result
 
     def _timed_out(self) -> HandlerTimeout:
         return HandlerTimeout(f"no result within handler_timeout_s ({self._spec.timeout_s:g} s)")

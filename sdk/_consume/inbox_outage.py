@@ -13,6 +13,7 @@ import logging
 from collections.abc import Callable, Sequence
 
 from tallymq._base.backoff import backoff_s
+from tallymq._base.mailbox import CanWait
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
 from tallymq._db.visibility import Unreadable
 from tallymq._inbox.horizon import Pruned
@@ -72,12 +73,14 @@ class InboxOutage:
         """Return whether a message must run alone, because it may be what breaks the connections."""
         return self._losses.get(message.id, 0) >= FREE_LOSSES_MAX
 
-    async def handle(self, worker: Worker, messages: Sequence[Message], is_lost: Callable[[], bool]) -> bool:
+    async def handle(
+        self, worker: Worker, messages: Sequence[Message], is_lost: Callable[[], bool], can_wait: CanWait | None
+    ) -> bool:
         """Call Worker.handle as soon as it can succeed. Raises HandlingCancelled and RunAlone."""
         refused = retries = 0
         while True:
             try:
-                is_new = await worker.handle(messages)
+                is_new = await worker.handle(messages, can_wait)
             except (SplitBatch, StaleAttempt, Pruned):
                 raise
             except (SendFailed, Unreadable, NotReady) as error:

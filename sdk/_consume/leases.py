@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -163,9 +163,15 @@ def _parts(ranges: list[messaging_pb2.LeasedRange]) -> list[list[messaging_pb2.L
 
 
 class OutcomeBatcher:
-    """Batches the outcomes for one shard, with one request in flight. The consumer's credit bounds the backlog."""
+    """Batches the outcomes for one shard, with one request in flight. The consumer's credit bounds the backlog.
 
-    def __init__(self, shard: int, calls: LeaseCalls) -> None:
+    It calls `collect` after acknowledgements have lingered, so that the request includes the results that handlers'
+    threads have left in the mailbox meanwhile.
+    """
+
+    def __init__(self, shard: int, calls: LeaseCalls, collect: Callable[[], None] = lambda: None) -> None:
+        self._collect = collect
+        self.is_lingering = False
         self._shard = shard
         self._calls = calls
         self._done: list[Leased] = []
@@ -214,15 +220,23 @@ class OutcomeBatcher:
         """Stop, and drop what is still queued."""
         await stop_tasks([self._task])
 
+    async def _linger(self, until: float) -> None:
+        self.is_lingering = True
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(until):
+                    await self._urgent.wait()
+        finally:
+            self.is_lingering = False
+            self._collect()
+
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         next_time = 0.0
         while True:
             await self._wake.wait()
             if loop.time() < next_time and not self._urgent.is_set():
-                with suppress(TimeoutError):
-                    async with asyncio.timeout_at(next_time):
-                        await self._urgent.wait()
+                await self._linger(next_time)
             # Yield once, so that handlers that finish together are acknowledged together.
             await asyncio.sleep(0)
             # Several in one interval show that the shard is busy enough for another entry to follow soon.

@@ -86,8 +86,9 @@ class Subscription:
 
     def update(self) -> None:
         """Grant credit for the room that the consumer has now."""
+        wanted = self._receiver.wanted()
         for credit in self._streams:
-            credit.update()
+            credit.update(wanted)
 
     @property
     def is_settled(self) -> bool:

@@ -26,6 +26,11 @@ class WorkQueue:
         self.blocked = 0
         """How many messages wait behind another of their key."""
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no message waits for a worker. Thread-safe."""
+        return len(self._free) <= len(self._waiting) and not self.blocked
+
     def put(self, work: Work) -> None:
         """Add a message."""
         key = self.key_of(work)

@@ -26,6 +26,8 @@ RECORDS_FULL = 128
 """This many items count as a full frame. Many callers then share several frames, so client and node work at once."""
 BYTES_MAX = 256 * 1024
 BATCHES_MAX = 256
+SMALL_BYTES = BYTES_MAX // RECORDS_FULL
+"""Messages up to this size fill a frame by their number, before they do by their size."""
 WINDOW = 4
 RETRY_MARGIN_S = 0.25
 """A retry with less time left could end in a timeout, which would turn a definite error into an unknown outcome."""
@@ -172,13 +174,25 @@ class Hold:
 
 
 class BatchAccumulator:
-    """Collects the items of one shard and kind into frames."""
+    """Collects the items of one shard and kind into frames.
 
-    def __init__(self, shard: int, kind: Kind, loop: asyncio.AbstractEventLoop, send: Callable[[Frame], None]) -> None:
+    It calls `collect` whenever a frame stops blocking the next one, so that the next frame includes the items that
+    other threads have left in the mailbox meanwhile.
+    """
+
+    def __init__(
+        self,
+        shard: int,
+        kind: Kind,
+        loop: asyncio.AbstractEventLoop,
+        send: Callable[[Frame], None],
+        collect: Callable[[], None] = lambda: None,
+    ) -> None:
         self.shard = shard
         self.kind = kind
         self._loop = loop
         self._send = send
+        self._collect = collect
         self._pending: deque[Item] = deque()
         self._pending_bytes = 0
         self._scheduled = False
@@ -217,6 +231,11 @@ class BatchAccumulator:
             self._scheduled = False
 
     @property
+    def awaits_reply(self) -> bool:
+        """Whether a frame in flight holds further items back until they fill a frame. Thread-safe."""
+        return self._window_used > 0
+
+    @property
     def is_idle(self) -> bool:
         """Whether it has no items. It looks in the order in which they move, so that another thread misses none."""
         return not (len(self) or self._scheduled or self.in_flight)
@@ -227,6 +246,7 @@ class BatchAccumulator:
         if frame in self._parked:
             self._parked.discard(frame)
             self._unblock()
+        self._collect()
         self._flush_soon()
 
     def park(self, frame: Frame) -> None:
@@ -236,6 +256,7 @@ class BatchAccumulator:
         """
         self.in_flight.add(frame)
         self._parked.add(frame)
+        self._collect()
         self._flush_soon()
 
     def hold(self, topic: str, hold: Hold, items: list[Item]) -> None:

@@ -17,6 +17,7 @@ from tallymq._base.records import Outgoing, queue_of_key
 from tallymq._produce import answers
 from tallymq._produce.admission import Admission
 from tallymq._produce.batcher import (
+    SMALL_BYTES,
     BatchAccumulator,
     CrossShardRole,
     Frame,
@@ -99,6 +100,25 @@ class Engine:
         open_ids = self.open_ids if claim is None else Claimed(self.claims, claim)
         handle: HalfHandle = await self._store("prepare", outgoing, deadline, open_ids)
         return handle
+
+    def would_queue(self, kind: Kind, outgoing: Outgoing) -> bool:
+        """Return whether a message could only wait for the reply to a frame in flight. Thread-safe.
+
+        The mailbox is opened at that reply, and by each sweep before it.
+        """
+        shards = self.routes.topics.get(outgoing.topic)
+        if not shards or shards.count(shards[0]) < len(shards):
+            return False
+        return not outgoing.request_id and len(outgoing.record) <= SMALL_BYTES and self._awaits_reply(shards[0], kind)
+
+    def would_linger(self, handle: HalfHandle) -> bool:
+        """Return whether `decide_soon` could only wait for the frame that follows the one in flight. Thread-safe."""
+        linger = self._lingers.get(handle.shard)
+        return linger is not None and linger.expects_frame and self._awaits_reply(handle.shard, "prepare")
+
+    def _awaits_reply(self, shard: int, kind: Kind) -> bool:
+        accumulator = self._accumulators.get((shard, kind))
+        return accumulator is not None and accumulator.awaits_reply
 
     def is_open(self, identity: str) -> bool:
         """Return whether this process has yet to decide the transaction."""
@@ -308,7 +328,8 @@ class Engine:
     def _accumulator(self, shard: int, kind: Kind) -> BatchAccumulator:
         accumulator = self._accumulators.get((shard, kind))
         if accumulator is None:
-            accumulator = self._accumulators[shard, kind] = BatchAccumulator(shard, kind, self.loop, self._send_new)
+            accumulator = BatchAccumulator(shard, kind, self.loop, self._send_new, self.cluster.mailbox.open)
+            self._accumulators[shard, kind] = accumulator
         return accumulator
 
     def _add(self, accumulator: BatchAccumulator, item: Item) -> None:
@@ -402,9 +423,9 @@ class Engine:
 
     def _sweep_once(self) -> None:
         """Fail expired items and check for stuck frames."""
+        self.cluster.mailbox.open()
         now = self.loop.time()
-        busy = any(linger.items for linger in self._lingers.values())
-        for accumulator in self._accumulators.values():
+        for accumulator in list(self._accumulators.values()):
             if late := accumulator.take_expired(now):
                 message = (
                     f"It was not sent in time: the service is slow or cannot be reached.{self.routes.connect_error}"
@@ -412,7 +433,8 @@ class Engine:
                 answers.fail(late, Unavailable(message))
             for frame in list(accumulator.in_flight):
                 self._dispatcher.check_timeouts(frame, now)
-            busy = busy or bool(accumulator) or bool(accumulator.in_flight)
+        busy = any(linger.items for linger in self._lingers.values())
+        busy = busy or any(accumulator or accumulator.in_flight for accumulator in self._accumulators.values())
         self._sweep = self.loop.call_later(SWEEP_S, self._sweep_once) if busy and not self.closed else None
 
     def _check_open(self) -> None:

@@ -25,13 +25,13 @@ class DecisionLinger:
         self._loop = loop
         self._decisions = decisions
         self._has_queued_messages = has_queued_messages
-        self._expects_frame = False
+        self.expects_frame = False
         self._timer: asyncio.TimerHandle | None = None
         self.items: list[Item] = []
 
     def add(self, item: Item) -> None:
         """Hold a decision if a frame is expected to carry it, and otherwise pass it on."""
-        if not self._expects_frame:
+        if not self.expects_frame:
             self._decisions.add(item)
             return
         self.items.append(item)
@@ -41,9 +41,9 @@ class DecisionLinger:
     def before_frame(self) -> None:
         """Send the held decisions right ahead of a frame of messages, unless earlier decisions are still in flight."""
         if self._decisions.in_flight:
-            self._expects_frame = True
+            self.expects_frame = True
         elif self.items or self._decisions:
-            self._expects_frame = True
+            self.expects_frame = True
             self.release()
             self._decisions.flush()
 
@@ -60,5 +60,5 @@ class DecisionLinger:
         if self._has_queued_messages() and self._loop.time() + LINGER_S <= limit:
             self._timer = self._loop.call_later(LINGER_S, self._expire, limit)
         else:
-            self._expects_frame = False
+            self.expects_frame = False
             self.release()

@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
-import inspect
-import logging
 import os
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
-from concurrent.futures import CancelledError, Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from tallymq._base.mailbox import Mailbox
 from tallymq._base.tasks import end_tasks
 from tallymq._base.threads import are_greenlets
 from tallymq._runtime.flows import EngineCall
@@ -23,8 +21,6 @@ from tallymq.exceptions import ClosedError, ConfigurationError
 
 if TYPE_CHECKING:
     from tallymq._base.gevent import GreenletLoop
-
-log = logging.getLogger("tallymq")
 
 Result = TypeVar("Result")
 
@@ -42,7 +38,7 @@ class Host:
         self._registry = registry
         self._lock: threading.Lock | None = None
         self._gate = threading.Lock()
-        """Held briefly to submit work or detach the loop, so that no work is submitted to a loop that is stopping."""
+        """Held briefly to create `_lock`."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._greenlet_loop: GreenletLoop | None = None
         """The same loop, in a process that gevent has patched."""
@@ -59,26 +55,17 @@ class Host:
     def run(self, work: Callable[[Runtime], Awaitable[Result]]) -> Result:
         """Run a coroutine on the engine's loop and return its result. Raises ConfigurationError on that loop itself."""
         runtime = self.runtime()
-        return self._wait(self._submit(work(runtime)))
+        return runtime.cluster.mailbox.call(work(runtime))
 
     def serve(self, call: EngineCall) -> object:
-        """Serve a request of a flow. A notice is not waited for, which saves two thread switches."""
-        runtime = self.runtime()
-        if not runtime.cluster.settings.transport.lingers:
-            return self._wait(self._submit(_run_and_send(call, runtime)))
-        if call.is_needed is not None and not call.is_needed(runtime):
-            return None
-        started = self._submit(call.on(runtime))
-        if not call.is_notice:
-            return self._wait(started)
-        started.add_done_callback(_log_failure)
-        return None
+        """Serve a request of a flow."""
+        return call.from_thread(self.runtime())
 
     def run_without_runtime(self, work: Awaitable[Result]) -> Result:
         """Use a new host for one coroutine that must run before a runtime can open."""
-        self._start_loop()
+        mailbox = self._start_loop()
         try:
-            return self._wait(self._submit(work))
+            return mailbox.call(work)
         finally:
             self._stop()
 
@@ -89,29 +76,6 @@ class Host:
                 "A blocking call was made on the client's own loop, by an async check of a Tally.",
                 hint="Use a plain function for the check, or AsyncTally and await.",
             )
-
-    def _submit(self, awaitable: Awaitable[Result]) -> Future[Result]:
-        coroutine = _as_coroutine(awaitable)
-        with self._gate:
-            if self._loop is not None:
-                return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
-        coroutine.close()
-        if inspect.iscoroutine(awaitable):
-            awaitable.close()
-        raise ClosedError("The client is closed.")
-
-    @staticmethod
-    def _wait(future: Future[Result]) -> Result:
-        try:
-            return future.result()
-        except CancelledError:
-            closed = ClosedError("The client was closed during the call, which may have taken effect.")
-            closed.definite = False
-            raise closed from None
-        except BaseException:
-            # Ctrl-C while waiting: the operation must not continue unobserved.
-            future.cancel()
-            raise
 
     def _lifecycle_lock(self) -> threading.Lock:
         """Return the lock around starting and closing.
@@ -129,22 +93,24 @@ class Host:
                 raise ClosedError("The client is closed.")
             if self._runtime is not None:
                 return self._runtime
-            self._start_loop()
+            mailbox = self._start_loop()
             try:
-                self._runtime = self._wait(self._submit(self._open()))
+                self._runtime = mailbox.call(self._open(mailbox))
             except BaseException:
                 self._stop()
                 raise
             return self._runtime
 
-    def _start_loop(self) -> None:
+    def _start_loop(self) -> Mailbox:
         self._greenlet_loop = _new_greenlet_loop()
         self._loop = self._greenlet_loop or asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._serve, args=(self._loop,), name="tallymq", daemon=True)
+        mailbox = Mailbox(self._loop)
+        self._thread = threading.Thread(target=self._serve, args=(self._loop, mailbox), name="tallymq", daemon=True)
         self._thread.start()
+        return mailbox
 
-    async def _open(self) -> Runtime:
-        runtime = Runtime(self._registry)
+    async def _open(self, mailbox: Mailbox) -> Runtime:
+        runtime = Runtime(self._registry, mailbox)
         try:
             await runtime.open()
         except BaseException:
@@ -152,7 +118,7 @@ class Host:
             raise
         return runtime
 
-    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _serve(self, loop: asyncio.AbstractEventLoop, mailbox: Mailbox) -> None:
         if self._greenlet_loop is None:
             asyncio.set_event_loop(loop)
         else:
@@ -160,13 +126,11 @@ class Host:
         try:
             loop.run_forever()
         finally:
-            # Cancel calls that were submitted at the last moment, so that their callers do not wait forever.
-            loop.run_until_complete(_end_tasks())
+            loop.run_until_complete(_end_tasks(mailbox))
             loop.close()
 
     def _stop(self) -> None:
-        with self._gate:
-            loop, self._loop = self._loop, None
+        loop, self._loop = self._loop, None
         if loop is not None and self._thread is not None:
             loop.call_soon_threadsafe(loop.stop)
             self._thread.join()
@@ -179,7 +143,7 @@ class Host:
             self._closed = True
             try:
                 if self._runtime is not None:
-                    self._wait(self._submit(self._runtime.close()))
+                    self._runtime.cluster.mailbox.call(self._runtime.close())
             finally:
                 self._stop()
 
@@ -209,23 +173,9 @@ def watch_fork(holder: object) -> None:
     _hosts.add(holder)
 
 
-async def _as_coroutine(awaitable: Awaitable[Result]) -> Result:
-    return await awaitable
-
-
-async def _run_and_send(call: EngineCall, runtime: Runtime) -> object:
-    """Let the loop write the frames that a call has queued before its caller continues."""
-    result = await call.on(runtime)
-    await asyncio.sleep(0)
-    return result
-
-
-def _log_failure(done: Future[object]) -> None:
-    if not done.cancelled() and (error := done.exception()) is not None:
-        log.warning("A background call of the client failed: %s: %s", type(error).__name__, error)
-
-
-async def _end_tasks() -> None:
+async def _end_tasks(mailbox: Mailbox) -> None:
+    """Cancel the calls that were posted at the last moment too, so that their callers do not wait forever."""
+    mailbox.close()
     await end_tasks([task for task in asyncio.all_tasks() if task is not asyncio.current_task()])
 
 

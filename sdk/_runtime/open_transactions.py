@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from typing import Protocol
@@ -19,7 +18,6 @@ from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.sending import UnitOfWork
 from tallymq._transactions.home import Expected
-from tallymq.exceptions import ClosedError
 from tallymq.types import DeliveryPath
 
 
@@ -144,14 +142,4 @@ class HandlerSender:
 
     def from_thread(self, call: EngineCall) -> object:
         """Serve a request of `commit` from a handler's thread."""
-        if call.is_needed is not None and not call.is_needed(self._runtime):
-            return None
-        if self._runtime.engine.closed:
-            # The handler has outlasted the shutdown. The loop may never run again.
-            raise ClosedError("The client is closed.")
-        started = call.on(self._runtime)
-
-        async def wait() -> object:
-            return await started
-
-        return asyncio.run_coroutine_threadsafe(wait(), self._runtime.engine.loop).result()
+        return call.from_thread(self._runtime)

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from tallymq._base.callables import wraps_async
+from tallymq._base.mailbox import Mailbox
 from tallymq._base.records import Outgoing, relayed
 from tallymq._base.settings import SETTLE_S_MIN, Settings
 from tallymq._base.tasks import complete_all
@@ -93,9 +94,11 @@ async def _with_inbox_kind(spec: ConsumerSpec, timeout_s: float) -> ConsumerSpec
 class Runtime:
     """The producer engine, check sessions, outbox relay and consumers of one client. Create it on its loop."""
 
-    def __init__(self, registry: Registrations) -> None:
+    def __init__(self, registry: Registrations, mailbox: Mailbox | None = None) -> None:
         self._registry = registry
-        self.cluster = ClusterAccess(registry.settings, lambda topic, deadline: self._topics.ensure(topic, deadline))
+        self.cluster = ClusterAccess(
+            registry.settings, lambda topic, deadline: self._topics.ensure(topic, deadline), mailbox
+        )
         self.engine = Engine(self.cluster)
         self._topics: DeclaredTopics = DeclaredTopics(self.cluster, registry._topics, self.retry_topic)
         # With a fallback, a half message whose reply is lost must roll back, because its message goes to the outbox. So
@@ -260,6 +263,10 @@ class Runtime:
             outgoing, timeout_s, lambda within_s: self._prepare_all(outgoing, within_s, opened)
         )
 
+    def would_queue(self, outgoing: Sequence[Outgoing]) -> bool:
+        """Return whether `prepare_all` could only wait for the reply to a frame in flight. Thread-safe."""
+        return self._outbox is None and len(outgoing) == 1 and self.engine.would_queue("prepare", outgoing[0])
+
     async def prepare_now(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
         """Store one half message now, for a database transaction that has no hook before COMMIT.
 
@@ -312,7 +319,7 @@ class Runtime:
             raise
         return handle
 
-    async def committed(self, handles: Sequence[HalfHandle]) -> None:
+    def committed(self, handles: Sequence[HalfHandle]) -> None:
         """The database committed: send the commits, and delete the markers once they are confirmed."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
         self.cluster.channels.passed("database_commit")

@@ -268,7 +268,10 @@ def _prepare(work: UnitOfWork, database: Identity | None) -> Flow[None]:
         work.outgoing = [with_header(each, PG_XACT_HEADER, work.xact_header) for each in work.outgoing]
     halves = work.outgoing if database is None else [database.stamped(each) for each in work.outgoing]
     if (claim := work.claim) is None:
-        yield EngineCall(lambda runtime: runtime.prepare_all(halves, work.timeout_s, work.opened))
+        yield EngineCall(
+            lambda runtime: runtime.prepare_all(halves, work.timeout_s, work.opened),
+            can_wait=lambda runtime: runtime.would_queue(halves),
+        )
     else:
         work.opened[0] = yield EngineCall(lambda runtime: runtime.prepare_now(halves[0], work.timeout_s, claim))
 
@@ -332,8 +335,13 @@ def committed(work: UnitOfWork) -> Flow[None]:
     """Send the commits, unless the session only joined an outer transaction that is still open."""
     if not work.adapter.is_joined(work.connection):
         # Without half messages, the call only wakes the relay.
-        is_needed = None if work.opened else lambda runtime: not runtime.is_relay_woken
-        call = EngineCall(lambda runtime: runtime.committed(work.handles), is_notice=True, is_needed=is_needed)
+        handles = work.handles
+        call = EngineCall(
+            lambda runtime: runtime.committed(handles),
+            is_notice=True,
+            is_needed=None if handles else lambda runtime: not runtime.is_relay_woken,
+            can_wait=lambda runtime: len(handles) == 1 and runtime.engine.would_linger(handles[0]),
+        )
         yield from _report(work, call)
         return
     if work.opened:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from google.protobuf.message import Message as Protobuf
 
+from tallymq._base.mailbox import Mailbox
 from tallymq._base.settings import Settings
 from tallymq._transport.attempts import Attempts
 from tallymq._transport.channel import Channels, Reply, is_unimplemented
@@ -32,9 +33,12 @@ class LeaderOf(NamedTuple):
 class ClusterAccess:
     """Shared by the producer engine, the consumers and the admin calls. Create and use it on one loop."""
 
-    def __init__(self, settings: Settings, before_lookup: BeforeLookup | None = None) -> None:
+    def __init__(
+        self, settings: Settings, before_lookup: BeforeLookup | None = None, mailbox: Mailbox | None = None
+    ) -> None:
         self.settings = settings
         self.loop = asyncio.get_running_loop()
+        self.mailbox = mailbox or Mailbox(self.loop)
         self.channels: Channels = (
             Channels(settings.tls, settings.cluster, settings.addresses, settings.credential)
             if settings.transport.channels is None

@@ -124,9 +124,9 @@ def test_a_block_ends_without_waiting_for_the_engine_once_the_database_committed
         runtime, seen = runtime_of(tally), []
         committed = runtime.committed
 
-        async def after_the_block(handles: list) -> None:
+        def after_the_block(handles: list) -> None:
             seen.append(block_ended.wait(WAIT_S))
-            await committed(handles)
+            committed(handles)
 
         runtime.committed = after_the_block
         with contextlib.closing(sqlite3.connect(path, timeout=30)) as connection, tally.transaction(connection) as tx:

@@ -202,7 +202,7 @@ def test_a_transaction_that_waits_for_its_topics_holds_up_no_other_and_is_stored
             refusing.names.clear()
             handle = await asyncio.wait_for(preparing, SOON_S)
             assert handle is not None
-            await runtime.committed([alone, handle])
+            runtime.committed([alone, handle])
 
         asyncio.run_coroutine_threadsafe(both(), engine.loop).result(PATIENCE_S)
         broker.wait_until_idle(WAIT_S)
