@@ -64,6 +64,12 @@ class DeliveryState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     DELIVERY_STATE_SKIPPED: _ClassVar[DeliveryState]
     DELIVERY_STATE_PASSED: _ClassVar[DeliveryState]
 
+class Overtaken(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    OVERTAKEN_UNKNOWN: _ClassVar[Overtaken]
+    OVERTAKEN_NO: _ClassVar[Overtaken]
+    OVERTAKEN_YES: _ClassVar[Overtaken]
+
 class TransactionState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     TRANSACTION_STATE_UNSPECIFIED: _ClassVar[TransactionState]
@@ -170,6 +176,9 @@ DELIVERY_STATE_ACKNOWLEDGED: DeliveryState
 DELIVERY_STATE_FILTERED: DeliveryState
 DELIVERY_STATE_SKIPPED: DeliveryState
 DELIVERY_STATE_PASSED: DeliveryState
+OVERTAKEN_UNKNOWN: Overtaken
+OVERTAKEN_NO: Overtaken
+OVERTAKEN_YES: Overtaken
 TRANSACTION_STATE_UNSPECIFIED: TransactionState
 TRANSACTION_STATE_IN_DOUBT: TransactionState
 TRANSACTION_STATE_COMMITTED: TransactionState
@@ -663,7 +672,7 @@ class DeleteDeadLettersReply(_message.Message):
     def __init__(self, deleted: _Optional[int] = ..., left: _Optional[int] = ..., more: bool = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class BrowseDeadLettersRequest(_message.Message):
-    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit")
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "unchecked")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -671,6 +680,7 @@ class BrowseDeadLettersRequest(_message.Message):
     UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    UNCHECKED_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message_id: bytes
@@ -678,7 +688,8 @@ class BrowseDeadLettersRequest(_message.Message):
     until_time_ms: int
     after: bytes
     limit: int
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
+    unchecked: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., unchecked: bool = ...) -> None: ...
 
 class BrowseDeadLettersReply(_message.Message):
     __slots__ = ("dead_letters", "next")
@@ -689,6 +700,26 @@ class BrowseDeadLettersReply(_message.Message):
     def __init__(self, dead_letters: _Optional[_Iterable[_Union[DeadLetter, _Mapping]]] = ..., next: _Optional[bytes] = ...) -> None: ...
 
 class RedriveDeadLettersRequest(_message.Message):
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    topic: str
+    message_id: bytes
+    reason: str
+    until_time_ms: int
+    after: bytes
+    limit: int
+    dry_run: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+
+class RedriveUnlessOvertakenRequest(_message.Message):
     __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -929,19 +960,25 @@ class DiscardDeadLettersRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
 
 class HandledDeadLetters(_message.Message):
-    __slots__ = ("count", "next", "page", "time_ms")
+    __slots__ = ("count", "next", "page", "time_ms", "overtaken_ids", "maybe_overtaken_ids", "checked")
     COUNT_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     PAGE_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    OVERTAKEN_IDS_FIELD_NUMBER: _ClassVar[int]
+    MAYBE_OVERTAKEN_IDS_FIELD_NUMBER: _ClassVar[int]
+    CHECKED_FIELD_NUMBER: _ClassVar[int]
     count: int
     next: bytes
     page: bytes
     time_ms: int
-    def __init__(self, count: _Optional[int] = ..., next: _Optional[bytes] = ..., page: _Optional[bytes] = ..., time_ms: _Optional[int] = ...) -> None: ...
+    overtaken_ids: _containers.RepeatedScalarFieldContainer[bytes]
+    maybe_overtaken_ids: _containers.RepeatedScalarFieldContainer[bytes]
+    checked: bool
+    def __init__(self, count: _Optional[int] = ..., next: _Optional[bytes] = ..., page: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., overtaken_ids: _Optional[_Iterable[bytes]] = ..., maybe_overtaken_ids: _Optional[_Iterable[bytes]] = ..., checked: bool = ...) -> None: ...
 
 class DeadLetter(_message.Message):
-    __slots__ = ("topic", "queue", "offset", "attempts", "reason", "time_ms", "message_id", "record")
+    __slots__ = ("topic", "queue", "offset", "attempts", "reason", "time_ms", "message_id", "record", "overtaken")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -950,6 +987,7 @@ class DeadLetter(_message.Message):
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     RECORD_FIELD_NUMBER: _ClassVar[int]
+    OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
     topic: str
     queue: int
     offset: int
@@ -958,7 +996,8 @@ class DeadLetter(_message.Message):
     time_ms: int
     message_id: bytes
     record: _messaging_pb2.Record
-    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., attempts: _Optional[int] = ..., reason: _Optional[str] = ..., time_ms: _Optional[int] = ..., message_id: _Optional[bytes] = ..., record: _Optional[_Union[_messaging_pb2.Record, _Mapping]] = ...) -> None: ...
+    overtaken: Overtaken
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., attempts: _Optional[int] = ..., reason: _Optional[str] = ..., time_ms: _Optional[int] = ..., message_id: _Optional[bytes] = ..., record: _Optional[_Union[_messaging_pb2.Record, _Mapping]] = ..., overtaken: _Optional[_Union[Overtaken, str]] = ...) -> None: ...
 
 class BrowseRequest(_message.Message):
     __slots__ = ("topic", "queue", "offset", "records_max", "wait_ms", "from_end")

@@ -104,6 +104,11 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.RedriveDeadLettersRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.FromString,
                 )
+        self.RedriveUnlessOvertaken = channel.unary_unary(
+                '/tallymq.v1.Admin/RedriveUnlessOvertaken',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.RedriveUnlessOvertakenRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.FromString,
+                )
         self.DiscardDeadLetters = channel.unary_unary(
                 '/tallymq.v1.Admin/DiscardDeadLetters',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.DiscardDeadLettersRequest.SerializeToString,
@@ -614,6 +619,13 @@ class AdminServicer(object):
 
     def RedriveDeadLetters(self, request, context):
         """Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RedriveUnlessOvertaken(self, request, context):
+        """Like RedriveDeadLetters, but leaves out those that a later message of their key has overtaken, or may have.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1241,6 +1253,11 @@ def add_AdminServicer_to_server(servicer, server):
             'RedriveDeadLetters': grpc.unary_unary_rpc_method_handler(
                     servicer.RedriveDeadLetters,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.RedriveDeadLettersRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.SerializeToString,
+            ),
+            'RedriveUnlessOvertaken': grpc.unary_unary_rpc_method_handler(
+                    servicer.RedriveUnlessOvertaken,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.RedriveUnlessOvertakenRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.SerializeToString,
             ),
             'DiscardDeadLetters': grpc.unary_unary_rpc_method_handler(
@@ -1909,6 +1926,23 @@ class Admin(object):
             metadata=None):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/RedriveDeadLetters',
             tallymq_dot_proto_dot_admin__pb2.RedriveDeadLettersRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RedriveUnlessOvertaken(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/RedriveUnlessOvertaken',
+            tallymq_dot_proto_dot_admin__pb2.RedriveUnlessOvertakenRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.HandledDeadLetters.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -78,6 +78,8 @@ class AdminStub:
     """Reads selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
     RedriveDeadLetters: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RedriveDeadLettersRequest, _admin_pb2.HandledDeadLetters]
     """Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
+    RedriveUnlessOvertaken: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RedriveUnlessOvertakenRequest, _admin_pb2.HandledDeadLetters]
+    """Like RedriveDeadLetters, but leaves out those that a later message of their key has overtaken, or may have."""
     DiscardDeadLetters: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DiscardDeadLettersRequest, _admin_pb2.HandledDeadLetters]
     """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
     TraceTransactions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TraceTransactionsRequest, _admin_pb2.TraceReply]
@@ -285,6 +287,8 @@ class AdminAsyncStub(AdminStub):
     """Reads selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
     RedriveDeadLetters: _aio.UnaryUnaryMultiCallable[_admin_pb2.RedriveDeadLettersRequest, _admin_pb2.HandledDeadLetters]  # type: ignore[assignment]
     """Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
+    RedriveUnlessOvertaken: _aio.UnaryUnaryMultiCallable[_admin_pb2.RedriveUnlessOvertakenRequest, _admin_pb2.HandledDeadLetters]  # type: ignore[assignment]
+    """Like RedriveDeadLetters, but leaves out those that a later message of their key has overtaken, or may have."""
     DiscardDeadLetters: _aio.UnaryUnaryMultiCallable[_admin_pb2.DiscardDeadLettersRequest, _admin_pb2.HandledDeadLetters]  # type: ignore[assignment]
     """Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
     TraceTransactions: _aio.UnaryUnaryMultiCallable[_admin_pb2.TraceTransactionsRequest, _admin_pb2.TraceReply]  # type: ignore[assignment]
@@ -579,6 +583,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.HandledDeadLetters, _abc.Awaitable[_admin_pb2.HandledDeadLetters]]:
         """Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER."""
+
+    @_abc_1.abstractmethod
+    def RedriveUnlessOvertaken(
+        self,
+        request: _admin_pb2.RedriveUnlessOvertakenRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.HandledDeadLetters, _abc.Awaitable[_admin_pb2.HandledDeadLetters]]:
+        """Like RedriveDeadLetters, but leaves out those that a later message of their key has overtaken, or may have."""
 
     @_abc_1.abstractmethod
     def DiscardDeadLetters(

@@ -1402,7 +1402,7 @@ class DiscardDeadLetters(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RedriveDeadLetters(_message.Message):
-    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "key_hashes", "run")
+    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "key_hashes", "run", "checked_offsets")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
@@ -1410,6 +1410,7 @@ class RedriveDeadLetters(_message.Message):
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
     KEY_HASHES_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
+    CHECKED_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     topic_id: int
@@ -1417,7 +1418,8 @@ class RedriveDeadLetters(_message.Message):
     offsets: _containers.RepeatedScalarFieldContainer[int]
     key_hashes: _containers.RepeatedScalarFieldContainer[int]
     run: int
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., key_hashes: _Optional[_Iterable[int]] = ..., run: _Optional[int] = ...) -> None: ...
+    checked_offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., key_hashes: _Optional[_Iterable[int]] = ..., run: _Optional[int] = ..., checked_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Redeliver(_message.Message):
     __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "run", "marks_repair", "skip_held")

@@ -17,6 +17,7 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.batches import hashes_of_keys
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import encode_id
+from tallymq.proto.broker_logic.overtaking import Check
 from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
@@ -32,7 +33,7 @@ from tallymq.proto.messaging_pb2 import RecordBatch
 from tallymq.proto.slices import Sliced
 from tallymq.txn.model.answers import DeadLetterInfo, QueueInfo, TopicInfo
 from tallymq.txn.model.commands import DiscardDeadLetters, RedriveDeadLetters
-from tallymq.txn.model.types import Reference, View
+from tallymq.txn.model.types import Overtaken, Reference, View
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.dead_letters import Criteria, select
 
@@ -42,11 +43,12 @@ _LETTER_BYTES = 320
 """The size of a listed dead letter without its reason and record, at most."""
 
 Read = Callable[[Reference], bytes]
-AnyRequest = pb.BrowseDeadLettersRequest | pb.RedriveDeadLettersRequest | pb.DiscardDeadLettersRequest
+RedriveRequest = pb.RedriveDeadLettersRequest | pb.RedriveUnlessOvertakenRequest
+AnyRequest = pb.BrowseDeadLettersRequest | RedriveRequest | pb.DiscardDeadLettersRequest
 
 
 class Selection(Struct, frozen=True):
-    """The fields that the three requests share."""
+    """The fields that all these requests share."""
 
     group: str
     topic: str
@@ -85,6 +87,9 @@ class Handled(Struct, frozen=True):
     next: bytes
     page: bytes
     time_ms: int
+    overtaken_ids: Sequence[bytes] = ()
+    maybe_overtaken_ids: Sequence[bytes] = ()
+    checked: bool = False
 
 
 def selection_of(request: AnyRequest) -> Selection:
@@ -124,6 +129,28 @@ class Page:
         end, limit = place.stop or self._place.end, selection.limit or LIMIT_DEFAULT
         self.letters, self._stop = select(view, selection.group, queue, criteria, place.offset, end, limit)
         self._records: list[bytes] = []
+        self._for_redrive, self._is_checked = for_redrive, False
+        self._left_out: list[DeadLetterInfo] = []
+        self._checked_offsets: tuple[int, ...] = ()
+
+    def mark_overtaken(self, check: Check) -> None:
+        """Take the verdicts from a check of `letters`."""
+        self.letters, self._is_checked = check.marked(redriven_together=self._for_redrive), True
+
+    def leave_out_overtaken(self, check: Check) -> None:
+        """Keep only the letters that are known not to be overtaken, after `read_records` and `mark_overtaken`."""
+        self._left_out = [each for each in self.letters if each.overtaken is not Overtaken.NO]
+        kept = [pair for pair in zip(self.letters, self._records, strict=True) if pair[0].overtaken is Overtaken.NO]
+        self.letters, self._records = [letter for letter, _ in kept], [record for _, record in kept]
+        self._checked_offsets = check.checked_offsets()
+
+    def note_refused(self, view: View) -> None:
+        """Report the letters that the redrive command has left, because their key got a message after the check."""
+        self._left_out += [
+            structs.replace(each, overtaken=Overtaken.UNKNOWN)
+            for each in self.letters
+            if select(view, self._group, self._queue, Criteria(), each.offset, each.offset + 1, 1)[0]
+        ]
 
     def read_records(self, read: Read) -> Iterator[None]:
         """Read the letters' records, yielding after each batch. Raises what `read` raises."""
@@ -149,17 +176,28 @@ class Page:
     def redrive_command(self) -> RedriveDeadLetters:
         """Return the command that requeues the letters. On a key-ordered topic, call `read_records` first."""
         hashes = hashes_of_keys(self._queue.topic, b"".join(self._records)) if self._queue.ordered_by_key else ()
-        return RedriveDeadLetters(**structs.asdict(self.discard_command()), key_hashes=hashes, run=self._place.run)
+        selected = structs.asdict(self.discard_command())
+        return RedriveDeadLetters(
+            **selected, key_hashes=hashes, run=self._place.run, checked_offsets=self._checked_offsets
+        )
 
     def handled(self, count: int, time_ms: int) -> Handled:
         """Return the result of a call that handled `count` of the letters."""
-        return Handled(count, self._next(self._stop), PLACE.pack(*self._place._replace(stop=self._stop)), time_ms)
+        page = PLACE.pack(*self._place._replace(stop=self._stop))
+        letters = [*self.letters, *self._left_out] if self._is_checked else []
+        overtaken = [_id_of(each) for each in letters if each.overtaken is Overtaken.YES]
+        unknown = [_id_of(each) for each in letters if each.overtaken is Overtaken.UNKNOWN]
+        return Handled(count, self._next(self._stop), page, time_ms, overtaken, unknown, self._is_checked)
 
     def _next(self, offset: int) -> bytes:
         run, queue, _, _, end = self._place
         if offset < end:
             return PLACE.pack(*Place(run, queue, offset, end=end))
         return PLACE.pack(*Place(run, queue + 1)) if queue + 1 < self._queue_count else b""
+
+
+def _id_of(letter: DeadLetterInfo) -> bytes:
+    return encode_id(letter.instance, letter.sequence, letter.position)
 
 
 def letter_message(info: DeadLetterInfo, record: bytes = b"") -> pb.DeadLetter:
@@ -171,7 +209,8 @@ def letter_message(info: DeadLetterInfo, record: bytes = b"") -> pb.DeadLetter:
         attempts=info.attempts,
         reason=info.reason,
         time_ms=info.time_ms,
-        message_id=encode_id(info.instance, info.sequence, info.position),
+        message_id=_id_of(info),
+        overtaken=f"OVERTAKEN_{info.overtaken.name}",
         record=RecordBatch.FromString(record).records[0] if record else None,
     )
 

@@ -3,15 +3,60 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from collections.abc import Iterable
+from dataclasses import dataclass, field
 
 from tallymq.proto import admin_pb2 as pb
 
 PAGE_MAX = 1_000
 PAGES_PER_S = 10
 RATE_MAX = 1_000_000
+IDS_MAX = 10_000
+"""How many ids of overtaken dead letters a redrive keeps, and likewise of those that may be overtaken."""
+IDS_SHOWN_MAX = 8
 
-Request = pb.RedriveDeadLettersRequest | pb.DiscardDeadLettersRequest
+Request = pb.RedriveDeadLettersRequest | pb.RedriveUnlessOvertakenRequest | pb.DiscardDeadLettersRequest
+
+
+@dataclass
+class Letters:
+    """A number of dead letters, and the ids of the first `IDS_MAX` whose ids are known."""
+
+    count: int = 0
+    ids: list[str] = field(default_factory=list)
+
+    def add(self, count: int, ids: Iterable[str]) -> None:
+        """Count further dead letters."""
+        self.count += count
+        self.ids += list(ids)[: IDS_MAX - len(self.ids)]
+
+    def __str__(self) -> str:
+        shown = self.ids[:IDS_SHOWN_MAX]
+        more = f" and {self.count - len(shown):,} more" if self.count > len(shown) else ""
+        named = f" ({', '.join(shown)}{more})" if shown else ""
+        return f"{self.count:,} dead letter{'s' * (self.count != 1)}{named}"
+
+
+@dataclass
+class Overtakings:
+    """The selected dead letters that a later message of their key has overtaken, or may have."""
+
+    certain: Letters = field(default_factory=Letters)
+    possible: Letters = field(default_factory=Letters)
+
+    def __bool__(self) -> bool:
+        return bool(self.certain.count or self.possible.count)
+
+    def add(self, reply: pb.HandledDeadLetters) -> None:
+        """Count those of a redrive's reply. If an older server has not checked them, any may be overtaken."""
+        self.certain.add(len(reply.overtaken_ids), map(bytes.hex, reply.overtaken_ids))
+        possible = len(reply.maybe_overtaken_ids) if reply.checked else reply.count
+        self.possible.add(possible, map(bytes.hex, reply.maybe_overtaken_ids))
+
+    def __str__(self) -> str:
+        certain = f"A later message of the same key has overtaken {self.certain}."
+        possible = f"The service cannot tell whether a later message of the same key has overtaken {self.possible}."
+        return " ".join([certain] * bool(self.certain.count) + [possible] * bool(self.possible.count))
 
 
 class Walk:
@@ -19,18 +64,22 @@ class Walk:
 
     A dry run fixes each page before it is handled, so a call can be retried without handling more. Each page then waits
     for its share of `rate` after the reply to the previous one, so the rate is not exceeded even to catch up.
+    A redrive adds what it learns about overtaken dead letters to `overtakings`.
     """
 
-    def __init__(self, request: Request, rate: int | None = None) -> None:
+    def __init__(self, request: Request, rate: int | None = None, overtakings: Overtakings | None = None) -> None:
         self.request = request
+        self.overtakings = Overtakings() if overtakings is None else overtakings
+        self.left_out = 0
+        """The dead letters of the finished pages that stay, because they are or may be overtaken."""
         self.count = 0
         """The dead letters of the finished pages, including any that a lost call or another operator handled."""
         self.is_done = False
         self.time_ms = 0
         """The latest time at which a page was selected."""
         self._only_counts, self._rate = request.dry_run, None if request.dry_run else rate
-        self._planned = 0
-        self._handled_s = time.monotonic()
+        self._plan = pb.HandledDeadLetters()
+        self._handled_s, self._planned_in_s = time.monotonic(), 0.0
         request.dry_run = True
         request.limit = PAGE_MAX if self._rate is None else min(max(self._rate // PAGES_PER_S, 1), PAGE_MAX)
 
@@ -39,22 +88,38 @@ class Walk:
         """How long to wait before the next call."""
         if self._rate is None or self.request.dry_run:
             return 0.0
-        return max(self._handled_s + self._planned / self._rate - time.monotonic(), 0.0)
+        return max(self._handled_s + self._plan.count / self._rate - time.monotonic(), 0.0)
 
     def answered(self, reply: pb.HandledDeadLetters) -> None:
         """Prepare the next request."""
         request = self.request
         if request.dry_run:
-            self._planned, self.time_ms = reply.count, max(self.time_ms, reply.time_ms)
+            self._plan, self.time_ms = reply, max(self.time_ms, reply.time_ms)
+            self._planned_in_s = time.monotonic() - self._handled_s
             if reply.count and not self._only_counts:
                 request.after, request.dry_run = reply.page, False
                 return
-        else:
-            self._handled_s = time.monotonic()
-        self.count += self._planned
+        self._handled_s = time.monotonic()
+        self._count_page(reply)
         request.after, request.dry_run, self.is_done = reply.next, True, not reply.next
+        if self._rate is not None:
+            # Checking a page for overtaken letters can take seconds whatever its size. Larger pages then keep up the
+            # rate, but no page exceeds one second's share.
+            page_s = min(max(2 * self._planned_in_s, 1 / PAGES_PER_S), 1)
+            request.limit = min(max(int(self._rate * page_s), 1), PAGE_MAX)
+
+    def _count_page(self, reply: pb.HandledDeadLetters) -> None:
+        """Count a finished page. `reply` may be that of a retry, which lacks the letters that a lost call handled."""
+        plan = self._plan
+        if isinstance(self.request, pb.RedriveUnlessOvertakenRequest):
+            self.count += max(plan.count + _flagged(plan) - _flagged(reply), reply.count)
+            self.left_out += _flagged(reply)
+            self.overtakings.add(reply)
+            return
+        self.count += plan.count
+        if isinstance(self.request, pb.RedriveDeadLettersRequest):
+            self.overtakings.add(reply if reply.count >= plan.count else plan)
 
 
-def new_walk(rate: int | None, *, redrives: bool, **selection: Any) -> Walk:  # noqa: ANN401 - fields of the request
-    """Return a redrive or a deletion of the selected dead letters."""
-    return Walk((pb.RedriveDeadLettersRequest if redrives else pb.DiscardDeadLettersRequest)(**selection), rate)
+def _flagged(reply: pb.HandledDeadLetters) -> int:
+    return len(reply.overtaken_ids) + len(reply.maybe_overtaken_ids)

@@ -138,7 +138,7 @@ class Pruner:
         A dead letter has a row if only its acknowledgements were lost. A redrive gives it a new time.
         """
         first: dict[int, int] = {}
-        request = pb.BrowseDeadLettersRequest(group=self._group, topic=self._topic, limit=1_000)
+        request = pb.BrowseDeadLettersRequest(group=self._group, topic=self._topic, limit=1_000, unchecked=True)
         while True:
             page = await self._call(request, pb.BrowseDeadLettersReply)
             self._keep([each.message_id.hex() for each in page.dead_letters])

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from tallymq._trace.search import LIMIT_MAX, Query, Search
+from tallymq._trace.search import LIMIT_MAX, Overtaken, Query, Search
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import INBOX_PRUNED
 
@@ -59,7 +59,10 @@ def steps_for(search: Search, inboxes: Inboxes, databases: Sequence[str] = ()) -
     for message in search.messages:
         found += _for_message(message, search)
         for each in message.groups:
-            found += _for_group(message, each, inboxes.get((message.message_id, each.group), ""), key)
+            if overtaken := search.overtaken(message, each):
+                found.append(_for_dead_letter(message, each, overtaken))
+            else:
+                found += _for_group(message, each, inboxes.get((message.message_id, each.group), ""), key)
     if search.is_truncated:
         found.append(_for_more(search.query, databases))
     if not search.messages and _OFFSET_ID.fullmatch(key):
@@ -93,18 +96,27 @@ def _for_message(message: pb.TracedMessage, search: Search) -> Iterator[Step]:
         yield step(f"{who} position on its queue. Check that the consumer reads {message.topic}.", "group list")
 
 
+def _for_dead_letter(message: pb.TracedMessage, delivery: pb.TracedDelivery, overtaken: Overtaken) -> Step:
+    group, topic, identity = delivery.group, message.topic, message.message_id.hex()
+    if delivery.error.startswith(INBOX_PRUNED):
+        reason = f"{group} may have applied it before its inbox was pruned."
+    elif overtaken == "no":
+        # A later message may still arrive before the user runs the command.
+        options = ("--id", identity, "--skip-overtaken") if message.key else ("--id", identity)
+        return step(f"Fix the cause, then send it to {group} again.", "dead-letter redrive", group, topic, *options)
+    else:
+        verb = "has overtaken" if overtaken == "yes" else "may have overtaken"
+        reason = (
+            f"A later message of its key {verb} it in {group}, so a redrive could overwrite newer data. "
+            "Redrive it only if the order does not matter, and delete it if it is obsolete."
+        )
+    return step(reason, "dead-letter show", group, topic, identity)
+
+
 def _for_group(message: pb.TracedMessage, delivery: pb.TracedDelivery, inbox: str, key: str) -> Iterator[Step]:
     group, topic, state, identity = delivery.group, message.topic, delivery.state, message.message_id.hex()
     rewind = group, topic, "--queue", message.queue, "--to", message.offset, "--dry-run"
-    if state == pb.DELIVERY_STATE_DEAD and delivery.error.startswith(INBOX_PRUNED):
-        yield step(
-            f"{group} may have applied it before its inbox was pruned.", "dead-letter show", group, topic, identity
-        )
-    elif state == pb.DELIVERY_STATE_DEAD:
-        yield step(
-            f"Fix the cause, then send it to {group} again.", "dead-letter redrive", group, topic, "--id", identity
-        )
-    elif state in (pb.DELIVERY_STATE_WAITING, pb.DELIVERY_STATE_RETRYING):
+    if state in (pb.DELIVERY_STATE_WAITING, pb.DELIVERY_STATE_RETRYING):
         yield _for_unfinished(message, delivery, key)
     elif inbox.startswith("applied"):
         return

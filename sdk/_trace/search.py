@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
@@ -14,6 +14,8 @@ from tallymq.proto.refusals import Error
 LIMIT_MAX = 1_000
 TOPICS_PAGE = 1_000
 NAMES_SHOWN_MAX = 8
+DEAD_LETTERS_CHECKED_MAX = 20
+"""For how many dead letters a search asks whether they are overtaken. For the others that stays unknown."""
 
 _UNFINISHED = (
     pb.DELIVERY_STATE_WAITING,
@@ -22,6 +24,8 @@ _UNFINISHED = (
     pb.DELIVERY_STATE_DEAD,
 )
 _OF_ONE_TOPIC = (Error.PERMISSION_DENIED, Error.UNKNOWN_TOPIC, Error.TOPIC_DELETING, Error.TOPIC_NOT_READY)
+Overtaken = Literal["yes", "no", "unknown"]
+_OVERTAKEN: dict[int, Overtaken] = {pb.OVERTAKEN_YES: "yes", pb.OVERTAKEN_NO: "no"}
 _Request = pb.TraceTransactionsRequest | pb.TraceQueueRequest
 
 
@@ -50,6 +54,7 @@ class Search:
         self._gaps: dict[str, dict[str, None]] = {}
         """The places that were not checked, by reason."""
         self._failed_shards: dict[int, str] = {}
+        self._overtaken: dict[tuple[str, bytes, str], Overtaken] = {}
         self._topic_of_id = ""
         """Set once the key has turned out to be a message's id."""
         self._done = self._total = self.scanned = self.topics = 0
@@ -64,6 +69,14 @@ class Search:
     def unchecked(self) -> list[str]:
         """A sentence for each thing that could not be checked."""
         return [f"{_listed(list(places))}: {reason}" for reason, places in self._gaps.items()]
+
+    def overtaken(self, message: pb.TracedMessage, delivery: pb.TracedDelivery) -> Overtaken | None:
+        """Return whether a later message of its key has overtaken a dead letter. None for any other state."""
+        if delivery.state != pb.DELIVERY_STATE_DEAD:
+            return None
+        return (
+            self._overtaken.get((message.topic, message.message_id, delivery.group), "unknown") if message.key else "no"
+        )
 
     def note(self, place: str, reason: str, *, is_stored: bool = True) -> None:
         """Record that a place was not checked. What is no longer stored leaves the search complete."""
@@ -87,10 +100,32 @@ class Search:
                 await self._search_topic(topic)
             else:
                 self._advance(len(topic.queue_shards))
+        dead = [
+            (message, each)
+            for message in self.messages
+            for each in message.groups
+            if self.overtaken(message, each) == "unknown"
+        ]
+        for message, delivery in dead[-DEAD_LETTERS_CHECKED_MAX:]:
+            await self._check_overtaken(message, delivery.group)
         if not self._found and not self.query.pending_only:
             self.note("message bodies", "Only whole keys, search keys and ids are searched.", is_stored=False)
             reason = "A rollback is forgotten after an hour. A cancelled message is found only by its id, for a day."
             self.note("discarded messages", reason, is_stored=False)
+
+    async def _check_overtaken(self, message: pb.TracedMessage, group: str) -> None:
+        """Ask for a dead letter's verdict. It stays unknown if the call fails or the search runs out of time."""
+        request = pb.BrowseDeadLettersRequest(group=group, topic=message.topic, message_id=message.message_id, limit=1)
+        while time.monotonic() <= self._until_s:
+            try:
+                reply: pb.BrowseDeadLettersReply = await self._call(request, pb.BrowseDeadLettersReply)
+            except self._failure:
+                return
+            for letter in reply.dead_letters:
+                self._overtaken[message.topic, message.message_id, group] = _OVERTAKEN.get(letter.overtaken, "unknown")
+            if reply.dead_letters or not reply.next:
+                return
+            request.after = reply.next
 
     async def _topics(self) -> list[pb.Topic]:
         if self.query.topic:

@@ -38,6 +38,7 @@ from tallymq.admin.messages import (
     DeadLetterTrim,
     DelayedMessage,
     Page,
+    RedriveCount,
 )
 from tallymq.admin.mirrors import Mirror, MirrorBacklog, MirroredTopic, MirrorSource
 from tallymq.admin.mqtt import MqttSession, RetainedMessage
@@ -121,6 +122,7 @@ __all__ = [
     "NodeReport",
     "NodeStatus",
     "Page",
+    "RedriveCount",
     "PermissionCheck",
     "PlanStep",
     "ProducerFlow",

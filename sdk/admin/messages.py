@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from tallymq._base import times
 from tallymq._base.compression import plain_body
-from tallymq._base.dead_letters import RATE_MAX, Request, Walk
+from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk
 from tallymq._base.records import check_name, checked_id, readable
 from tallymq._transport.attempts import ACTS_AGAIN, after_unknown_outcome, forbid_repeat
 from tallymq.admin._calls import Caller, built, check_count, operation
@@ -20,6 +21,8 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Message, Time, utc_time
 
 PAGE_MAX = 1_000
+
+log = logging.getLogger("tallymq")
 
 Item = TypeVar("Item")
 
@@ -61,12 +64,33 @@ class DeadLetter:
         attempts: How often it was delivered since it was published or last redriven.
         reason: What the last consumer gave as the reason.
         time: When it became a dead letter.
+        overtaken: Whether the group has handled a later message of its key, or will get one before a redrive. The
+            redrive could then overwrite newer data. "unknown" if the service cannot tell.
     """
 
     message: Message
     attempts: int
     reason: str
     time: datetime
+    overtaken: Literal["yes", "no", "unknown"] = "unknown"
+
+
+class RedriveCount(int):
+    """How many dead letters were redriven, and which of the selected ones a later message of their key had overtaken.
+
+    With `skip_overtaken`, the dead letters that the attributes count were left out. Otherwise they were redriven.
+
+    Attributes:
+        overtaken: How many were overtaken.
+        overtaken_ids: The message ids of the first 10,000 of them.
+        maybe_overtaken: For how many the service could not tell.
+        maybe_overtaken_ids: The message ids of the first 10,000 of them. A server before 0.4.0 names none.
+    """
+
+    overtaken: int = 0
+    overtaken_ids: tuple[str, ...] = ()
+    maybe_overtaken: int = 0
+    maybe_overtaken_ids: tuple[str, ...] = ()
 
 
 @result
@@ -80,6 +104,7 @@ class DeadLetterPosition:
         attempts: How often it was delivered.
         reason: What the last consumer gave as the reason.
         time: When it became a dead letter.
+        overtaken: As in `DeadLetter`. It is "unknown" if the node that answers has no current replica of the queue.
     """
 
     topic: str
@@ -88,6 +113,7 @@ class DeadLetterPosition:
     attempts: int
     reason: str
     time: datetime | None
+    overtaken: Literal["yes", "no", "unknown"] = "unknown"
 
 
 @result
@@ -217,14 +243,18 @@ class MessageOperations(Caller):
         message_id: str | None = None,
         reason: str | None = None,
         rate: int | None = None,
+        skip_overtaken: bool = False,
         dry_run: bool = False,
         timeout_s: float | None = None,
-    ) -> int:
+    ) -> RedriveCount:
         """Deliver dead letters again to their group only, with the same ids and fresh attempts.
 
         Each goes behind the messages that are visible now. One that dies again meanwhile stays a dead letter. After an
         error or an interruption, call again for the rest. Those with the reason "inbox pruned" may have been applied
         already, so they are redriven only by their id or by that reason.
+
+        A dead letter that a later message of its key has overtaken can overwrite newer data. Unless `skip_overtaken`
+        is set, such a dead letter is redriven too, and a warning is logged.
 
         Args:
             group: The consumer group.
@@ -232,21 +262,35 @@ class MessageOperations(Caller):
             message_id: Only the message with this id.
             reason: Only those whose reason contains this text.
             rate: The most messages per second. By default there is no limit.
+            skip_overtaken: Leave out those that are overtaken, or for which the service cannot tell. They stay dead
+                letters.
             dry_run: Only count them.
             timeout_s: Overrides the client's timeout, for each call to the service.
 
         Returns:
-            How many were redriven, or would be.
+            How many were redriven, or would be: an `int` whose attributes tell which were overtaken.
 
         Raises:
+            UpgradeUnfinished: `skip_overtaken` is set, and a server runs a version before 0.4.0.
             UnknownGroup: There is no such group.
             UnknownTopic: There is no such topic.
 
         Example:
             tally.admin.redrive_dead_letters("bank-b", "transfers", reason="ConnectionError", rate=100)
         """
-        request = pb.RedriveDeadLettersRequest(**_selection(group, topic, message_id, reason), dry_run=dry_run)
-        return await self._walk(request, rate, timeout_s)
+        kind = pb.RedriveUnlessOvertakenRequest if skip_overtaken else pb.RedriveDeadLettersRequest
+        request, found = kind(**_selection(group, topic, message_id, reason), dry_run=dry_run), Overtakings()
+        try:
+            count = RedriveCount(await self._walk(request, rate, timeout_s, found))
+        finally:
+            if found and not dry_run and not skip_overtaken:
+                advice = (
+                    "They were redriven, and may overwrite newer data. skip_overtaken=True leaves such letters out."
+                )
+                log.warning("Redrive for group %s on topic %s: %s %s", group, topic, found, advice)
+        count.overtaken, count.overtaken_ids = found.certain.count, tuple(found.certain.ids)
+        count.maybe_overtaken, count.maybe_overtaken_ids = found.possible.count, tuple(found.possible.ids)
+        return count
 
     @operation
     async def delete_dead_letters(
@@ -350,11 +394,13 @@ class MessageOperations(Caller):
             if not reply.more:
                 return done
 
-    async def _walk(self, request: Request, rate: int | None, timeout_s: float | None) -> int:
+    async def _walk(
+        self, request: Request, rate: int | None, timeout_s: float | None, overtakings: Overtakings | None = None
+    ) -> int:
         if rate is not None:
             check_count("rate", rate, 1, RATE_MAX)
         # The walk plans each page with a dry run, which changes the request.
-        dry_run, walk = request.dry_run, Walk(request, rate)
+        dry_run, walk = request.dry_run, Walk(request, rate, overtakings)
         try:
             while not walk.is_done:
                 await asyncio.sleep(walk.pause_s)
@@ -390,7 +436,7 @@ def _dead_letter_of(letter: pb.DeadLetter) -> DeadLetter:
     time = utc_time(letter.time_ms)
     place = {"topic": letter.topic, "queue": letter.queue, "offset": letter.offset}
     message = Message(id=letter.message_id.hex(), attempt=letter.attempts, visible_time=time, **fields | place)
-    return DeadLetter(message=message, attempts=letter.attempts, reason=letter.reason, time=time)
+    return read(DeadLetter, letter, message=message)
 
 
 def place_of(after: str | None) -> bytes:

@@ -37,6 +37,7 @@ class TracedDelivery:
         paused: Whether the group is paused on the topic.
         redriven: Whether the state is that after a redrive, a repair or a RocketMQ consumer's retry.
         inbox: Whether the inbox has its row; "pruned" if that may have been deleted. None if it was not checked.
+        overtaken: For a dead letter, whether a later message of its key has overtaken it. Otherwise None.
     """
 
     group: str
@@ -50,6 +51,7 @@ class TracedDelivery:
     paused: bool
     redriven: bool
     inbox: Literal["applied", "applied_before_replay", "missing", "pruned"] | None
+    overtaken: Literal["yes", "no", "unknown"] | None = None
 
 
 @result
@@ -217,7 +219,7 @@ def _report(search: Search, tables: Tables, *, has_sender: bool, has_inbox: bool
         reason = "It may wait in the sender's outbox."
         steps.append(repeat_step(reason, search.query, "--from", "DATABASE_URL", *databases))
     return MessageTrace(
-        messages=tuple(_message(each, tables.inboxes) for each in search.messages),
+        messages=tuple(_message(each, search, tables.inboxes) for each in search.messages),
         rows=tuple(TracedRow(**vars(each)) for each in tables.rows),
         topics=search.topics,
         is_complete=search.is_complete,
@@ -257,6 +259,14 @@ async def _read(search: Search, place: str, source: Source | None, steps: Make[N
     return True
 
 
-def _message(found: pb.TracedMessage, inboxes: Inboxes) -> TracedMessage:
-    groups = [read(TracedDelivery, each, inbox=inboxes.get((found.message_id, each.group))) for each in found.groups]
+def _message(found: pb.TracedMessage, search: Search, inboxes: Inboxes) -> TracedMessage:
+    groups = [
+        read(
+            TracedDelivery,
+            each,
+            inbox=inboxes.get((found.message_id, each.group)),
+            overtaken=search.overtaken(found, each),
+        )
+        for each in found.groups
+    ]
     return read(TracedMessage, found, key=found.key.decode(errors="replace") or None, groups=tuple(groups))

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, field, replace
-from functools import partial
 from typing import Any, Literal
 
 import click
 
 from tallymq._base.compression import plain_body
-from tallymq._base.dead_letters import RATE_MAX, Walk, new_walk
+from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.cli.command import Group, Run, confirm, parameters, pass_run, yes_option
 from tallymq.cli.delayed import LISTED_MAX
@@ -19,6 +18,7 @@ from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.record import letter_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
+from tallymq.proto import admin_pb2 as pb
 
 SHOWN_CHARACTERS = 60
 PROGRESS_S = 5.0
@@ -35,6 +35,7 @@ LIST_COLUMNS = (
     Column("MESSAGE", "message_id"),
     Column("ATTEMPTS", "attempts", right=True),
     Column("GIVEN UP", "time"),
+    Column("OVERTAKEN", "overtaken"),
     Column("REASON", "reason"),
     Column("BODY", "body"),
 )
@@ -80,10 +81,18 @@ _walk_options = parameters(
 @click.option("--after", type=place, default="", metavar="PLACE", help="Continue an earlier list.")
 @pass_run
 def list_(run: Run, group: str, topic: str, reason: str | None, limit: int, after: bytes) -> None:
-    """List the dead letters of GROUP on TOPIC, by queue and offset."""
+    """List the dead letters of GROUP on TOPIC, by queue and offset.
+
+    OVERTAKEN tells whether GROUP has handled a later message of the same key, or will get one before a redrive.
+    """
     letters, after = run.reader.read_dead_letters(limit, group=group, topic=topic, reason=reason, after=after)
     items = map(letter_item, letters)
     run.printer.list([*(items if run.printer.for_programs else map(_row, items))], LIST_COLUMNS, "No dead letters.")
+    if not run.printer.for_programs and any(each.overtaken != pb.OVERTAKEN_NO for each in letters):
+        run.printer.say(
+            "Unless OVERTAKEN is 'no', a redrive could overwrite what a later message of the same key has written. "
+            "`dead-letter redrive --skip-overtaken` leaves those out."
+        )
     if after:
         run.printer.say(f"There may be more: continue with --after {after.hex()}")
 
@@ -111,11 +120,12 @@ def show(run: Run, group: str, topic: str, message_id: bytes, raw: bool) -> None
 @dead_letter.command(
     examples=(
         "tallymq dead-letter redrive accounting transfers --reason ConnectionError --dry-run",
-        "tallymq dead-letter redrive accounting transfers --rate 100 --yes",
+        "tallymq dead-letter redrive accounting transfers --skip-overtaken --rate 100 --yes",
         "tallymq dead-letter redrive accounting transfers --id 5fca32b1908d4a7e0000000700000000",
     )
 )
 @_walk_options
+@click.option("--skip-overtaken", is_flag=True, help="Leave out those that are overtaken, or may be.")
 @pass_run
 def redrive(run: Run, /, yes: bool, **options: Any) -> None:  # noqa: ANN401 - from click
     """Deliver the dead letters of GROUP on TOPIC again: all, or those that the options select.
@@ -123,6 +133,9 @@ def redrive(run: Run, /, yes: bool, **options: Any) -> None:  # noqa: ANN401 - f
     Only GROUP gets them, with the same ids and fresh attempts, behind the messages that are visible now. One that dies
     again meanwhile stays a dead letter. Without --id, it asks first. Those with the reason 'inbox pruned' may have been
     applied already, so only --id or that --reason selects them.
+
+    A dead letter that a later message of its key has overtaken can overwrite newer data. Without --skip-overtaken, it
+    is redriven too, with a warning.
     """
     _Removal(run, "redriven", **options).perform("Redrive {}?", yes=yes or bool(options["ids"]))
 
@@ -148,32 +161,45 @@ class _Removal:
     rate: int | None
     resume: bytes
     dry_run: bool
+    skip_overtaken: bool = False
     _walks: list[Walk] = field(default_factory=list)
+    _overtakings: Overtakings = field(default_factory=Overtakings)
 
     def perform(self, question: str, *, yes: bool) -> None:
         """Confirm, handle the selected dead letters and print their count. Raises Failure."""
         if self.ids and self.resume:
             raise click.UsageError("--resume does not go with --id: repeat the command for the remaining ids.")
         if not yes and not self.dry_run and (count := self._walk_all(dry_run=True)):
+            self._warn(is_plan=True)
             confirm(question.format(f"{count:,} dead letters of {self.group} on {self.topic}"), yes=False)
         self._run.repeat_hint = ACTS_AGAIN
         try:
             count = self._walk_all(dry_run=self.dry_run)
         except Failure as failure:
+            self._warn(is_plan=self.dry_run)
             if self.dry_run or not self._count:
                 raise
             message = f"{failure.message} {self._stopped()}"
             raise replace(failure, message=message, exit=Exit.PARTLY_DONE, definite=None) from failure
         except KeyboardInterrupt:
+            self._warn(is_plan=self.dry_run)
             if not self.dry_run:
                 self._run.printer.say(self._stopped())
             raise
-        item = {"group": self.group, "topic": self.topic, self._done: count, "dry_run": self.dry_run}
+        item: dict[str, object] = {"group": self.group, "topic": self.topic, self._done: count, "dry_run": self.dry_run}
+        if self._done == "redriven":
+            for name, letters in (
+                ("overtaken", self._overtakings.certain),
+                ("maybe_overtaken", self._overtakings.possible),
+            ):
+                item |= {name: letters.count, f"{name}_ids": letters.ids}
+            item["skipped"] = sum(walk.left_out for walk in self._walks)
         title = f"would be {self._done}" if self.dry_run else self._done
         self._run.printer.one(
             item, (Column("GROUP", "group"), Column("TOPIC", "topic"), Column(title.upper(), self._done))
         )
-        if missing := [walk.request.message_id for walk in self._walks if self.ids and not walk.count]:
+        self._warn(is_plan=self.dry_run)
+        if missing := [each.request.message_id for each in self._walks if self.ids and not each.count + each.left_out]:
             unknown = _not_found(self.group, self.topic, missing)
             raise replace(unknown, exit=Exit.PARTLY_DONE, definite=None) if count else unknown
 
@@ -181,14 +207,30 @@ class _Removal:
     def _count(self) -> int:
         return sum(walk.count for walk in self._walks)
 
+    def _warn(self, *, is_plan: bool) -> None:
+        """Say which of the dead letters are overtaken, and what becomes of those."""
+        if not self._overtakings:
+            return
+        verb = "would be" if is_plan else "were"
+        if self.skip_overtaken:
+            outcome = f"They {verb} left out, and stay dead letters."
+        else:
+            outcome = f"They {verb} redriven, and may overwrite newer data. --skip-overtaken leaves such letters out."
+        self._run.printer.say(f"warning: {self._overtakings} {outcome}")
+
+    def _request(self, **fields: Any) -> Request:  # noqa: ANN401 - fields of the request
+        if self._done == "deleted":
+            return pb.DiscardDeadLettersRequest(**fields)
+        return (pb.RedriveUnlessOvertakenRequest if self.skip_overtaken else pb.RedriveDeadLettersRequest)(**fields)
+
     def _walk_all(self, *, dry_run: bool) -> int:
         selection = {"group": self.group, "topic": self.topic, "reason": self.reason, "after": self.resume}
         # Leave those that arrived after the count.
         until_ms = max((walk.time_ms for walk in self._walks), default=None)
-        begin = partial(new_walk, self.rate, redrives=self._done == "redriven", until_time_ms=until_ms, **selection)
-        self._walks, said_s = [], time.monotonic()
+        self._walks, self._overtakings, said_s = [], Overtakings(), time.monotonic()
         for message_id in dict.fromkeys(self.ids or [b""]):
-            self._walks.append(walk := begin(message_id=message_id, dry_run=dry_run))
+            request = self._request(message_id=message_id, until_time_ms=until_ms, dry_run=dry_run, **selection)
+            self._walks.append(walk := Walk(request, self.rate, self._overtakings))
             while not walk.is_done:
                 time.sleep(walk.pause_s)
                 (self._run.reader if walk.request.dry_run else self._run.writer).advance(walk)

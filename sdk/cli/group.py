@@ -62,6 +62,7 @@ DEAD_LETTER_COLUMNS = (
     Column("OFFSET", "offset", right=True),
     Column("ATTEMPTS", "attempts", right=True),
     Column("GIVEN UP", "time"),
+    Column("OVERTAKEN", "overtaken"),
     Column("REASON", "reason"),
 )
 

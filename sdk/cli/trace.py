@@ -27,6 +27,7 @@ _STATES = {
     "expired": "removed by retention, except as a dead letter",
 }
 _TIMES = {"in_flight": "leased until", "retrying": "due", "dead": "since"}
+_OVERTAKEN = {"yes": "overtaken", "unknown": "may be overtaken"}
 
 
 def _words(value: object) -> str:
@@ -119,6 +120,7 @@ def _more(group: Item) -> str:
     parts = (
         group["paused"] and "paused",
         group["redriven"] and "redriven",
+        _OVERTAKEN.get(str(group["overtaken"])),
         group["attempts"] and f"attempt {group['attempts']}",
         group["time"] and f"{_TIMES.get(str(group['state']), 'at')} {group['time']}",
         group["detail"],

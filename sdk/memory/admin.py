@@ -35,6 +35,7 @@ from tallymq.proto.broker_logic.groups import (
 )
 from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag, unfinished_on
 from tallymq.proto.broker_logic.layout import initial_shards
+from tallymq.proto.broker_logic.overtaking import Check
 from tallymq.proto.broker_logic.scanning import filter_after
 from tallymq.proto.broker_logic.topics import (
     RETENTION_MS_DEFAULT,
@@ -53,7 +54,7 @@ from tallymq.txn.consumption.group import default_group
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.metadata.topic import updated
 from tallymq.txn.model import commands
-from tallymq.txn.model.answers import GroupInfo, GroupQueueInfo, QueueInfo, TopicInfo
+from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, QueueInfo, TopicInfo
 from tallymq.txn.model.outcomes import (
     Cancelled,
     DeadLettersDropped,
@@ -363,12 +364,12 @@ class Admin:
         """Return dead letters without their records."""
         self._group(request.group)
         queues, limit = range(len(self._topic(request.topic).queue_shards)), request.limit or LIMIT_DEFAULT
-        found = [
-            each
-            for queue in queues
-            for each in lookup.dead_letters(self._view, request.group, request.topic, queue, -1, limit)
-        ]
-        return pb.ListDeadLettersReply(dead_letters=map(dead_letters.letter_message, found[:limit]))
+        found: list[DeadLetterInfo] = []
+        for queue in queues:
+            if left := limit - len(found):
+                letters = lookup.dead_letters(self._view, request.group, request.topic, queue, -1, left)
+                found += self._check_overtaken(request.group, request.topic, letters).marked()
+        return pb.ListDeadLettersReply(dead_letters=map(dead_letters.letter_message, found))
 
     def delete_dead_letters(self, request: pb.DeleteDeadLettersRequest) -> pb.DeleteDeadLettersReply:
         """Delete the oldest dead letters of a queue."""
@@ -387,11 +388,22 @@ class Admin:
 
     def browse_dead_letters(self, request: pb.BrowseDeadLettersRequest) -> pb.BrowseDeadLettersReply:
         """Return a page of dead letters with their records."""
-        return dead_letters.listed_message(self._dead_letter_page(request).listed())
+        page = self._dead_letter_page(request)
+        if not request.unchecked:
+            page.mark_overtaken(self._check_overtaken(request.group, request.topic, page.letters))
+        return dead_letters.listed_message(page.listed())
 
     def redrive_dead_letters(self, request: pb.RedriveDeadLettersRequest) -> pb.HandledDeadLetters:
         """Requeue a page of dead letters."""
         page = self._dead_letter_page(request)
+        page.mark_overtaken(self._check_overtaken(request.group, request.topic, page.letters))
+        return self._remove_dead_letters(page, None if request.dry_run else page.redrive_command())
+
+    def redrive_unless_overtaken(self, request: pb.RedriveUnlessOvertakenRequest) -> pb.HandledDeadLetters:
+        """Requeue those dead letters of a page that are known not to be overtaken."""
+        page = self._dead_letter_page(request)
+        page.mark_overtaken(check := self._check_overtaken(request.group, request.topic, page.letters))
+        page.leave_out_overtaken(check)
         return self._remove_dead_letters(page, None if request.dry_run else page.redrive_command())
 
     def discard_dead_letters(self, request: pb.DiscardDeadLettersRequest) -> pb.HandledDeadLetters:
@@ -405,10 +417,16 @@ class Admin:
         self._group(selection.group)
         if place.queue >= len(topic.queue_shards):
             raise Refused(Error.UNKNOWN_QUEUE, topic.name)
-        for_redrive = isinstance(request, pb.RedriveDeadLettersRequest)
+        for_redrive = isinstance(request, dead_letters.RedriveRequest)
         page = dead_letters.Page(self._view, topic, selection, place, for_redrive=for_redrive)
         list(page.read_records(self._state.shard.read))
         return page
+
+    def _check_overtaken(self, group: str, topic: str, letters: list[DeadLetterInfo]) -> Check:
+        info = self._topic(topic)
+        check = Check(dict.fromkeys(info.queue_shards, self._state.shard), info, group, letters)
+        list(check.steps())
+        return check
 
     def _remove_dead_letters(self, page: dead_letters.Page, command: commands.Command | None) -> pb.HandledDeadLetters:
         result = DeadLettersRemoved(len(page.letters)) if command is None else self._state.require(command)

@@ -79,6 +79,7 @@ REPEATS: Mapping[str, tuple[Repeat, Callable[[Fields], bool]]] = {
     "Admin.ResetGroup": (Repeat.ACTS_AGAIN, lambda fields: _has_request_id(fields) or _is_dry_run(fields)),
     "Admin.DeleteDeadLetters": (Repeat.ACTS_AGAIN, lambda fields: bool(fields.get("until_time_ms"))),
     "Admin.RedriveDeadLetters": (Repeat.ACTS_AGAIN, _is_fixed_page),
+    "Admin.RedriveUnlessOvertaken": (Repeat.ACTS_AGAIN, _is_fixed_page),
     "Admin.DiscardDeadLetters": (Repeat.ACTS_AGAIN, _is_fixed_page),
     "Admin.RedeliverMessages": (Repeat.ACTS_AGAIN, _never),
     "Admin.AddNode": (Repeat.LACKS_TOKEN, _is_dry_run),

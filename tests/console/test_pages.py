@@ -196,6 +196,28 @@ def test_a_group_is_watched_paused_limited_reset_and_deleted(console, api):
     console.shows("Group billing is deleted")
 
 
+def test_overtaken_dead_letters_are_marked_and_can_be_left_out(console, api):
+    api.call("PUT /topics/states", queue_count=1)
+    api.call("PUT /groups/copier")
+    api.send("states", {"key": "a", "body": "outdated"}, {"key": "b", "body": "current"})
+    api.bury(api.receive("states", "copier", 2), "too long")
+    api.send("states", {"key": "a", "body": "newer"})
+    console.open("/console/trace?q=a&topic=states")
+    console.shows("A later message of its key has overtaken it")
+    console.open("/console/dead-letters?group=copier&topic=states")
+    expect(console.row("outdated").locator(".badge")).to_have_text("overtaken")
+    expect(console.row("current").locator(".badge")).to_have_count(0)
+    console.click("Redrive all")
+    console.shows("has overtaken 1 dead letter")
+    console.page.get_by_label("Leave out overtaken dead letters").check()
+    console.click("Redrive")
+    console.shows("They were left out.")
+    expect(console.row("current")).to_have_count(0)
+    console.click("Redrive all")
+    console.click("Redrive")
+    console.shows("They may overwrite newer data.")
+
+
 def test_dead_letters_are_read_redriven_and_deleted(console, api):
     api.call("PUT /topics/emails", queue_count=2)
     api.call("PUT /groups/sender")

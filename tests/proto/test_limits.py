@@ -236,7 +236,9 @@ LIST_MAX = {
 }  # fmt: skip
 SHARDS_MAX = next(setting.high for setting in settings.CORE_SETTINGS if setting.key == "shards")
 FILTERED = ("SubscribeStart", "FetchRequest", "ClaimFilterRequest", "ReadRequest", "GroupOptions")
-SELECTIONS = [f"{verb}DeadLettersRequest" for verb in ("Browse", "Redrive", "Discard")]
+SELECTIONS = [f"{verb}DeadLettersRequest" for verb in ("Browse", "Redrive", "Discard")] + [
+    "RedriveUnlessOvertakenRequest"
+]
 KEYED = ("CreateUser", "AddUserKey", "SetAuthMode")
 OF_WEBHOOKS = ("CreateWebhookRequest", "UpdateWebhookRequest")
 OF_PRINCIPALS = ("DeleteUser", "SuspendUser", "ResumeUser", "GetUser", "AddGrants", "RemoveGrants", "GetPermission")

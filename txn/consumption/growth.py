@@ -42,6 +42,12 @@ def split(draft: Draft, topic: str, root: int, queue: QueueState, queue_count: i
     return found
 
 
+def family_of(queue: QueueState, number: int) -> range:
+    """Return the numbers of a queue and of all others that descend from the same original queue."""
+    count = queue.queue_count if queue.split is None else queue.split.queue_count
+    return range(number % queue.queue_count, count, queue.queue_count)
+
+
 def is_blocked(draft: Draft, topic: str, cursor_id: bytes, queue: QueueState) -> bool:
     """Return whether a group has yet to finish messages that precede those of a queue."""
     for parent_id, parent, end in _ancestors(draft, topic, cursor_id, queue):

@@ -15,7 +15,7 @@ from itertools import groupby
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import unhandled
+from tallymq.txn.consumption import growth, unhandled
 from tallymq.txn.consumption.dead_letter import record_at, reduce
 from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.consumption.in_flight import entries_at, spanned_bits, spanning, unfinished_bits
@@ -31,6 +31,8 @@ from tallymq.txn.model.state import CursorState, DeadState, QueueEntry, QueueSta
 
 REPAIR_HELD = "repair held"
 """Begins the reason of a repaired message that would send something twice. Its redrive is no repair, and sends it."""
+UNCHECKED_MESSAGES_MAX = 16_384
+"""If more messages have arrived since the leader's check for overtaken letters, the redrive takes no letter."""
 
 _Removed = Callable[[int, CursorState, DeadState, list[int]], None]
 """Called with the group's number and cursor, and with each run of dead letters and its removed offsets."""
@@ -57,7 +59,33 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
 
     # Messages that were committed earlier in this entry come first.
     append_visible(draft)
+    if command.checked_offsets and queue is not None and is_ordered:
+        newer = _keys_since_check(draft, command, queue)
+        kept = () if newer is None else [each for each in command.offsets if _packed(hashes[each]) not in newer]
+        command = replace(command, offsets=tuple(kept))
     return _remove(draft, command, requeue)
+
+
+def _keys_since_check(draft: Draft, command: RedriveDeadLetters, queue: QueueState) -> set[bytes] | None:
+    """Return the key hashes of the messages that arrived after the leader's check, or None if that cannot be told."""
+    family = growth.family_of(queue, command.queue)
+    if len(family) != len(command.checked_offsets):
+        return None
+    found: set[bytes] = set()
+    messages_left = UNCHECKED_MESSAGES_MAX
+    for number, offset in zip(family, command.checked_offsets, strict=True):
+        member = draft.get(keys.queue_key(command.topic, number), QueueState)
+        if member is None or offset < member.first_offset:
+            return None
+        if (messages_left := messages_left - max(member.next_offset - offset, 0)) < 0:
+            return None
+        for entry in entries_at(draft, keys.queue_id_of(queue.topic_id, number), offset):
+            found.update(entry.key_hashes[start : start + 8] for start in range(0, len(entry.key_hashes), 8))
+    return found
+
+
+def _packed(key_hash: int) -> bytes:
+    return hold_queue.pack([key_hash])
 
 
 def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:

@@ -16,6 +16,7 @@ from tallymq.txn.model.types import (
     NodeStage,
     OperationKind,
     OperationStage,
+    Overtaken,
     Reference,
     Role,
     Struct,
@@ -157,6 +158,7 @@ class DeadLetterInfo(Struct, frozen=True):
     instance: int
     sequence: int
     position: int
+    overtaken: Overtaken = Overtaken.UNKNOWN
 
 
 class DelayedInfo(Struct, frozen=True, order=True):

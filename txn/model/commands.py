@@ -852,6 +852,9 @@ class RedriveDeadLetters(BaseCommand, frozen=True, tag=64):
     offsets: tuple[int, ...]
     key_hashes: tuple[int, ...]
     run: int
+    checked_offsets: tuple[int, ...] = ()
+    """For each queue of `growth.family_of`, the offset up to which the leader found no message that overtakes these
+    letters. A letter stays dead if its key has a message from there on. Empty: all letters are redriven."""
 
 
 class Redeliver(BaseCommand, frozen=True, tag=66):
@@ -1367,13 +1370,14 @@ _SINCE: dict[type[Struct], int] = {
 checks."""
 
 
-_FIELDS_OF_12: dict[type[Struct], Callable[[Any], bool]] = {
-    OpenMqttSession: lambda command: bool(command.principal or command.client_id),
-    PutGroup: lambda command: any(each.dead_letters_kept_ms for each in command.options),
-    UpdateGroup: lambda command: "dead_letters_kept_ms" in command.changed,
-    PutQuotas: lambda command: "groups" in command.changed,
+_LATER_FIELDS: dict[type[Struct], tuple[int, Callable[[Any], bool]]] = {
+    OpenMqttSession: (MACHINE_VERSION_12, lambda command: bool(command.principal or command.client_id)),
+    PutGroup: (MACHINE_VERSION_12, lambda command: any(each.dead_letters_kept_ms for each in command.options)),
+    UpdateGroup: (MACHINE_VERSION_12, lambda command: "dead_letters_kept_ms" in command.changed),
+    PutQuotas: (MACHINE_VERSION_12, lambda command: "groups" in command.changed),
+    RedriveDeadLetters: (MACHINE_VERSION_14, lambda command: bool(command.checked_offsets)),
 }
-"""For older commands: whether one uses a field of version 12."""
+"""For older commands: the version that added a field, and whether a command uses that field."""
 
 
 def needs_more_nodes(command: Struct) -> bool:
@@ -1393,8 +1397,8 @@ def _version(command: Command) -> int:
         return 5 if any(batch.key_hashes for batch in command.batches) else 1
     if type(command) is Decide:
         return MACHINE_VERSION_11 if command.principal == ANY_PRINCIPAL else 1
-    if type(command) in _FIELDS_OF_12 and _FIELDS_OF_12[type(command)](command):
-        return MACHINE_VERSION_12
+    if type(command) in _LATER_FIELDS and _LATER_FIELDS[type(command)][1](command):
+        return _LATER_FIELDS[type(command)][0]
     if isinstance(command, RaiseVersion):
         return max(command.version, _SINCE[RaiseVersion])
     if type(command) is CreateTopic or type(command) is EnsureQueue:

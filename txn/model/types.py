@@ -250,6 +250,14 @@ class TransactionState(IntEnum):
     ROLLED_BACK = 3
 
 
+class Overtaken(IntEnum):
+    """Whether a later message of its key has overtaken a dead letter."""
+
+    UNKNOWN = 0
+    NO = 1
+    YES = 2
+
+
 class DeliveryStage(IntEnum):
     """The delivery status of a visible message for one consumer group."""
 

@@ -82,7 +82,7 @@ _STATED_COSTS: dict[type[Any], Callable[[Any], int]] = {
     DropDeadLetters: lambda command: command.limit,
     DiscardDeadLetters: lambda command: 2 * len(command.offsets),
     Redeliver: lambda command: 8 * len(command.offsets),
-    RedriveDeadLetters: lambda command: 4 * len(command.offsets),
+    RedriveDeadLetters: lambda command: 4 * len(command.offsets) + 256 * bool(command.checked_offsets),
     # It must be alone in its entry, or the copies would keep the bodies of other commands.
     CompactDeadLetters: lambda _: APPLY_COST_MAX + 1,
     CountUsage: lambda command: 2 * command.limit,

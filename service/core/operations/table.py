@@ -151,6 +151,9 @@ OPERATIONS = Table({
         Operation("admin.dead_letters.remove", DeadLetterAdmin.remove, SHARD,
                   both(may(ADMINISTER, "consumer_group", "selection.group"), may(DESCRIBE, "topic", "selection.topic")),
                   audit=_REMOVE_DEAD_LETTERS),
+        Operation("admin.dead_letters.redrive_unless_overtaken", DeadLetterAdmin.redrive_unless_overtaken, SHARD,
+                  both(may(ADMINISTER, "consumer_group", "selection.group"), may(DESCRIBE, "topic", "selection.topic")),
+                  audit=Audit("consumer_group", "group")),
     ),
     ReconciliationAdmin: (
         Operation("admin.reconciliation.scan_group", ReconciliationAdmin.scan_group, SHARD,

@@ -187,7 +187,8 @@ class Admin(AccessHandlers):
     async def browse_dead_letters(
         self, request: pb.BrowseDeadLettersRequest, principal: Principal
     ) -> pb.BrowseDeadLettersReply:
-        listed = await self._call(DeadLetterAdmin.list_with_records, principal, dead_letters.selection_of(request))
+        selection = dead_letters.selection_of(request)
+        listed = await self._call(DeadLetterAdmin.list_with_records, principal, selection, unchecked=request.unchecked)
         return dead_letters.listed_message(listed)
 
     async def redrive_dead_letters(
@@ -195,6 +196,13 @@ class Admin(AccessHandlers):
     ) -> pb.HandledDeadLetters:
         selection = dead_letters.selection_of(request)
         handled = await self._call(DeadLetterAdmin.remove, principal, selection, redrive=True, dry_run=request.dry_run)
+        return dead_letters.handled_message(handled)
+
+    async def redrive_unless_overtaken(
+        self, request: pb.RedriveUnlessOvertakenRequest, principal: Principal
+    ) -> pb.HandledDeadLetters:
+        selection, dry_run = dead_letters.selection_of(request), request.dry_run
+        handled = await self._call(DeadLetterAdmin.redrive_unless_overtaken, principal, selection, dry_run=dry_run)
         return dead_letters.handled_message(handled)
 
     async def discard_dead_letters(

@@ -133,6 +133,7 @@ ADMIN_ROUTES = (
     _route("DELETE /v1/topics/{topic}/groups/{group}/dead-letters", "DeleteDeadLetters", ["queue"]),
     _route("GET /v1/topics/{topic}/groups/{group}/dead-letters/messages", "BrowseDeadLetters"),
     _route("POST /v1/topics/{topic}/groups/{group}/dead-letters/redrive", "RedriveDeadLetters"),
+    _route("POST /v1/topics/{topic}/groups/{group}/dead-letters/redrive-unless-overtaken", "RedriveUnlessOvertaken"),
     _route("POST /v1/topics/{topic}/groups/{group}/dead-letters/discard", "DiscardDeadLetters"),
     _route("GET /v1/topics/{topic}/groups/{group}/queues/{queue}/messages", "ScanGroup"),
     _route("POST /v1/topics/{topic}/groups/{group}/queues/{queue}/redeliver", "RedeliverMessages"),

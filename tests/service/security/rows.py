@@ -203,6 +203,7 @@ RESOURCES = (
         lambda n: position(n) | {"topic_id": n.topic_id, "queue": 0, "offsets": [1 << 40]},
     ),
     Row("Admin.RedriveDeadLetters", DEAD_LETTERS, position),
+    Row("Admin.RedriveUnlessOvertaken", DEAD_LETTERS, position),
     Row("Admin.DiscardDeadLetters", DEAD_LETTERS, position),
     Row("Admin.ListTransactions", ()),
     Row("Admin.ListTransactions", producers("describe"), lambda n: {"producer_group": n.producers}),

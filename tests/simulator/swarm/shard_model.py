@@ -232,11 +232,17 @@ class ShardModel:
     def _append_again(self, place: Place, command: c.Command, count: int, copies: Copies) -> None:
         messages, position = self.deliveries.queues[place[2:]].messages, self.deliveries.positions[place]
         named = Counter((command.run, messages[offset].number) for offset in command.offsets if offset < len(messages))
-        due = len(position.dead.intersection(command.offsets)) if isinstance(command, c.RedriveDeadLetters) else 0
+        taken = position.dead.intersection(command.offsets) if isinstance(command, c.RedriveDeadLetters) else set()
+        if taken and command.checked_offsets:
+            # The command leaves the letters whose keys got a message after the leader's check.
+            stored = pairs(self.view, keys.DEAD_LETTERS, DeadState)
+            taken = taken.difference(*[dead_offsets(dead) for key, dead in stored if self.place_of(key) == place])
+            named = Counter((command.run, messages[offset].number) for offset in taken)
+        due = len(taken)
         if not due <= count <= (named & copies).total():
             raise Violation(f"redrive: {command} counts {count} of {due} dead letters, and appended {[*copies]}")
         if isinstance(command, c.RedriveDeadLetters):
-            position.dead.difference_update(command.offsets)
+            position.dead -= taken
         else:
             # It also takes the dead letters of earlier repairs, which are copies for this group.
             repairs = {each for each in position.dead.intersection(command.offsets) if messages[each].only_for}

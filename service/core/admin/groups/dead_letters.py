@@ -2,16 +2,58 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Sequence
+from itertools import compress
+
 from tallymq.proto.broker_logic.dead_letters import Handled, Listed, Page, Selection, check_selection
+from tallymq.proto.broker_logic.overtaking import Check
 from tallymq.service.core.access import Principal
+from tallymq.service.core.audit.changes import within_deadline
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.replica_queries import group_record
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.upgrade import require_version
+from tallymq.service.core.upgrade import require_support, require_version
+from tallymq.service.core.watching import catch_up_with_leader, has_follower
+from tallymq.txn.model.answers import DeadLetterInfo, TopicInfo
 from tallymq.txn.model.outcomes import DeadLettersRemoved
+from tallymq.txn.model.types import MACHINE_VERSION_14
 from tallymq.txn.queries import lookup
+
+CHECK_S = 3.0
+"""How long one call looks for the messages that have overtaken its dead letters. The rest are then unknown."""
+
+
+def check_deadline_s() -> float:
+    """Return the loop time at which the current call must stop checking."""
+    return asyncio.get_running_loop().time() + within_deadline(CHECK_S)
+
+
+async def current_replicas(cluster: Cluster, shards: Sequence[Shard]) -> list[Shard]:
+    """Bring the local followers among some shards up to date. Return those that are, and the shards led here."""
+    followers = [each for each in shards if has_follower(cluster, each)]
+    caught_up = await asyncio.gather(*(catch_up_with_leader(cluster, each) for each in followers))
+    return [*compress(followers, caught_up), *(each for each in shards if each.is_leader)]
+
+
+async def check_overtaken(
+    cluster: Cluster,
+    shards: Sequence[Shard],
+    topic: TopicInfo,
+    group: str,
+    letters: Sequence[DeadLetterInfo],
+    until_s: float,
+) -> Check:
+    """Check dead letters of one queue on current local replicas, in time slices, until the loop time `until_s`."""
+    check = Check({each.number: each for each in shards}, topic, group, letters)
+    now_s = asyncio.get_running_loop().time
+    for _ in check.steps():
+        if now_s() >= until_s:
+            break
+        await cluster.query_slice.pause()
+    return check
 
 
 class DeadLetterAdmin:
@@ -20,25 +62,58 @@ class DeadLetterAdmin:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
-    async def list_with_records(self, principal: Principal, selection: Selection) -> Listed:
-        """Return a page of dead letters with their records."""
+    async def list_with_records(self, principal: Principal, selection: Selection, *, unchecked: bool = False) -> Listed:
+        """Return a page of dead letters with their records. Unless `unchecked`, tell which are overtaken."""
         shard, page = await self._select(selection, for_redrive=False)
         await self._read_records(shard, page)
+        if not unchecked:
+            await self._mark_overtaken(shard, page, selection)
         return page.listed()
 
     async def remove(self, principal: Principal, selection: Selection, *, redrive: bool, dry_run: bool) -> Handled:
         """Redrive a page of dead letters atomically, or else delete it."""
         shard, page = await self._select(selection, for_redrive=redrive)
         time_ms = shard.clock_ms
-        if dry_run or not page.letters:
-            return page.handled(len(page.letters), time_ms)
-        if redrive and self._cluster.topic(selection.topic).ordered_by_key:
+        if redrive and not dry_run and self._cluster.topic(selection.topic).ordered_by_key:
             # Dead letters are stored without their key hashes.
             await self._read_records(shard, page)
+        if redrive:
+            await self._mark_overtaken(shard, page, selection)
+        if dry_run or not page.letters:
+            return page.handled(len(page.letters), time_ms)
         await require_version(self._cluster, shard)
         result = await self._cluster.require(shard, page.redrive_command() if redrive else page.discard_command())
         assert isinstance(result, DeadLettersRemoved)
         return page.handled(result.count, time_ms)
+
+    async def redrive_unless_overtaken(self, principal: Principal, selection: Selection, *, dry_run: bool) -> Handled:
+        """Redrive those dead letters of a page that are known not to be overtaken."""
+        shard, page = await self._select(selection, for_redrive=True)
+        time_ms = shard.clock_ms
+        if dry_run:
+            require_support(self._cluster, shard, MACHINE_VERSION_14)
+        else:
+            await require_version(self._cluster, shard, MACHINE_VERSION_14)
+        await self._read_records(shard, page)
+        page.leave_out_overtaken(await self._mark_overtaken(shard, page, selection))
+        if dry_run or not page.letters:
+            return page.handled(len(page.letters), time_ms)
+        result = await self._cluster.require(shard, page.redrive_command())
+        assert isinstance(result, DeadLettersRemoved)
+        if result.count < len(page.letters):
+            page.note_refused(shard.view)
+        return page.handled(result.count, time_ms)
+
+    async def _mark_overtaken(self, shard: Shard, page: Page, selection: Selection) -> Check:
+        cluster, shards = self._cluster, [shard]
+        topic = cluster.topic(selection.topic)
+        if page.letters and not topic.ordered_by_key:
+            # Without key order, a key can have messages on several shards.
+            others = [cluster.shards[number] for number in sorted(set(topic.queue_shards) - {shard.number})]
+            shards += await current_replicas(cluster, others)
+        check = await check_overtaken(cluster, shards, topic, selection.group, page.letters, check_deadline_s())
+        page.mark_overtaken(check)
+        return check
 
     async def _select(self, selection: Selection, *, for_redrive: bool) -> tuple[Shard, Page]:
         place = check_selection(selection)

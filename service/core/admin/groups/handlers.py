@@ -34,6 +34,7 @@ from tallymq.proto.broker_logic.validation import (
     check_text,
 )
 from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.admin.groups.dead_letters import check_deadline_s, check_overtaken, current_replicas
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
@@ -272,10 +273,16 @@ class GroupAdmin:
             found: list[DeadLetterInfo] = []
             for queue, number in enumerate(info.queue_shards):
                 if number == shard.number and (left := limit - len(found)) > 0:
-                    found += await self._cluster.query(dead_letters, shard, group, topic, queue, left)
+                    letters = await self._cluster.query(dead_letters, shard, group, topic, queue, left)
+                    if letters and shard in current:
+                        letters = (
+                            await check_overtaken(self._cluster, current, info, group, letters, until_s)
+                        ).marked()
+                    found += letters
             return found
 
-        await catch_up_followers(self._cluster, shards_of(self._cluster, info))
+        current = await current_replicas(self._cluster, shards_of(self._cluster, info))
+        until_s = check_deadline_s()
         answers, missing = await self._cluster.query_available(letters_of, shards_of(self._cluster, info))
         letters = sorted((letter for found in answers.values() for letter in found), key=lambda letter: letter.queue)
         return letters[:limit], missing

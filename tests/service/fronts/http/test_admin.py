@@ -136,6 +136,26 @@ async def test_one_request_redrives_dead_letters_of_all_queues(http: Http) -> No
     assert (await http.send(f"POST {group}/dead-letters/redrive", json={"after": "00"})).problem[1] == "OUT_OF_RANGE"
 
 
+async def test_overtaken_dead_letters_are_marked_and_can_be_left_out(http: Http) -> None:
+    await http.ok("PUT /v1/topics/jobs")
+    messages = [{"topic": "jobs", "key": str(number), "body": "x"} for number in range(8)]
+    ids = (await http.ok("POST /v1/messages", json={"messages": messages}))["message_ids"]
+    group, receipts = "/v1/topics/jobs/groups/workers", []
+    while len(receipts) < len(ids):
+        received = await http.ok(f"POST {group}/receive?max_messages=8&wait_ms=1000")
+        receipts += [each["receipt"] for each in received["messages"]]
+    await http.ok("POST /v1/nack", json={"receipts": receipts, "dead_letter": True})
+    await http.ok("POST /v1/messages", json={"messages": messages[:5]})
+    for path in ("dead-letters", "dead-letters/messages"):
+        found = {
+            each["message_id"]: each["overtaken"] for each in (await http.ok(f"GET {group}/{path}"))["dead_letters"]
+        }
+        assert [found[each] for each in ids] == ["yes"] * 5 + ["no"] * 3
+    for path, count in (("redrive-unless-overtaken", 3), ("redrive", 5)):
+        done = await http.ok(f"POST {group}/dead-letters/{path}", json={})
+        assert (done["count"], sorted(done["overtaken_ids"]), done["checked"]) == (count, sorted(ids[:5]), True)
+
+
 async def test_a_delayed_message_is_listed_and_cancelled(http: Http) -> None:
     await http.ok("PUT /v1/topics/jobs")
     message = {"topic": "jobs", "body": "x", "delivery_time_ms": time.time_ns() // 1_000_000 + 300 * 86_400_000}

@@ -53,7 +53,11 @@ async def reset(client: Client) -> None:
 @action("dead letters", 1.5, c.RedriveDeadLetters, c.DiscardDeadLetters)
 async def remove_dead_letters(client: Client) -> None:
     """Redrive or discard them, page by page."""
-    method = "RedriveDeadLetters" if client.maybe(0.7) else "DiscardDeadLetters"
+    method = (
+        client.chance.choice(("RedriveDeadLetters", "RedriveUnlessOvertaken"))
+        if client.maybe(0.7)
+        else "DiscardDeadLetters"
+    )
     fields, after = {"group": client.group(), "topic": client.source(), "limit": client.chance.choice((2, 100))}, b""
     while after := (await client.admin(method, after=after, **fields)).next:
         await client.pause(0.2)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
+from tallymq._base.dead_letters import Overtakings
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
@@ -16,7 +17,7 @@ from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.pages.groups import dead_letters_in, get_group, readings_of
 from tallymq.service.fronts.http.console.pages.messages import letter_place
 from tallymq.service.fronts.http.console.survey import survey
-from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Page, Prompt, View, Visit, invalid, url
+from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, invalid, url
 from tallymq.service.fronts.http.dead_letters import across_queues
 
 COUNT_S = 0.4
@@ -25,12 +26,19 @@ WALK_S = 20.0
 """How long one request redrives or deletes. The user repeats it for the rest."""
 
 _SELECTION = ("group", "topic", "reason", "id")
+_SKIP_OVERTAKEN = Field(
+    "skip_overtaken",
+    "Leave out overtaken dead letters",
+    help="Those that a later message of their key has overtaken, or may have, stay dead letters.",
+    kind="checkbox",
+)
 
 
 class _Walk(NamedTuple):
     handled: int
     is_complete: bool
     time_ms: int
+    overtakings: Overtakings
 
 
 def _selection(visit: Visit) -> dict[str, Any]:
@@ -80,12 +88,15 @@ def _index(visit: Visit, rows: list[tuple[str, str, int]], *, is_complete: bool)
 async def _walk(visit: Visit, redrive: bool, seconds: float, *, dry_run: bool) -> _Walk:
     until_ms = 0 if dry_run else visit.number("until", most=2**52)
     fields = _selection(visit) | {"limit": LIMIT_MAX, "dry_run": dry_run, "until_time_ms": until_ms}
-    admin, principal = visit.admin, visit.principal
+    admin, principal, overtakings = visit.admin, visit.principal, Overtakings()
     count, time_ms, until_s, is_single = 0, 0, time.monotonic() + seconds, bool(visit.text("offset"))
     after = letter_place(visit.number("queue"), visit.number("offset", most=2**63 - 2)) if is_single else b""
     while True:
         try:
-            if redrive:
+            if redrive and not dry_run and visit.text("skip_overtaken"):
+                request = pb.RedriveUnlessOvertakenRequest(**fields, after=after)
+                page = await admin.redrive_unless_overtaken(request, principal)
+            elif redrive:
                 page = await admin.redrive_dead_letters(pb.RedriveDeadLettersRequest(**fields, after=after), principal)
             else:
                 page = await admin.discard_dead_letters(pb.DiscardDeadLettersRequest(**fields, after=after), principal)
@@ -94,9 +105,11 @@ async def _walk(visit: Visit, redrive: bool, seconds: float, *, dry_run: bool) -
                 raise
             message = f"It stopped after {counted(count, 'dead letter')}: {refused.message}"
             raise Refused(refused.name, message=message, hint=refused.row.hint) from None
+        if redrive:
+            overtakings.add(page)
         count, time_ms, after = count + page.count, max(time_ms, page.time_ms), b"" if is_single else page.next
         if not after or time.monotonic() > until_s:
-            return _Walk(count, not after, time_ms)
+            return _Walk(count, not after, time_ms, overtakings)
 
 
 async def _ask(redrive: bool, visit: Visit) -> Prompt:
@@ -112,6 +125,10 @@ async def _ask(redrive: bool, visit: Visit) -> Prompt:
     subject += f" of {group} on {topic}" + (f' with "{reason}" in the reason' if reason else "")
     if redrive:
         plan = [f"{subject} will be delivered again, to this group only, with fresh attempts."]
+        if walk.overtakings:
+            plan.append(f"{walk.overtakings} Unless you leave them out, they may overwrite newer data.")
+        if not walk.is_complete:
+            plan.append("Not all have been checked yet: a later message of the same key may have overtaken others.")
     else:
         plan = [f"{subject} will be deleted for good."]
     verb, hidden = (
@@ -120,7 +137,8 @@ async def _ask(redrive: bool, visit: Visit) -> Prompt:
     )
     if not visit.text("id"):
         plan.append("Messages that become dead letters from now on are left alone.")
-    return Prompt(f"{verb} dead letters", verb, _address(visit), plan, hidden=hidden, is_destructive=not redrive)
+    fields = [_SKIP_OVERTAKEN] if redrive else []
+    return Prompt(f"{verb} dead letters", verb, _address(visit), plan, fields, hidden, is_destructive=not redrive)
 
 
 async def _run(redrive: bool, visit: Visit) -> Done:
@@ -128,6 +146,9 @@ async def _run(redrive: bool, visit: Visit) -> Done:
         raise invalid("Look at the plan first.")
     walk = await _walk(visit, redrive, WALK_S, dry_run=False)
     rest = "" if walk.is_complete else " More may remain: repeat it for the rest."
+    if walk.overtakings:
+        outcome = "They were left out." if visit.text("skip_overtaken") else "They may overwrite newer data."
+        rest = f" {walk.overtakings} {outcome}{rest}"
     return Done(_address(visit), f"{'Redrove' if redrive else 'Deleted'} {counted(walk.handled, 'dead letter')}.{rest}")
 
 

@@ -107,7 +107,8 @@ async def _find(visit: Visit) -> pb.GetMessageReply:
         topic, queue, offset = visit.text("topic"), visit.number("queue"), visit.number("offset", most=2**63 - 2)
         found: Sequence[Listed | pb.DeadLetter]
         if group := visit.text("group"):
-            letter = pb.BrowseDeadLettersRequest(group=group, topic=topic, after=letter_place(queue, offset))
+            place = letter_place(queue, offset)
+            letter = pb.BrowseDeadLettersRequest(group=group, topic=topic, after=place, unchecked=True)
             found = (await visit.admin.browse_dead_letters(letter, visit.principal)).dead_letters
         else:
             request = pb.BrowseRequest(topic=topic, queue=queue, offset=offset, records_max=1)
