@@ -121,5 +121,12 @@ class Walk:
             self.overtakings.add(reply if reply.count >= plan.count else plan)
 
 
+def request_type(*, redrives: bool, skip_overtaken: bool) -> type[Request]:
+    """Return the class of a redrive's or a deletion's requests."""
+    if not redrives:
+        return pb.DiscardDeadLettersRequest
+    return pb.RedriveUnlessOvertakenRequest if skip_overtaken else pb.RedriveDeadLettersRequest
+
+
 def _flagged(reply: pb.HandledDeadLetters) -> int:
     return len(reply.overtaken_ids) + len(reply.maybe_overtaken_ids)

@@ -9,7 +9,7 @@ from typing import Any, Literal
 import click
 
 from tallymq._base.compression import plain_body
-from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk
+from tallymq._base.dead_letters import RATE_MAX, Overtakings, Walk, request_type
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.cli.command import Group, Run, confirm, parameters, pass_run, yes_option
 from tallymq.cli.delayed import LISTED_MAX
@@ -18,7 +18,6 @@ from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.record import letter_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
-from tallymq.proto import admin_pb2 as pb
 
 SHOWN_CHARACTERS = 60
 PROGRESS_S = 5.0
@@ -86,9 +85,9 @@ def list_(run: Run, group: str, topic: str, reason: str | None, limit: int, afte
     OVERTAKEN tells whether GROUP has handled a later message of the same key, or will get one before a redrive.
     """
     letters, after = run.reader.read_dead_letters(limit, group=group, topic=topic, reason=reason, after=after)
-    items = map(letter_item, letters)
-    run.printer.list([*(items if run.printer.for_programs else map(_row, items))], LIST_COLUMNS, "No dead letters.")
-    if not run.printer.for_programs and any(each.overtaken != pb.OVERTAKEN_NO for each in letters):
+    items = [*map(letter_item, letters)]
+    run.printer.list(items if run.printer.for_programs else [*map(_row, items)], LIST_COLUMNS, "No dead letters.")
+    if not run.printer.for_programs and any(each["overtaken"] != "no" for each in items):
         run.printer.say(
             "Unless OVERTAKEN is 'no', a redrive could overwrite what a later message of the same key has written. "
             "`dead-letter redrive --skip-overtaken` leaves those out."
@@ -218,18 +217,14 @@ class _Removal:
             outcome = f"They {verb} redriven, and may overwrite newer data. --skip-overtaken leaves such letters out."
         self._run.printer.say(f"warning: {self._overtakings} {outcome}")
 
-    def _request(self, **fields: Any) -> Request:  # noqa: ANN401 - fields of the request
-        if self._done == "deleted":
-            return pb.DiscardDeadLettersRequest(**fields)
-        return (pb.RedriveUnlessOvertakenRequest if self.skip_overtaken else pb.RedriveDeadLettersRequest)(**fields)
-
     def _walk_all(self, *, dry_run: bool) -> int:
         selection = {"group": self.group, "topic": self.topic, "reason": self.reason, "after": self.resume}
         # Leave those that arrived after the count.
         until_ms = max((walk.time_ms for walk in self._walks), default=None)
+        new_request = request_type(redrives=self._done == "redriven", skip_overtaken=self.skip_overtaken)
         self._walks, self._overtakings, said_s = [], Overtakings(), time.monotonic()
         for message_id in dict.fromkeys(self.ids or [b""]):
-            request = self._request(message_id=message_id, until_time_ms=until_ms, dry_run=dry_run, **selection)
+            request = new_request(message_id=message_id, until_time_ms=until_ms, dry_run=dry_run, **selection)
             self._walks.append(walk := Walk(request, self.rate, self._overtakings))
             while not walk.is_done:
                 time.sleep(walk.pause_s)

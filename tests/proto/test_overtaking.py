@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 import xxhash
-from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.overtaking import Check
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
@@ -163,8 +162,3 @@ def test_a_letter_stays_dead_if_its_key_gets_a_message_between_the_check_and_the
     queue.publish("z" * UNCHECKED_MESSAGES_MAX)
     queue.redrive(2, checked_offsets=check.checked_offsets())
     assert list(queue.letters()) == [0, 2]
-
-
-def test_the_guard_needs_state_machine_14():
-    plain = c.RedriveDeadLetters(*AT, (0,), (1,), 1)
-    assert [c.machine_version([each]) for each in (plain, replace(plain, checked_offsets=(0,)))] == [11, 14]

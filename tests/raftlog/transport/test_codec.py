@@ -200,7 +200,8 @@ SHIPMENTS = [
     c.FenceSource("topic", 7, 1, bytes(16), 9),
 ]
 STEP = c.StepTime(9, 5)
-COMMANDS += [*BY_OFFSETS, *SHIPMENTS, STEP]
+CHECKED_REDRIVE = c.RedriveDeadLetters("g", "t", 1, 2, (3,), (4,), 5, (6, 1 << 62))
+COMMANDS += [*BY_OFFSETS, *SHIPMENTS, STEP, CHECKED_REDRIVE]
 NODES = (c.PutNode, c.BeginAdd, c.Join, c.BeginRemove, c.BeginReplace, c.CancelOperation, c.EndOperation)
 
 
@@ -401,7 +402,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert [command for command in COMMANDS if c.machine_version([command]) == 11] == REFUNDS
     assert {c.machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
     assert {c.machine_version([command]) for command in SHIPMENTS} == {13}
-    assert c.machine_version([STEP]) == STATE_MACHINE_VERSION == 14
+    assert c.machine_version([STEP]) == c.machine_version([CHECKED_REDRIVE]) == STATE_MACHINE_VERSION == 14
     assert c.machine_version([c.RaiseVersion(8)]) == 8
 
 

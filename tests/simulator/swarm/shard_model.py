@@ -235,8 +235,7 @@ class ShardModel:
         taken = position.dead.intersection(command.offsets) if isinstance(command, c.RedriveDeadLetters) else set()
         if taken and command.checked_offsets:
             # The command leaves the letters whose keys got a message after the leader's check.
-            stored = pairs(self.view, keys.DEAD_LETTERS, DeadState)
-            taken = taken.difference(*[dead_offsets(dead) for key, dead in stored if self.place_of(key) == place])
+            taken = {offset for offset in taken if copies[command.run, messages[offset].number] > 0}
             named = Counter((command.run, messages[offset].number) for offset in taken)
         due = len(taken)
         if not due <= count <= (named & copies).total():

@@ -9,10 +9,10 @@ from itertools import compress
 from tallymq.proto.broker_logic.dead_letters import Handled, Listed, Page, Selection, check_selection
 from tallymq.proto.broker_logic.overtaking import Check
 from tallymq.service.core.access import Principal
-from tallymq.service.core.audit.changes import within_deadline
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
+from tallymq.service.core.lifecycle import time_left_s
 from tallymq.service.core.replica_queries import group_record
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import require_support, require_version
@@ -27,8 +27,9 @@ CHECK_S = 3.0
 
 
 def check_deadline_s() -> float:
-    """Return the loop time at which the current call must stop checking."""
-    return asyncio.get_running_loop().time() + within_deadline(CHECK_S)
+    """Return the loop time at which the current call must stop checking. It leaves the call half of its time."""
+    left_s = time_left_s()
+    return asyncio.get_running_loop().time() + (CHECK_S if left_s is None else min(CHECK_S, left_s / 2))
 
 
 async def current_replicas(cluster: Cluster, shards: Sequence[Shard]) -> list[Shard]:
