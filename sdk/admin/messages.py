@@ -11,7 +11,7 @@ from typing import Any, Literal, TypeVar
 
 from tallymq._base import times
 from tallymq._base.compression import plain_body
-from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk, request_type
+from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk
 from tallymq._base.records import check_name, checked_id, readable
 from tallymq._transport.attempts import ACTS_AGAIN, after_unknown_outcome, forbid_repeat
 from tallymq.admin._calls import Caller, built, check_count, operation
@@ -278,8 +278,10 @@ class MessageOperations(Caller):
         Example:
             tally.admin.redrive_dead_letters("bank-b", "transfers", reason="ConnectionError", rate=100)
         """
-        kind = request_type(redrives=True, skip_overtaken=skip_overtaken)
-        request, found = kind(**_selection(group, topic, message_id, reason), dry_run=dry_run), Overtakings()
+        fields, found = _selection(group, topic, message_id, reason) | {"dry_run": dry_run}, Overtakings()
+        request = (
+            pb.RedriveUnlessOvertakenRequest(**fields) if skip_overtaken else pb.RedriveDeadLettersRequest(**fields)
+        )
         try:
             count = RedriveCount(await self._walk(request, rate, timeout_s, found))
         finally:
