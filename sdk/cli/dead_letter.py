@@ -218,7 +218,12 @@ class _Removal:
         self._run.printer.say(f"warning: {self._overtakings} {outcome}")
 
     def _walk_all(self, *, dry_run: bool) -> int:
-        selection = {"group": self.group, "topic": self.topic, "reason": self.reason, "after": self.resume}
+        selection: dict[str, Any] = {
+            "group": self.group,
+            "topic": self.topic,
+            "reason": self.reason,
+            "after": self.resume,
+        }
         # Leave those that arrived after the count.
         until_ms = max((walk.time_ms for walk in self._walks), default=None)
         new_request = request_type(redrives=self._done == "redriven", skip_overtaken=self.skip_overtaken)

@@ -98,7 +98,15 @@ def test_dead_letters_show_their_reason(tallymq: Tallymq, server: Canned) -> Non
     server.will("ListDeadLetters", admin.ListDeadLettersReply(dead_letters=[letter]))
     listed = tallymq("group", "dead-letters", "accounting", "transfers", "--limit", "5", "-o", "json")
     assert listed.data == [
-        {"topic": "transfers", "queue": 1, "offset": 9, "attempts": 16, "reason": "ValueError: x", "time": replies.TIME}
+        {
+            "topic": "transfers",
+            "queue": 1,
+            "offset": 9,
+            "attempts": 16,
+            "reason": "ValueError: x",
+            "overtaken": "unknown",
+            "time": replies.TIME,
+        }
     ]
     assert server.asked["ListDeadLetters"] == [
         admin.ListDeadLettersRequest(group="accounting", topic="transfers", limit=5)
