@@ -11,6 +11,8 @@ from tallymq.proto import admin_pb2 as pb
 PAGE_MAX = 1_000
 PAGES_PER_S = 10
 RATE_MAX = 1_000_000
+SLOW_PLAN_S, SLOW_PLANS_MIN = 0.4, 5
+"""Pages grow after this many consecutive slow dry runs. A single one, as during an election, must cause no burst."""
 IDS_MAX = 10_000
 """How many ids of overtaken dead letters a redrive keeps, and likewise of those that may be overtaken."""
 IDS_SHOWN_MAX = 8
@@ -79,9 +81,9 @@ class Walk:
         """The latest time at which a page was selected."""
         self._only_counts, self._rate = request.dry_run, None if request.dry_run else rate
         self._plan = pb.HandledDeadLetters()
-        self._handled_s, self._planned_in_s = time.monotonic(), 0.0
+        self._handled_s, self._slow_plans = time.monotonic(), 0
         request.dry_run = True
-        request.limit = PAGE_MAX if self._rate is None else min(max(self._rate // PAGES_PER_S, 1), PAGE_MAX)
+        request.limit = self._page_size()
 
     @property
     def pause_s(self) -> float:
@@ -95,18 +97,24 @@ class Walk:
         request = self.request
         if request.dry_run:
             self._plan, self.time_ms = reply, max(self.time_ms, reply.time_ms)
-            self._planned_in_s = time.monotonic() - self._handled_s
+            self._slow_plans = self._slow_plans + 1 if time.monotonic() - self._handled_s > SLOW_PLAN_S else 0
             if reply.count and not self._only_counts:
                 request.after, request.dry_run = reply.page, False
                 return
         self._handled_s = time.monotonic()
         self._count_page(reply)
         request.after, request.dry_run, self.is_done = reply.next, True, not reply.next
-        if self._rate is not None:
-            # Checking a page for overtaken letters can take seconds whatever its size. Larger pages then keep up the
-            # rate, but no page exceeds one second's share.
-            page_s = min(max(2 * self._planned_in_s, 1 / PAGES_PER_S), 1)
-            request.limit = min(max(int(self._rate * page_s), 1), PAGE_MAX)
+        request.limit = self._page_size()
+
+    def _page_size(self) -> int:
+        """Return a tenth of a second's share of the rate, or a whole second's while the checks are slow.
+
+        Checking a page for overtaken letters can take seconds whatever its size, so small pages would not keep up.
+        """
+        if self._rate is None:
+            return PAGE_MAX
+        share = self._rate if self._slow_plans >= SLOW_PLANS_MIN else self._rate // PAGES_PER_S
+        return min(max(share, 1), PAGE_MAX)
 
     def _count_page(self, reply: pb.HandledDeadLetters) -> None:
         """Count a finished page. `reply` may be that of a retry, which lacks the letters that a lost call handled."""
