@@ -252,7 +252,8 @@ def malformed_requests() -> Iterator[tuple[str, str, Make]]:
         for raw in twice(method.input_type):
             yield method.name, "REPEATED_FIELD", lambda _, raw=raw: raw
         for each in method.input_type.fields:
-            if each.type == FieldDescriptor.TYPE_STRING:
+            is_repaired = each.name == "reason" and method.name in ("NegativeAcknowledge", "DecideTransaction")
+            if each.type == FieldDescriptor.TYPE_STRING and not is_repaired:
                 yield method.name, "MALFORMED_REQUEST", lambda _, each=each: field(each.number, b"\xff\xfe")
 
 
