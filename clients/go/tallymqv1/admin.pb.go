@@ -456,6 +456,59 @@ func (DeliveryState) EnumDescriptor() ([]byte, []int) {
 	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{6}
 }
 
+// Whether a later message of its key has overtaken a dead letter, so that a redrive could overwrite newer data.
+type Overtaken int32
+
+const (
+	// The service cannot tell: for example, retention has removed later messages, or the check ran out of time.
+	Overtaken_OVERTAKEN_UNKNOWN Overtaken = 0
+	// It has no key, or the group has neither handled a later message of its key nor will get one before a redrive.
+	Overtaken_OVERTAKEN_NO Overtaken = 1
+	// A later message of its key is acknowledged, in flight or waiting.
+	Overtaken_OVERTAKEN_YES Overtaken = 2
+)
+
+// Enum value maps for Overtaken.
+var (
+	Overtaken_name = map[int32]string{
+		0: "OVERTAKEN_UNKNOWN",
+		1: "OVERTAKEN_NO",
+		2: "OVERTAKEN_YES",
+	}
+	Overtaken_value = map[string]int32{
+		"OVERTAKEN_UNKNOWN": 0,
+		"OVERTAKEN_NO":      1,
+		"OVERTAKEN_YES":     2,
+	}
+)
+
+func (x Overtaken) Enum() *Overtaken {
+	p := new(Overtaken)
+	*p = x
+	return p
+}
+
+func (x Overtaken) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Overtaken) Descriptor() protoreflect.EnumDescriptor {
+	return file_tallymq_proto_admin_proto_enumTypes[7].Descriptor()
+}
+
+func (Overtaken) Type() protoreflect.EnumType {
+	return &file_tallymq_proto_admin_proto_enumTypes[7]
+}
+
+func (x Overtaken) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Overtaken.Descriptor instead.
+func (Overtaken) EnumDescriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{7}
+}
+
 // The state of a transaction.
 type TransactionState int32
 
@@ -497,11 +550,11 @@ func (x TransactionState) String() string {
 }
 
 func (TransactionState) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[7].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[8].Descriptor()
 }
 
 func (TransactionState) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[7]
+	return &file_tallymq_proto_admin_proto_enumTypes[8]
 }
 
 func (x TransactionState) Number() protoreflect.EnumNumber {
@@ -510,7 +563,7 @@ func (x TransactionState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TransactionState.Descriptor instead.
 func (TransactionState) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{7}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{8}
 }
 
 // The kind of an event in the life of a transaction or its message.
@@ -597,11 +650,11 @@ func (x TransactionEventKind) String() string {
 }
 
 func (TransactionEventKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[8].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[9].Descriptor()
 }
 
 func (TransactionEventKind) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[8]
+	return &file_tallymq_proto_admin_proto_enumTypes[9]
 }
 
 func (x TransactionEventKind) Number() protoreflect.EnumNumber {
@@ -610,7 +663,7 @@ func (x TransactionEventKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TransactionEventKind.Descriptor instead.
 func (TransactionEventKind) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{8}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{9}
 }
 
 // The stage of a node in the registry.
@@ -658,11 +711,11 @@ func (x NodeStage) String() string {
 }
 
 func (NodeStage) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[9].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[10].Descriptor()
 }
 
 func (NodeStage) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[9]
+	return &file_tallymq_proto_admin_proto_enumTypes[10]
 }
 
 func (x NodeStage) Number() protoreflect.EnumNumber {
@@ -671,7 +724,7 @@ func (x NodeStage) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeStage.Descriptor instead.
 func (NodeStage) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{9}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{10}
 }
 
 // What to read of a captured shard.
@@ -715,11 +768,11 @@ func (x BackupPart) String() string {
 }
 
 func (BackupPart) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[10].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[11].Descriptor()
 }
 
 func (BackupPart) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[10]
+	return &file_tallymq_proto_admin_proto_enumTypes[11]
 }
 
 func (x BackupPart) Number() protoreflect.EnumNumber {
@@ -728,7 +781,7 @@ func (x BackupPart) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BackupPart.Descriptor instead.
 func (BackupPart) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{10}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{11}
 }
 
 // The kind of a node operation.
@@ -772,11 +825,11 @@ func (x OperationKind) String() string {
 }
 
 func (OperationKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[11].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[12].Descriptor()
 }
 
 func (OperationKind) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[11]
+	return &file_tallymq_proto_admin_proto_enumTypes[12]
 }
 
 func (x OperationKind) Number() protoreflect.EnumNumber {
@@ -785,7 +838,7 @@ func (x OperationKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OperationKind.Descriptor instead.
 func (OperationKind) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{11}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{12}
 }
 
 // The stage of a node operation.
@@ -837,11 +890,11 @@ func (x OperationStage) String() string {
 }
 
 func (OperationStage) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[12].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[13].Descriptor()
 }
 
 func (OperationStage) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[12]
+	return &file_tallymq_proto_admin_proto_enumTypes[13]
 }
 
 func (x OperationStage) Number() protoreflect.EnumNumber {
@@ -850,7 +903,7 @@ func (x OperationStage) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OperationStage.Descriptor instead.
 func (OperationStage) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{12}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{13}
 }
 
 // The kind of a step in a plan.
@@ -902,11 +955,11 @@ func (x PlanStepKind) String() string {
 }
 
 func (PlanStepKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[13].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[14].Descriptor()
 }
 
 func (PlanStepKind) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[13]
+	return &file_tallymq_proto_admin_proto_enumTypes[14]
 }
 
 func (x PlanStepKind) Number() protoreflect.EnumNumber {
@@ -915,7 +968,7 @@ func (x PlanStepKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PlanStepKind.Descriptor instead.
 func (PlanStepKind) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{13}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{14}
 }
 
 // Whether grants are checked.
@@ -959,11 +1012,11 @@ func (x AuthMode) String() string {
 }
 
 func (AuthMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[14].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[15].Descriptor()
 }
 
 func (AuthMode) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[14]
+	return &file_tallymq_proto_admin_proto_enumTypes[15]
 }
 
 func (x AuthMode) Number() protoreflect.EnumNumber {
@@ -972,7 +1025,7 @@ func (x AuthMode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuthMode.Descriptor instead.
 func (AuthMode) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{14}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{15}
 }
 
 // A topic's settings.
@@ -3735,7 +3788,9 @@ type BrowseDeadLettersRequest struct {
 	// The `next` of the previous reply; empty = from the first. [place, 0 or 36 bytes]
 	After []byte `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"`
 	// The most dead letters for this call; 0 = 100. [messages, 0 to 1,000]
-	Limit         uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Leave `overtaken` unknown, which saves reading the messages that follow the dead letters.
+	Unchecked     bool `protobuf:"varint,8,opt,name=unchecked,proto3" json:"unchecked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3817,6 +3872,13 @@ func (x *BrowseDeadLettersRequest) GetLimit() uint32 {
 		return x.Limit
 	}
 	return 0
+}
+
+func (x *BrowseDeadLettersRequest) GetUnchecked() bool {
+	if x != nil {
+		return x.Unchecked
+	}
+	return false
 }
 
 // Dead letters by queue and offset. A page may be short or empty although more follow.
@@ -3984,6 +4046,116 @@ func (x *RedriveDeadLettersRequest) GetDryRun() bool {
 	return false
 }
 
+// Like RedriveDeadLettersRequest, but a dead letter stays unless it is OVERTAKEN_NO. This is a method of its own so that
+// a server before 0.4.0 refuses it: such a server would ignore an unknown field, and redrive everything.
+type RedriveUnlessOvertakenRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the group. [name, 1 to 255 bytes]
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Name of the topic. [name, 1 to 255 bytes]
+	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	// Only the message with this id; empty = any. [id, 0 or 16 bytes]
+	MessageId []byte `protobuf:"bytes,3,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
+	// Only those whose reason contains this text. [text, 0 to 1,024 bytes]
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Only those dead-lettered by this time; 0 = any. [Unix ms, 0 to 2^52]
+	UntilTimeMs int64 `protobuf:"varint,5,opt,name=until_time_ms,json=untilTimeMs,proto3" json:"until_time_ms,omitempty"`
+	// The `next` of the previous reply; empty = from the first. [place, 0 or 36 bytes]
+	After []byte `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"`
+	// The most dead letters for this call; 0 = 100. [messages, 0 to 1,000]
+	Limit uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Only count them.
+	DryRun        bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RedriveUnlessOvertakenRequest) Reset() {
+	*x = RedriveUnlessOvertakenRequest{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RedriveUnlessOvertakenRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RedriveUnlessOvertakenRequest) ProtoMessage() {}
+
+func (x *RedriveUnlessOvertakenRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RedriveUnlessOvertakenRequest.ProtoReflect.Descriptor instead.
+func (*RedriveUnlessOvertakenRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetMessageId() []byte {
+	if x != nil {
+		return x.MessageId
+	}
+	return nil
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetUntilTimeMs() int64 {
+	if x != nil {
+		return x.UntilTimeMs
+	}
+	return 0
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
 // Lists a page of a queue's messages, without their bodies, with what has become of each for a group. One call covers at
 // most 4,096 offsets or 32 MiB.
 type ScanGroupRequest struct {
@@ -4008,7 +4180,7 @@ type ScanGroupRequest struct {
 
 func (x *ScanGroupRequest) Reset() {
 	*x = ScanGroupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4020,7 +4192,7 @@ func (x *ScanGroupRequest) String() string {
 func (*ScanGroupRequest) ProtoMessage() {}
 
 func (x *ScanGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4033,7 +4205,7 @@ func (x *ScanGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanGroupRequest.ProtoReflect.Descriptor instead.
 func (*ScanGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{41}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ScanGroupRequest) GetGroup() string {
@@ -4118,7 +4290,7 @@ type ScanGroupReply struct {
 
 func (x *ScanGroupReply) Reset() {
 	*x = ScanGroupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4130,7 +4302,7 @@ func (x *ScanGroupReply) String() string {
 func (*ScanGroupReply) ProtoMessage() {}
 
 func (x *ScanGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4143,7 +4315,7 @@ func (x *ScanGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanGroupReply.ProtoReflect.Descriptor instead.
 func (*ScanGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{42}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ScanGroupReply) GetTopicId() uint64 {
@@ -4255,7 +4427,7 @@ type TraceTransactionsRequest struct {
 
 func (x *TraceTransactionsRequest) Reset() {
 	*x = TraceTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4439,7 @@ func (x *TraceTransactionsRequest) String() string {
 func (*TraceTransactionsRequest) ProtoMessage() {}
 
 func (x *TraceTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4452,7 @@ func (x *TraceTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*TraceTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{43}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *TraceTransactionsRequest) GetTopic() string {
@@ -4367,7 +4539,7 @@ type TraceQueueRequest struct {
 
 func (x *TraceQueueRequest) Reset() {
 	*x = TraceQueueRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4379,7 +4551,7 @@ func (x *TraceQueueRequest) String() string {
 func (*TraceQueueRequest) ProtoMessage() {}
 
 func (x *TraceQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4392,7 +4564,7 @@ func (x *TraceQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceQueueRequest.ProtoReflect.Descriptor instead.
 func (*TraceQueueRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{44}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *TraceQueueRequest) GetTopic() string {
@@ -4477,7 +4649,7 @@ type TraceReply struct {
 
 func (x *TraceReply) Reset() {
 	*x = TraceReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4489,7 +4661,7 @@ func (x *TraceReply) String() string {
 func (*TraceReply) ProtoMessage() {}
 
 func (x *TraceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4502,7 +4674,7 @@ func (x *TraceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceReply.ProtoReflect.Descriptor instead.
 func (*TraceReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{45}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *TraceReply) GetMessages() []*TracedMessage {
@@ -4575,7 +4747,7 @@ type TracedMessage struct {
 
 func (x *TracedMessage) Reset() {
 	*x = TracedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4587,7 +4759,7 @@ func (x *TracedMessage) String() string {
 func (*TracedMessage) ProtoMessage() {}
 
 func (x *TracedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4600,7 +4772,7 @@ func (x *TracedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedMessage.ProtoReflect.Descriptor instead.
 func (*TracedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{46}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *TracedMessage) GetMessageId() []byte {
@@ -4723,7 +4895,7 @@ type TracedDelivery struct {
 
 func (x *TracedDelivery) Reset() {
 	*x = TracedDelivery{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4735,7 +4907,7 @@ func (x *TracedDelivery) String() string {
 func (*TracedDelivery) ProtoMessage() {}
 
 func (x *TracedDelivery) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4748,7 +4920,7 @@ func (x *TracedDelivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedDelivery.ProtoReflect.Descriptor instead.
 func (*TracedDelivery) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{47}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *TracedDelivery) GetGroup() string {
@@ -4848,7 +5020,7 @@ type ScannedMessage struct {
 
 func (x *ScannedMessage) Reset() {
 	*x = ScannedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4860,7 +5032,7 @@ func (x *ScannedMessage) String() string {
 func (*ScannedMessage) ProtoMessage() {}
 
 func (x *ScannedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4873,7 +5045,7 @@ func (x *ScannedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScannedMessage.ProtoReflect.Descriptor instead.
 func (*ScannedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{48}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ScannedMessage) GetOffset() uint64 {
@@ -4962,7 +5134,7 @@ type RedeliverMessagesRequest struct {
 
 func (x *RedeliverMessagesRequest) Reset() {
 	*x = RedeliverMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4974,7 +5146,7 @@ func (x *RedeliverMessagesRequest) String() string {
 func (*RedeliverMessagesRequest) ProtoMessage() {}
 
 func (x *RedeliverMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4987,7 +5159,7 @@ func (x *RedeliverMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeliverMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RedeliverMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{49}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RedeliverMessagesRequest) GetGroup() string {
@@ -5043,7 +5215,7 @@ type RedeliverMessagesReply struct {
 
 func (x *RedeliverMessagesReply) Reset() {
 	*x = RedeliverMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5055,7 +5227,7 @@ func (x *RedeliverMessagesReply) String() string {
 func (*RedeliverMessagesReply) ProtoMessage() {}
 
 func (x *RedeliverMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5068,7 +5240,7 @@ func (x *RedeliverMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeliverMessagesReply.ProtoReflect.Descriptor instead.
 func (*RedeliverMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{50}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RedeliverMessagesReply) GetCount() uint32 {
@@ -5103,7 +5275,7 @@ type DiscardDeadLettersRequest struct {
 
 func (x *DiscardDeadLettersRequest) Reset() {
 	*x = DiscardDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5115,7 +5287,7 @@ func (x *DiscardDeadLettersRequest) String() string {
 func (*DiscardDeadLettersRequest) ProtoMessage() {}
 
 func (x *DiscardDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5128,7 +5300,7 @@ func (x *DiscardDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*DiscardDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{51}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DiscardDeadLettersRequest) GetGroup() string {
@@ -5198,14 +5370,21 @@ type HandledDeadLetters struct {
 	// dead letters. Empty if the reply covers several pages. [place, 0 or 36 bytes]
 	Page []byte `protobuf:"bytes,3,opt,name=page,proto3" json:"page,omitempty"`
 	// The time of the selection, for `until_time_ms`. [Unix ms, 0 to 2^63 - 1]
-	TimeMs        int64 `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	TimeMs int64 `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// The selected dead letters that are OVERTAKEN_YES. RedriveDeadLetters has redriven them and includes them in
+	// `count`. RedriveUnlessOvertaken has left them out. [0 to 1,000 elements; id, 16 bytes]
+	OvertakenIds [][]byte `protobuf:"bytes,5,rep,name=overtaken_ids,json=overtakenIds,proto3" json:"overtaken_ids,omitempty"`
+	// Likewise those that are OVERTAKEN_UNKNOWN. [0 to 1,000 elements; id, 16 bytes]
+	MaybeOvertakenIds [][]byte `protobuf:"bytes,6,rep,name=maybe_overtaken_ids,json=maybeOvertakenIds,proto3" json:"maybe_overtaken_ids,omitempty"`
+	// Whether these two lists are complete. False for a deletion, and if a server before 0.4.0 took part in the call.
+	Checked       bool `protobuf:"varint,7,opt,name=checked,proto3" json:"checked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HandledDeadLetters) Reset() {
 	*x = HandledDeadLetters{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5217,7 +5396,7 @@ func (x *HandledDeadLetters) String() string {
 func (*HandledDeadLetters) ProtoMessage() {}
 
 func (x *HandledDeadLetters) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5230,7 +5409,7 @@ func (x *HandledDeadLetters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandledDeadLetters.ProtoReflect.Descriptor instead.
 func (*HandledDeadLetters) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{52}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *HandledDeadLetters) GetCount() uint32 {
@@ -5261,6 +5440,27 @@ func (x *HandledDeadLetters) GetTimeMs() int64 {
 	return 0
 }
 
+func (x *HandledDeadLetters) GetOvertakenIds() [][]byte {
+	if x != nil {
+		return x.OvertakenIds
+	}
+	return nil
+}
+
+func (x *HandledDeadLetters) GetMaybeOvertakenIds() [][]byte {
+	if x != nil {
+		return x.MaybeOvertakenIds
+	}
+	return nil
+}
+
+func (x *HandledDeadLetters) GetChecked() bool {
+	if x != nil {
+		return x.Checked
+	}
+	return false
+}
+
 // A message that a group stopped retrying.
 type DeadLetter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5279,14 +5479,16 @@ type DeadLetter struct {
 	// The message's id; see FrameIdentity. [id, 16 bytes]
 	MessageId []byte `protobuf:"bytes,7,opt,name=message_id,json=messageId,proto3" json:"message_id,omitempty"`
 	// The record, in BrowseDeadLettersReply only.
-	Record        *Record `protobuf:"bytes,8,opt,name=record,proto3" json:"record,omitempty"`
+	Record *Record `protobuf:"bytes,8,opt,name=record,proto3" json:"record,omitempty"`
+	// Whether a later message of its key has overtaken it.
+	Overtaken     Overtaken `protobuf:"varint,9,opt,name=overtaken,proto3,enum=tallymq.v1.Overtaken" json:"overtaken,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5298,7 +5500,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5311,7 +5513,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{53}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5370,6 +5572,13 @@ func (x *DeadLetter) GetRecord() *Record {
 	return nil
 }
 
+func (x *DeadLetter) GetOvertaken() Overtaken {
+	if x != nil {
+		return x.Overtaken
+	}
+	return Overtaken_OVERTAKEN_UNKNOWN
+}
+
 // Reads messages without leasing them. It is meant for inspection, not for consuming.
 type BrowseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5392,7 +5601,7 @@ type BrowseRequest struct {
 
 func (x *BrowseRequest) Reset() {
 	*x = BrowseRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5404,7 +5613,7 @@ func (x *BrowseRequest) String() string {
 func (*BrowseRequest) ProtoMessage() {}
 
 func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5417,7 +5626,7 @@ func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseRequest.ProtoReflect.Descriptor instead.
 func (*BrowseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *BrowseRequest) GetTopic() string {
@@ -5475,7 +5684,7 @@ type BrowseReply struct {
 
 func (x *BrowseReply) Reset() {
 	*x = BrowseReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5487,7 +5696,7 @@ func (x *BrowseReply) String() string {
 func (*BrowseReply) ProtoMessage() {}
 
 func (x *BrowseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5500,7 +5709,7 @@ func (x *BrowseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseReply.ProtoReflect.Descriptor instead.
 func (*BrowseReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *BrowseReply) GetDeliveries() []*Delivery {
@@ -5538,7 +5747,7 @@ type FindMessagesRequest struct {
 
 func (x *FindMessagesRequest) Reset() {
 	*x = FindMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5550,7 +5759,7 @@ func (x *FindMessagesRequest) String() string {
 func (*FindMessagesRequest) ProtoMessage() {}
 
 func (x *FindMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5563,7 +5772,7 @@ func (x *FindMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMessagesRequest.ProtoReflect.Descriptor instead.
 func (*FindMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *FindMessagesRequest) GetTopic() string {
@@ -5623,7 +5832,7 @@ type FindMessagesReply struct {
 
 func (x *FindMessagesReply) Reset() {
 	*x = FindMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5635,7 +5844,7 @@ func (x *FindMessagesReply) String() string {
 func (*FindMessagesReply) ProtoMessage() {}
 
 func (x *FindMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5648,7 +5857,7 @@ func (x *FindMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMessagesReply.ProtoReflect.Descriptor instead.
 func (*FindMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FindMessagesReply) GetDeliveries() []*Delivery {
@@ -5683,7 +5892,7 @@ type GetMessageRequest struct {
 
 func (x *GetMessageRequest) Reset() {
 	*x = GetMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5695,7 +5904,7 @@ func (x *GetMessageRequest) String() string {
 func (*GetMessageRequest) ProtoMessage() {}
 
 func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5708,7 +5917,7 @@ func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageRequest.ProtoReflect.Descriptor instead.
 func (*GetMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetMessageRequest) GetMessageId() []byte {
@@ -5735,7 +5944,7 @@ type GetMessageReply struct {
 
 func (x *GetMessageReply) Reset() {
 	*x = GetMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5747,7 +5956,7 @@ func (x *GetMessageReply) String() string {
 func (*GetMessageReply) ProtoMessage() {}
 
 func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5760,7 +5969,7 @@ func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageReply.ProtoReflect.Descriptor instead.
 func (*GetMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetMessageReply) GetTransaction() *Transaction {
@@ -5806,7 +6015,7 @@ type ListMqttSessionsRequest struct {
 
 func (x *ListMqttSessionsRequest) Reset() {
 	*x = ListMqttSessionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5818,7 +6027,7 @@ func (x *ListMqttSessionsRequest) String() string {
 func (*ListMqttSessionsRequest) ProtoMessage() {}
 
 func (x *ListMqttSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5831,7 +6040,7 @@ func (x *ListMqttSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMqttSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListMqttSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListMqttSessionsRequest) GetTenant() string {
@@ -5868,7 +6077,7 @@ type ListMqttSessionsReply struct {
 
 func (x *ListMqttSessionsReply) Reset() {
 	*x = ListMqttSessionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5880,7 +6089,7 @@ func (x *ListMqttSessionsReply) String() string {
 func (*ListMqttSessionsReply) ProtoMessage() {}
 
 func (x *ListMqttSessionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5893,7 +6102,7 @@ func (x *ListMqttSessionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMqttSessionsReply.ProtoReflect.Descriptor instead.
 func (*ListMqttSessionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListMqttSessionsReply) GetSessions() []*MqttSession {
@@ -5933,7 +6142,7 @@ type MqttSession struct {
 
 func (x *MqttSession) Reset() {
 	*x = MqttSession{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5945,7 +6154,7 @@ func (x *MqttSession) String() string {
 func (*MqttSession) ProtoMessage() {}
 
 func (x *MqttSession) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5958,7 +6167,7 @@ func (x *MqttSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MqttSession.ProtoReflect.Descriptor instead.
 func (*MqttSession) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *MqttSession) GetSessionId() []byte {
@@ -6023,7 +6232,7 @@ type DeleteMqttSessionRequest struct {
 
 func (x *DeleteMqttSessionRequest) Reset() {
 	*x = DeleteMqttSessionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6035,7 +6244,7 @@ func (x *DeleteMqttSessionRequest) String() string {
 func (*DeleteMqttSessionRequest) ProtoMessage() {}
 
 func (x *DeleteMqttSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6048,7 +6257,7 @@ func (x *DeleteMqttSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMqttSessionRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMqttSessionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeleteMqttSessionRequest) GetSessionId() []byte {
@@ -6076,7 +6285,7 @@ type DeleteMqttSessionReply struct {
 
 func (x *DeleteMqttSessionReply) Reset() {
 	*x = DeleteMqttSessionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6088,7 +6297,7 @@ func (x *DeleteMqttSessionReply) String() string {
 func (*DeleteMqttSessionReply) ProtoMessage() {}
 
 func (x *DeleteMqttSessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6101,7 +6310,7 @@ func (x *DeleteMqttSessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMqttSessionReply.ProtoReflect.Descriptor instead.
 func (*DeleteMqttSessionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeleteMqttSessionReply) GetDeleted() bool {
@@ -6128,7 +6337,7 @@ type ListRetainedMessagesRequest struct {
 
 func (x *ListRetainedMessagesRequest) Reset() {
 	*x = ListRetainedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6140,7 +6349,7 @@ func (x *ListRetainedMessagesRequest) String() string {
 func (*ListRetainedMessagesRequest) ProtoMessage() {}
 
 func (x *ListRetainedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6153,7 +6362,7 @@ func (x *ListRetainedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRetainedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListRetainedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListRetainedMessagesRequest) GetTopic() string {
@@ -6197,7 +6406,7 @@ type ListRetainedMessagesReply struct {
 
 func (x *ListRetainedMessagesReply) Reset() {
 	*x = ListRetainedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6209,7 +6418,7 @@ func (x *ListRetainedMessagesReply) String() string {
 func (*ListRetainedMessagesReply) ProtoMessage() {}
 
 func (x *ListRetainedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6222,7 +6431,7 @@ func (x *ListRetainedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRetainedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListRetainedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListRetainedMessagesReply) GetMessages() []*RetainedMessage {
@@ -6256,7 +6465,7 @@ type RetainedMessage struct {
 
 func (x *RetainedMessage) Reset() {
 	*x = RetainedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6268,7 +6477,7 @@ func (x *RetainedMessage) String() string {
 func (*RetainedMessage) ProtoMessage() {}
 
 func (x *RetainedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6281,7 +6490,7 @@ func (x *RetainedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetainedMessage.ProtoReflect.Descriptor instead.
 func (*RetainedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RetainedMessage) GetName() string {
@@ -6325,7 +6534,7 @@ type DeleteRetainedMessageRequest struct {
 
 func (x *DeleteRetainedMessageRequest) Reset() {
 	*x = DeleteRetainedMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6337,7 +6546,7 @@ func (x *DeleteRetainedMessageRequest) String() string {
 func (*DeleteRetainedMessageRequest) ProtoMessage() {}
 
 func (x *DeleteRetainedMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6350,7 +6559,7 @@ func (x *DeleteRetainedMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRetainedMessageRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRetainedMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DeleteRetainedMessageRequest) GetTopic() string {
@@ -6378,7 +6587,7 @@ type DeleteRetainedMessageReply struct {
 
 func (x *DeleteRetainedMessageReply) Reset() {
 	*x = DeleteRetainedMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6390,7 +6599,7 @@ func (x *DeleteRetainedMessageReply) String() string {
 func (*DeleteRetainedMessageReply) ProtoMessage() {}
 
 func (x *DeleteRetainedMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6403,7 +6612,7 @@ func (x *DeleteRetainedMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRetainedMessageReply.ProtoReflect.Descriptor instead.
 func (*DeleteRetainedMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DeleteRetainedMessageReply) GetDeleted() bool {
@@ -6428,7 +6637,7 @@ type ListDelayedMessagesRequest struct {
 
 func (x *ListDelayedMessagesRequest) Reset() {
 	*x = ListDelayedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6440,7 +6649,7 @@ func (x *ListDelayedMessagesRequest) String() string {
 func (*ListDelayedMessagesRequest) ProtoMessage() {}
 
 func (x *ListDelayedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6453,7 +6662,7 @@ func (x *ListDelayedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDelayedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListDelayedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListDelayedMessagesRequest) GetTopic() string {
@@ -6492,7 +6701,7 @@ type ListDelayedMessagesReply struct {
 
 func (x *ListDelayedMessagesReply) Reset() {
 	*x = ListDelayedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6504,7 +6713,7 @@ func (x *ListDelayedMessagesReply) String() string {
 func (*ListDelayedMessagesReply) ProtoMessage() {}
 
 func (x *ListDelayedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6517,7 +6726,7 @@ func (x *ListDelayedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDelayedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListDelayedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListDelayedMessagesReply) GetMessages() []*DelayedMessage {
@@ -6556,7 +6765,7 @@ type DelayedMessage struct {
 
 func (x *DelayedMessage) Reset() {
 	*x = DelayedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6568,7 +6777,7 @@ func (x *DelayedMessage) String() string {
 func (*DelayedMessage) ProtoMessage() {}
 
 func (x *DelayedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6581,7 +6790,7 @@ func (x *DelayedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelayedMessage.ProtoReflect.Descriptor instead.
 func (*DelayedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DelayedMessage) GetMessageId() []byte {
@@ -6630,7 +6839,7 @@ type ListConnectionsRequest struct {
 
 func (x *ListConnectionsRequest) Reset() {
 	*x = ListConnectionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6642,7 +6851,7 @@ func (x *ListConnectionsRequest) String() string {
 func (*ListConnectionsRequest) ProtoMessage() {}
 
 func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6655,7 +6864,7 @@ func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*ListConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListConnectionsRequest) GetServer() string {
@@ -6729,7 +6938,7 @@ type ListConnectionsReply struct {
 
 func (x *ListConnectionsReply) Reset() {
 	*x = ListConnectionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6741,7 +6950,7 @@ func (x *ListConnectionsReply) String() string {
 func (*ListConnectionsReply) ProtoMessage() {}
 
 func (x *ListConnectionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6754,7 +6963,7 @@ func (x *ListConnectionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsReply.ProtoReflect.Descriptor instead.
 func (*ListConnectionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListConnectionsReply) GetConnections() []*Connection {
@@ -6801,7 +7010,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6813,7 +7022,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6826,7 +7035,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Connection) GetServer() string {
@@ -6899,7 +7108,7 @@ type CloseConnectionsRequest struct {
 
 func (x *CloseConnectionsRequest) Reset() {
 	*x = CloseConnectionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6911,7 +7120,7 @@ func (x *CloseConnectionsRequest) String() string {
 func (*CloseConnectionsRequest) ProtoMessage() {}
 
 func (x *CloseConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6924,7 +7133,7 @@ func (x *CloseConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*CloseConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *CloseConnectionsRequest) GetServer() string {
@@ -6982,7 +7191,7 @@ type CloseConnectionsReply struct {
 
 func (x *CloseConnectionsReply) Reset() {
 	*x = CloseConnectionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6994,7 +7203,7 @@ func (x *CloseConnectionsReply) String() string {
 func (*CloseConnectionsReply) ProtoMessage() {}
 
 func (x *CloseConnectionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7007,7 +7216,7 @@ func (x *CloseConnectionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseConnectionsReply.ProtoReflect.Descriptor instead.
 func (*CloseConnectionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *CloseConnectionsReply) GetCount() uint32 {
@@ -7050,7 +7259,7 @@ type ListAuditRecordsRequest struct {
 
 func (x *ListAuditRecordsRequest) Reset() {
 	*x = ListAuditRecordsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7062,7 +7271,7 @@ func (x *ListAuditRecordsRequest) String() string {
 func (*ListAuditRecordsRequest) ProtoMessage() {}
 
 func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7075,7 +7284,7 @@ func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListAuditRecordsRequest) GetSinceTimeMs() int64 {
@@ -7147,7 +7356,7 @@ type ListAuditRecordsReply struct {
 
 func (x *ListAuditRecordsReply) Reset() {
 	*x = ListAuditRecordsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7159,7 +7368,7 @@ func (x *ListAuditRecordsReply) String() string {
 func (*ListAuditRecordsReply) ProtoMessage() {}
 
 func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7172,7 +7381,7 @@ func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsReply.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ListAuditRecordsReply) GetRecords() []*AuditRecord {
@@ -7224,7 +7433,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7236,7 +7445,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7249,7 +7458,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AuditRecord) GetTimeMs() int64 {
@@ -7355,7 +7564,7 @@ type CancelMessageRequest struct {
 
 func (x *CancelMessageRequest) Reset() {
 	*x = CancelMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7367,7 +7576,7 @@ func (x *CancelMessageRequest) String() string {
 func (*CancelMessageRequest) ProtoMessage() {}
 
 func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7380,7 +7589,7 @@ func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageRequest.ProtoReflect.Descriptor instead.
 func (*CancelMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *CancelMessageRequest) GetMessageId() []byte {
@@ -7405,7 +7614,7 @@ type CancelMessageReply struct {
 
 func (x *CancelMessageReply) Reset() {
 	*x = CancelMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7417,7 +7626,7 @@ func (x *CancelMessageReply) String() string {
 func (*CancelMessageReply) ProtoMessage() {}
 
 func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7430,7 +7639,7 @@ func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageReply.ProtoReflect.Descriptor instead.
 func (*CancelMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *CancelMessageReply) GetTopic() string {
@@ -7486,7 +7695,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7498,7 +7707,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7511,7 +7720,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Transaction) GetTransactionId() []byte {
@@ -7616,7 +7825,7 @@ type TransactionEvent struct {
 
 func (x *TransactionEvent) Reset() {
 	*x = TransactionEvent{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7628,7 +7837,7 @@ func (x *TransactionEvent) String() string {
 func (*TransactionEvent) ProtoMessage() {}
 
 func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7641,7 +7850,7 @@ func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionEvent.ProtoReflect.Descriptor instead.
 func (*TransactionEvent) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *TransactionEvent) GetKind() TransactionEventKind {
@@ -7723,7 +7932,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7735,7 +7944,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7748,7 +7957,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListTransactionsRequest) GetInDoubt() bool {
@@ -7819,7 +8028,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7831,7 +8040,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7844,7 +8053,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*Transaction {
@@ -7893,7 +8102,7 @@ type GetTransactionRequest struct {
 
 func (x *GetTransactionRequest) Reset() {
 	*x = GetTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7905,7 +8114,7 @@ func (x *GetTransactionRequest) String() string {
 func (*GetTransactionRequest) ProtoMessage() {}
 
 func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7918,7 +8127,7 @@ func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *GetTransactionRequest) GetTransactionId() []byte {
@@ -7941,7 +8150,7 @@ type GetTransactionReply struct {
 
 func (x *GetTransactionReply) Reset() {
 	*x = GetTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7953,7 +8162,7 @@ func (x *GetTransactionReply) String() string {
 func (*GetTransactionReply) ProtoMessage() {}
 
 func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7966,7 +8175,7 @@ func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionReply.ProtoReflect.Descriptor instead.
 func (*GetTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *GetTransactionReply) GetTransaction() *Transaction {
@@ -7994,7 +8203,7 @@ type CheckTransactionRequest struct {
 
 func (x *CheckTransactionRequest) Reset() {
 	*x = CheckTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8006,7 +8215,7 @@ func (x *CheckTransactionRequest) String() string {
 func (*CheckTransactionRequest) ProtoMessage() {}
 
 func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8019,7 +8228,7 @@ func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionRequest.ProtoReflect.Descriptor instead.
 func (*CheckTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *CheckTransactionRequest) GetTransactionId() []byte {
@@ -8040,7 +8249,7 @@ type CheckTransactionReply struct {
 
 func (x *CheckTransactionReply) Reset() {
 	*x = CheckTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8052,7 +8261,7 @@ func (x *CheckTransactionReply) String() string {
 func (*CheckTransactionReply) ProtoMessage() {}
 
 func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8065,7 +8274,7 @@ func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionReply.ProtoReflect.Descriptor instead.
 func (*CheckTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *CheckTransactionReply) GetSessions() uint32 {
@@ -8092,7 +8301,7 @@ type DecideTransactionRequest struct {
 
 func (x *DecideTransactionRequest) Reset() {
 	*x = DecideTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8104,7 +8313,7 @@ func (x *DecideTransactionRequest) String() string {
 func (*DecideTransactionRequest) ProtoMessage() {}
 
 func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8117,7 +8326,7 @@ func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DecideTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *DecideTransactionRequest) GetTransactionId() []byte {
@@ -8159,7 +8368,7 @@ type DecideTransactionReply struct {
 
 func (x *DecideTransactionReply) Reset() {
 	*x = DecideTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8171,7 +8380,7 @@ func (x *DecideTransactionReply) String() string {
 func (*DecideTransactionReply) ProtoMessage() {}
 
 func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8184,7 +8393,7 @@ func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionReply.ProtoReflect.Descriptor instead.
 func (*DecideTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *DecideTransactionReply) GetTransaction() *Transaction {
@@ -8217,7 +8426,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8229,7 +8438,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8242,7 +8451,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Mirror) GetName() string {
@@ -8315,7 +8524,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8327,7 +8536,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8340,7 +8549,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *MirroredTopic) GetTopic() string {
@@ -8410,7 +8619,7 @@ type CreateMirrorRequest struct {
 
 func (x *CreateMirrorRequest) Reset() {
 	*x = CreateMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8422,7 +8631,7 @@ func (x *CreateMirrorRequest) String() string {
 func (*CreateMirrorRequest) ProtoMessage() {}
 
 func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8435,7 +8644,7 @@ func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMirrorRequest.ProtoReflect.Descriptor instead.
 func (*CreateMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *CreateMirrorRequest) GetName() string {
@@ -8505,7 +8714,7 @@ type GetMirrorRequest struct {
 
 func (x *GetMirrorRequest) Reset() {
 	*x = GetMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8517,7 +8726,7 @@ func (x *GetMirrorRequest) String() string {
 func (*GetMirrorRequest) ProtoMessage() {}
 
 func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8530,7 +8739,7 @@ func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *GetMirrorRequest) GetName() string {
@@ -8551,7 +8760,7 @@ type MirrorReply struct {
 
 func (x *MirrorReply) Reset() {
 	*x = MirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8563,7 +8772,7 @@ func (x *MirrorReply) String() string {
 func (*MirrorReply) ProtoMessage() {}
 
 func (x *MirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8576,7 +8785,7 @@ func (x *MirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReply.ProtoReflect.Descriptor instead.
 func (*MirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *MirrorReply) GetMirror() *Mirror {
@@ -8595,7 +8804,7 @@ type ListMirrorsRequest struct {
 
 func (x *ListMirrorsRequest) Reset() {
 	*x = ListMirrorsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8607,7 +8816,7 @@ func (x *ListMirrorsRequest) String() string {
 func (*ListMirrorsRequest) ProtoMessage() {}
 
 func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8620,7 +8829,7 @@ func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListMirrorsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
 }
 
 // The mirrors.
@@ -8634,7 +8843,7 @@ type ListMirrorsReply struct {
 
 func (x *ListMirrorsReply) Reset() {
 	*x = ListMirrorsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8646,7 +8855,7 @@ func (x *ListMirrorsReply) String() string {
 func (*ListMirrorsReply) ProtoMessage() {}
 
 func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8659,7 +8868,7 @@ func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsReply.ProtoReflect.Descriptor instead.
 func (*ListMirrorsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListMirrorsReply) GetMirrors() []*Mirror {
@@ -8680,7 +8889,7 @@ type DeleteMirrorRequest struct {
 
 func (x *DeleteMirrorRequest) Reset() {
 	*x = DeleteMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8692,7 +8901,7 @@ func (x *DeleteMirrorRequest) String() string {
 func (*DeleteMirrorRequest) ProtoMessage() {}
 
 func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8705,7 +8914,7 @@ func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *DeleteMirrorRequest) GetName() string {
@@ -8724,7 +8933,7 @@ type DeleteMirrorReply struct {
 
 func (x *DeleteMirrorReply) Reset() {
 	*x = DeleteMirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8736,7 +8945,7 @@ func (x *DeleteMirrorReply) String() string {
 func (*DeleteMirrorReply) ProtoMessage() {}
 
 func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8749,7 +8958,7 @@ func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorReply.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
 }
 
 // From another cluster: describes a topic, if the caller may mirror it.
@@ -8765,7 +8974,7 @@ type GetMirrorSourceRequest struct {
 
 func (x *GetMirrorSourceRequest) Reset() {
 	*x = GetMirrorSourceRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8777,7 +8986,7 @@ func (x *GetMirrorSourceRequest) String() string {
 func (*GetMirrorSourceRequest) ProtoMessage() {}
 
 func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8790,7 +8999,7 @@ func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorSourceRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorSourceRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *GetMirrorSourceRequest) GetTopic() string {
@@ -8828,7 +9037,7 @@ type MirrorSource struct {
 
 func (x *MirrorSource) Reset() {
 	*x = MirrorSource{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8840,7 +9049,7 @@ func (x *MirrorSource) String() string {
 func (*MirrorSource) ProtoMessage() {}
 
 func (x *MirrorSource) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8853,7 +9062,7 @@ func (x *MirrorSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSource.ProtoReflect.Descriptor instead.
 func (*MirrorSource) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *MirrorSource) GetSite() string {
@@ -8917,7 +9126,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8929,7 +9138,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8942,7 +9151,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *MirrorCheckpoint) GetQueue() uint32 {
@@ -9001,7 +9210,7 @@ type BrowseForMirrorRequest struct {
 
 func (x *BrowseForMirrorRequest) Reset() {
 	*x = BrowseForMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9013,7 +9222,7 @@ func (x *BrowseForMirrorRequest) String() string {
 func (*BrowseForMirrorRequest) ProtoMessage() {}
 
 func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9026,7 +9235,7 @@ func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseForMirrorRequest.ProtoReflect.Descriptor instead.
 func (*BrowseForMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BrowseForMirrorRequest) GetTopic() string {
@@ -9088,7 +9297,7 @@ type MirrorOrigin struct {
 
 func (x *MirrorOrigin) Reset() {
 	*x = MirrorOrigin{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9100,7 +9309,7 @@ func (x *MirrorOrigin) String() string {
 func (*MirrorOrigin) ProtoMessage() {}
 
 func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9113,7 +9322,7 @@ func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorOrigin.ProtoReflect.Descriptor instead.
 func (*MirrorOrigin) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *MirrorOrigin) GetSite() string {
@@ -9161,7 +9370,7 @@ type MirrorCopy struct {
 
 func (x *MirrorCopy) Reset() {
 	*x = MirrorCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9173,7 +9382,7 @@ func (x *MirrorCopy) String() string {
 func (*MirrorCopy) ProtoMessage() {}
 
 func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9186,7 +9395,7 @@ func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCopy.ProtoReflect.Descriptor instead.
 func (*MirrorCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *MirrorCopy) GetOrigin() *MirrorOrigin {
@@ -9232,7 +9441,7 @@ type MirrorBatch struct {
 
 func (x *MirrorBatch) Reset() {
 	*x = MirrorBatch{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9244,7 +9453,7 @@ func (x *MirrorBatch) String() string {
 func (*MirrorBatch) ProtoMessage() {}
 
 func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9257,7 +9466,7 @@ func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBatch.ProtoReflect.Descriptor instead.
 func (*MirrorBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *MirrorBatch) GetCopy() *MirrorCopy {
@@ -9298,7 +9507,7 @@ type MirrorFinished struct {
 
 func (x *MirrorFinished) Reset() {
 	*x = MirrorFinished{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9310,7 +9519,7 @@ func (x *MirrorFinished) String() string {
 func (*MirrorFinished) ProtoMessage() {}
 
 func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9323,7 +9532,7 @@ func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorFinished.ProtoReflect.Descriptor instead.
 func (*MirrorFinished) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *MirrorFinished) GetGroup() string {
@@ -9377,7 +9586,7 @@ type MirrorPage struct {
 
 func (x *MirrorPage) Reset() {
 	*x = MirrorPage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9389,7 +9598,7 @@ func (x *MirrorPage) String() string {
 func (*MirrorPage) ProtoMessage() {}
 
 func (x *MirrorPage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9402,7 +9611,7 @@ func (x *MirrorPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPage.ProtoReflect.Descriptor instead.
 func (*MirrorPage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *MirrorPage) GetTopic() *MirrorSource {
@@ -9493,7 +9702,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9505,7 +9714,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9518,7 +9727,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Webhook) GetName() string {
@@ -9655,7 +9864,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9667,7 +9876,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9680,7 +9889,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -9776,7 +9985,7 @@ type UpdateWebhookRequest struct {
 
 func (x *UpdateWebhookRequest) Reset() {
 	*x = UpdateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9788,7 +9997,7 @@ func (x *UpdateWebhookRequest) String() string {
 func (*UpdateWebhookRequest) ProtoMessage() {}
 
 func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9801,7 +10010,7 @@ func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*UpdateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *UpdateWebhookRequest) GetName() string {
@@ -9866,7 +10075,7 @@ type GetWebhookRequest struct {
 
 func (x *GetWebhookRequest) Reset() {
 	*x = GetWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9878,7 +10087,7 @@ func (x *GetWebhookRequest) String() string {
 func (*GetWebhookRequest) ProtoMessage() {}
 
 func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9891,7 +10100,7 @@ func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWebhookRequest.ProtoReflect.Descriptor instead.
 func (*GetWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *GetWebhookRequest) GetName() string {
@@ -9919,7 +10128,7 @@ type WebhookReply struct {
 
 func (x *WebhookReply) Reset() {
 	*x = WebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9931,7 +10140,7 @@ func (x *WebhookReply) String() string {
 func (*WebhookReply) ProtoMessage() {}
 
 func (x *WebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9944,7 +10153,7 @@ func (x *WebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookReply.ProtoReflect.Descriptor instead.
 func (*WebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *WebhookReply) GetWebhook() *Webhook {
@@ -9967,7 +10176,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9979,7 +10188,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9992,7 +10201,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -10018,7 +10227,7 @@ type DeleteWebhookReply struct {
 
 func (x *DeleteWebhookReply) Reset() {
 	*x = DeleteWebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10030,7 +10239,7 @@ func (x *DeleteWebhookReply) String() string {
 func (*DeleteWebhookReply) ProtoMessage() {}
 
 func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10043,7 +10252,7 @@ func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookReply.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
 }
 
 // Lists the webhooks of the groups that the caller may see.
@@ -10055,7 +10264,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10067,7 +10276,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10080,7 +10289,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
 }
 
 // The webhooks.
@@ -10094,7 +10303,7 @@ type ListWebhooksReply struct {
 
 func (x *ListWebhooksReply) Reset() {
 	*x = ListWebhooksReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10106,7 +10315,7 @@ func (x *ListWebhooksReply) String() string {
 func (*ListWebhooksReply) ProtoMessage() {}
 
 func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10119,7 +10328,7 @@ func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksReply.ProtoReflect.Descriptor instead.
 func (*ListWebhooksReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ListWebhooksReply) GetWebhooks() []*Webhook {
@@ -10154,7 +10363,7 @@ type Quotas struct {
 
 func (x *Quotas) Reset() {
 	*x = Quotas{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10166,7 +10375,7 @@ func (x *Quotas) String() string {
 func (*Quotas) ProtoMessage() {}
 
 func (x *Quotas) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10179,7 +10388,7 @@ func (x *Quotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quotas.ProtoReflect.Descriptor instead.
 func (*Quotas) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *Quotas) GetMessagesPerSecond() uint64 {
@@ -10246,7 +10455,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10258,7 +10467,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10271,7 +10480,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *Account) GetName() string {
@@ -10308,7 +10517,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10320,7 +10529,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10333,7 +10542,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -10361,7 +10570,7 @@ type CreateTenantReply struct {
 
 func (x *CreateTenantReply) Reset() {
 	*x = CreateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10373,7 +10582,7 @@ func (x *CreateTenantReply) String() string {
 func (*CreateTenantReply) ProtoMessage() {}
 
 func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10386,7 +10595,7 @@ func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantReply.ProtoReflect.Descriptor instead.
 func (*CreateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *CreateTenantReply) GetTenant() *Account {
@@ -10409,7 +10618,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10421,7 +10630,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10434,7 +10643,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -10462,7 +10671,7 @@ type UpdateTenantReply struct {
 
 func (x *UpdateTenantReply) Reset() {
 	*x = UpdateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10474,7 +10683,7 @@ func (x *UpdateTenantReply) String() string {
 func (*UpdateTenantReply) ProtoMessage() {}
 
 func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10487,7 +10696,7 @@ func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantReply.ProtoReflect.Descriptor instead.
 func (*UpdateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *UpdateTenantReply) GetTenant() *Account {
@@ -10508,7 +10717,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10520,7 +10729,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10533,7 +10742,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *DeleteTenantRequest) GetName() string {
@@ -10552,7 +10761,7 @@ type DeleteTenantReply struct {
 
 func (x *DeleteTenantReply) Reset() {
 	*x = DeleteTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10564,7 +10773,7 @@ func (x *DeleteTenantReply) String() string {
 func (*DeleteTenantReply) ProtoMessage() {}
 
 func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10577,7 +10786,7 @@ func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantReply.ProtoReflect.Descriptor instead.
 func (*DeleteTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
 }
 
 // Lists the tenants that the caller may see.
@@ -10589,7 +10798,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10601,7 +10810,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10614,7 +10823,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
 }
 
 // The tenants.
@@ -10628,7 +10837,7 @@ type ListTenantsReply struct {
 
 func (x *ListTenantsReply) Reset() {
 	*x = ListTenantsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10640,7 +10849,7 @@ func (x *ListTenantsReply) String() string {
 func (*ListTenantsReply) ProtoMessage() {}
 
 func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10653,7 +10862,7 @@ func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsReply.ProtoReflect.Descriptor instead.
 func (*ListTenantsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *ListTenantsReply) GetTenants() []*Account {
@@ -10674,7 +10883,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10686,7 +10895,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10699,7 +10908,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -10724,7 +10933,7 @@ type GetTenantReply struct {
 
 func (x *GetTenantReply) Reset() {
 	*x = GetTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10736,7 +10945,7 @@ func (x *GetTenantReply) String() string {
 func (*GetTenantReply) ProtoMessage() {}
 
 func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10749,7 +10958,7 @@ func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantReply.ProtoReflect.Descriptor instead.
 func (*GetTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *GetTenantReply) GetTenant() *Account {
@@ -10786,7 +10995,7 @@ type UpdateUserQuotasRequest struct {
 
 func (x *UpdateUserQuotasRequest) Reset() {
 	*x = UpdateUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10798,7 +11007,7 @@ func (x *UpdateUserQuotasRequest) String() string {
 func (*UpdateUserQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10811,7 +11020,7 @@ func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *UpdateUserQuotasRequest) GetName() string {
@@ -10839,7 +11048,7 @@ type UpdateUserQuotasReply struct {
 
 func (x *UpdateUserQuotasReply) Reset() {
 	*x = UpdateUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10851,7 +11060,7 @@ func (x *UpdateUserQuotasReply) String() string {
 func (*UpdateUserQuotasReply) ProtoMessage() {}
 
 func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10864,7 +11073,7 @@ func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *UpdateUserQuotasReply) GetUser() *Account {
@@ -10885,7 +11094,7 @@ type GetUserQuotasRequest struct {
 
 func (x *GetUserQuotasRequest) Reset() {
 	*x = GetUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10897,7 +11106,7 @@ func (x *GetUserQuotasRequest) String() string {
 func (*GetUserQuotasRequest) ProtoMessage() {}
 
 func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10910,7 +11119,7 @@ func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *GetUserQuotasRequest) GetName() string {
@@ -10931,7 +11140,7 @@ type GetUserQuotasReply struct {
 
 func (x *GetUserQuotasReply) Reset() {
 	*x = GetUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10943,7 +11152,7 @@ func (x *GetUserQuotasReply) String() string {
 func (*GetUserQuotasReply) ProtoMessage() {}
 
 func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10956,7 +11165,7 @@ func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *GetUserQuotasReply) GetUser() *Account {
@@ -10975,7 +11184,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10987,7 +11196,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11000,7 +11209,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
 }
 
 // The cluster as the responding node sees it.
@@ -11022,7 +11231,7 @@ type GetClusterStatusReply struct {
 
 func (x *GetClusterStatusReply) Reset() {
 	*x = GetClusterStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11034,7 +11243,7 @@ func (x *GetClusterStatusReply) String() string {
 func (*GetClusterStatusReply) ProtoMessage() {}
 
 func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11047,7 +11256,7 @@ func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusReply.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *GetClusterStatusReply) GetCluster() string {
@@ -11108,7 +11317,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11120,7 +11329,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11133,7 +11342,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *NodeStatus) GetNode() string {
@@ -11210,7 +11419,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11222,7 +11431,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11235,7 +11444,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *ShardStatus) GetShard() uint32 {
@@ -11303,7 +11512,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11315,7 +11524,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11328,7 +11537,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
 }
 
 // All nodes known to the responding node. For a node's own report, call GetNode on that node.
@@ -11346,7 +11555,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11358,7 +11567,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11371,7 +11580,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ListNodesReply) GetCluster() string {
@@ -11409,7 +11618,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11421,7 +11630,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11434,7 +11643,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -11466,7 +11675,7 @@ type GetNodeReply struct {
 
 func (x *GetNodeReply) Reset() {
 	*x = GetNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11478,7 +11687,7 @@ func (x *GetNodeReply) String() string {
 func (*GetNodeReply) ProtoMessage() {}
 
 func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11491,7 +11700,7 @@ func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReply.ProtoReflect.Descriptor instead.
 func (*GetNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *GetNodeReply) GetCluster() string {
@@ -11585,7 +11794,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11597,7 +11806,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11610,7 +11819,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *NodeReport) GetVersion() string {
@@ -11817,7 +12026,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11829,7 +12038,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11842,7 +12051,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *DiskStatus) GetSyncMs() uint64 {
@@ -11881,7 +12090,7 @@ type StalledReplica struct {
 
 func (x *StalledReplica) Reset() {
 	*x = StalledReplica{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11893,7 +12102,7 @@ func (x *StalledReplica) String() string {
 func (*StalledReplica) ProtoMessage() {}
 
 func (x *StalledReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11906,7 +12115,7 @@ func (x *StalledReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledReplica.ProtoReflect.Descriptor instead.
 func (*StalledReplica) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *StalledReplica) GetShard() uint32 {
@@ -11945,7 +12154,7 @@ type BlockedKey struct {
 
 func (x *BlockedKey) Reset() {
 	*x = BlockedKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11957,7 +12166,7 @@ func (x *BlockedKey) String() string {
 func (*BlockedKey) ProtoMessage() {}
 
 func (x *BlockedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11970,7 +12179,7 @@ func (x *BlockedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedKey.ProtoReflect.Descriptor instead.
 func (*BlockedKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *BlockedKey) GetTopic() string {
@@ -12007,7 +12216,7 @@ type StalledGroup struct {
 
 func (x *StalledGroup) Reset() {
 	*x = StalledGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12019,7 +12228,7 @@ func (x *StalledGroup) String() string {
 func (*StalledGroup) ProtoMessage() {}
 
 func (x *StalledGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12032,7 +12241,7 @@ func (x *StalledGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledGroup.ProtoReflect.Descriptor instead.
 func (*StalledGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *StalledGroup) GetGroup() string {
@@ -12060,7 +12269,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12072,7 +12281,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12085,7 +12294,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *GetHistoryRequest) GetLimit() uint32 {
@@ -12114,7 +12323,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12126,7 +12335,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12139,7 +12348,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *GetHistoryReply) GetCluster() string {
@@ -12220,7 +12429,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12232,7 +12441,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12245,7 +12454,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *HistorySample) GetTimeMs() int64 {
@@ -12376,7 +12585,7 @@ type GetFlowsRequest struct {
 
 func (x *GetFlowsRequest) Reset() {
 	*x = GetFlowsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12388,7 +12597,7 @@ func (x *GetFlowsRequest) String() string {
 func (*GetFlowsRequest) ProtoMessage() {}
 
 func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12401,7 +12610,7 @@ func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
 }
 
 // One node's flows, with the rates of the last 20 to 30 s. For the cluster's, ask every node and add them up.
@@ -12421,7 +12630,7 @@ type GetFlowsReply struct {
 
 func (x *GetFlowsReply) Reset() {
 	*x = GetFlowsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12433,7 +12642,7 @@ func (x *GetFlowsReply) String() string {
 func (*GetFlowsReply) ProtoMessage() {}
 
 func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12446,7 +12655,7 @@ func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsReply.ProtoReflect.Descriptor instead.
 func (*GetFlowsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *GetFlowsReply) GetCluster() string {
@@ -12492,7 +12701,7 @@ type ProducerFlow struct {
 
 func (x *ProducerFlow) Reset() {
 	*x = ProducerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12504,7 +12713,7 @@ func (x *ProducerFlow) String() string {
 func (*ProducerFlow) ProtoMessage() {}
 
 func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12517,7 +12726,7 @@ func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerFlow.ProtoReflect.Descriptor instead.
 func (*ProducerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *ProducerFlow) GetGroup() string {
@@ -12560,7 +12769,7 @@ type ConsumerFlow struct {
 
 func (x *ConsumerFlow) Reset() {
 	*x = ConsumerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12572,7 +12781,7 @@ func (x *ConsumerFlow) String() string {
 func (*ConsumerFlow) ProtoMessage() {}
 
 func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12585,7 +12794,7 @@ func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerFlow.ProtoReflect.Descriptor instead.
 func (*ConsumerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *ConsumerFlow) GetGroup() string {
@@ -12644,7 +12853,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12656,7 +12865,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12669,7 +12878,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *GatewayStatus) GetGateway() string {
@@ -12738,7 +12947,7 @@ type GroupLag struct {
 
 func (x *GroupLag) Reset() {
 	*x = GroupLag{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12750,7 +12959,7 @@ func (x *GroupLag) String() string {
 func (*GroupLag) ProtoMessage() {}
 
 func (x *GroupLag) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12763,7 +12972,7 @@ func (x *GroupLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLag.ProtoReflect.Descriptor instead.
 func (*GroupLag) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *GroupLag) GetGroup() string {
@@ -12826,7 +13035,7 @@ type DeadLetterCounts struct {
 
 func (x *DeadLetterCounts) Reset() {
 	*x = DeadLetterCounts{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12838,7 +13047,7 @@ func (x *DeadLetterCounts) String() string {
 func (*DeadLetterCounts) ProtoMessage() {}
 
 func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12851,7 +13060,7 @@ func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCounts.ProtoReflect.Descriptor instead.
 func (*DeadLetterCounts) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *DeadLetterCounts) GetGroups() []*DeadLetterCount {
@@ -12874,7 +13083,7 @@ type DeadLetterCount struct {
 
 func (x *DeadLetterCount) Reset() {
 	*x = DeadLetterCount{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12886,7 +13095,7 @@ func (x *DeadLetterCount) String() string {
 func (*DeadLetterCount) ProtoMessage() {}
 
 func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12899,7 +13108,7 @@ func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCount.ProtoReflect.Descriptor instead.
 func (*DeadLetterCount) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *DeadLetterCount) GetGroup() string {
@@ -12929,7 +13138,7 @@ type CertificateStatus struct {
 
 func (x *CertificateStatus) Reset() {
 	*x = CertificateStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12941,7 +13150,7 @@ func (x *CertificateStatus) String() string {
 func (*CertificateStatus) ProtoMessage() {}
 
 func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12954,7 +13163,7 @@ func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateStatus.ProtoReflect.Descriptor instead.
 func (*CertificateStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *CertificateStatus) GetShownTo() string {
@@ -12984,7 +13193,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12996,7 +13205,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13009,7 +13218,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *ListShardsRequest) GetFirstShard() uint32 {
@@ -13041,7 +13250,7 @@ type ListShardsReply struct {
 
 func (x *ListShardsReply) Reset() {
 	*x = ListShardsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13053,7 +13262,7 @@ func (x *ListShardsReply) String() string {
 func (*ListShardsReply) ProtoMessage() {}
 
 func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13066,7 +13275,7 @@ func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsReply.ProtoReflect.Descriptor instead.
 func (*ListShardsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ListShardsReply) GetCluster() string {
@@ -13103,7 +13312,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13115,7 +13324,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13128,7 +13337,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *BeginBackupRequest) GetSession() uint64 {
@@ -13158,7 +13367,7 @@ type BeginBackupReply struct {
 
 func (x *BeginBackupReply) Reset() {
 	*x = BeginBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13170,7 +13379,7 @@ func (x *BeginBackupReply) String() string {
 func (*BeginBackupReply) ProtoMessage() {}
 
 func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13183,7 +13392,7 @@ func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupReply.ProtoReflect.Descriptor instead.
 func (*BeginBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *BeginBackupReply) GetShards() []*BackupShard {
@@ -13219,7 +13428,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13231,7 +13440,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13244,7 +13453,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -13293,7 +13502,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13305,7 +13514,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13318,7 +13527,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *ConfirmBackupRequest) GetSession() uint64 {
@@ -13337,7 +13546,7 @@ type ConfirmBackupReply struct {
 
 func (x *ConfirmBackupReply) Reset() {
 	*x = ConfirmBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13349,7 +13558,7 @@ func (x *ConfirmBackupReply) String() string {
 func (*ConfirmBackupReply) ProtoMessage() {}
 
 func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13362,7 +13571,7 @@ func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupReply.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
 }
 
 // Asks for a page of a captured shard.
@@ -13388,7 +13597,7 @@ type GetBackupPageRequest struct {
 
 func (x *GetBackupPageRequest) Reset() {
 	*x = GetBackupPageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13400,7 +13609,7 @@ func (x *GetBackupPageRequest) String() string {
 func (*GetBackupPageRequest) ProtoMessage() {}
 
 func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13413,7 +13622,7 @@ func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupPageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *GetBackupPageRequest) GetSession() uint64 {
@@ -13482,7 +13691,7 @@ type GetBackupPageReply struct {
 
 func (x *GetBackupPageReply) Reset() {
 	*x = GetBackupPageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13494,7 +13703,7 @@ func (x *GetBackupPageReply) String() string {
 func (*GetBackupPageReply) ProtoMessage() {}
 
 func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13507,7 +13716,7 @@ func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageReply.ProtoReflect.Descriptor instead.
 func (*GetBackupPageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *GetBackupPageReply) GetData() []byte {
@@ -13549,7 +13758,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13561,7 +13770,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13574,7 +13783,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *EndBackupRequest) GetSession() uint64 {
@@ -13593,7 +13802,7 @@ type EndBackupReply struct {
 
 func (x *EndBackupReply) Reset() {
 	*x = EndBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13605,7 +13814,7 @@ func (x *EndBackupReply) String() string {
 func (*EndBackupReply) ProtoMessage() {}
 
 func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13618,7 +13827,7 @@ func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupReply.ProtoReflect.Descriptor instead.
 func (*EndBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
 }
 
 // Asks for the responding node's replica of a shard. A node without one returns NOT_LEADER with the leader's address.
@@ -13632,7 +13841,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13644,7 +13853,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13657,7 +13866,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *GetShardRequest) GetShard() uint32 {
@@ -13682,7 +13891,7 @@ type GetShardReply struct {
 
 func (x *GetShardReply) Reset() {
 	*x = GetShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13694,7 +13903,7 @@ func (x *GetShardReply) String() string {
 func (*GetShardReply) ProtoMessage() {}
 
 func (x *GetShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13707,7 +13916,7 @@ func (x *GetShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardReply.ProtoReflect.Descriptor instead.
 func (*GetShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *GetShardReply) GetCluster() string {
@@ -13762,7 +13971,7 @@ type ShardReport struct {
 
 func (x *ShardReport) Reset() {
 	*x = ShardReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13774,7 +13983,7 @@ func (x *ShardReport) String() string {
 func (*ShardReport) ProtoMessage() {}
 
 func (x *ShardReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13787,7 +13996,7 @@ func (x *ShardReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReport.ProtoReflect.Descriptor instead.
 func (*ShardReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *ShardReport) GetStatus() *ShardStatus {
@@ -13888,7 +14097,7 @@ type PeerCopy struct {
 
 func (x *PeerCopy) Reset() {
 	*x = PeerCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13900,7 +14109,7 @@ func (x *PeerCopy) String() string {
 func (*PeerCopy) ProtoMessage() {}
 
 func (x *PeerCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13913,7 +14122,7 @@ func (x *PeerCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCopy.ProtoReflect.Descriptor instead.
 func (*PeerCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *PeerCopy) GetNode() string {
@@ -13995,7 +14204,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14007,7 +14216,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14020,7 +14229,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *Operation) GetOperation() uint64 {
@@ -14138,7 +14347,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14150,7 +14359,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14163,7 +14372,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *PlanStep) GetKind() PlanStepKind {
@@ -14211,7 +14420,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14223,7 +14432,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14236,7 +14445,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *AddNodeRequest) GetNode() string {
@@ -14283,7 +14492,7 @@ type AddNodeReply struct {
 
 func (x *AddNodeReply) Reset() {
 	*x = AddNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14295,7 +14504,7 @@ func (x *AddNodeReply) String() string {
 func (*AddNodeReply) ProtoMessage() {}
 
 func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14308,7 +14517,7 @@ func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeReply.ProtoReflect.Descriptor instead.
 func (*AddNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *AddNodeReply) GetSteps() []*PlanStep {
@@ -14345,7 +14554,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14357,7 +14566,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14370,7 +14579,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -14400,7 +14609,7 @@ type RemoveNodeReply struct {
 
 func (x *RemoveNodeReply) Reset() {
 	*x = RemoveNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14412,7 +14621,7 @@ func (x *RemoveNodeReply) String() string {
 func (*RemoveNodeReply) ProtoMessage() {}
 
 func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14425,7 +14634,7 @@ func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*RemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *RemoveNodeReply) GetSteps() []*PlanStep {
@@ -14462,7 +14671,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14474,7 +14683,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14487,7 +14696,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *ReplaceNodeRequest) GetNode() string {
@@ -14541,7 +14750,7 @@ type ReplaceNodeReply struct {
 
 func (x *ReplaceNodeReply) Reset() {
 	*x = ReplaceNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14553,7 +14762,7 @@ func (x *ReplaceNodeReply) String() string {
 func (*ReplaceNodeReply) ProtoMessage() {}
 
 func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14566,7 +14775,7 @@ func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeReply.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *ReplaceNodeReply) GetSteps() []*PlanStep {
@@ -14605,7 +14814,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14617,7 +14826,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14630,7 +14839,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -14667,7 +14876,7 @@ type TransferShardReply struct {
 
 func (x *TransferShardReply) Reset() {
 	*x = TransferShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14679,7 +14888,7 @@ func (x *TransferShardReply) String() string {
 func (*TransferShardReply) ProtoMessage() {}
 
 func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14692,7 +14901,7 @@ func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardReply.ProtoReflect.Descriptor instead.
 func (*TransferShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *TransferShardReply) GetSteps() []*PlanStep {
@@ -14723,7 +14932,7 @@ type SyncShardTimeRequest struct {
 
 func (x *SyncShardTimeRequest) Reset() {
 	*x = SyncShardTimeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14735,7 +14944,7 @@ func (x *SyncShardTimeRequest) String() string {
 func (*SyncShardTimeRequest) ProtoMessage() {}
 
 func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14748,7 +14957,7 @@ func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeRequest.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *SyncShardTimeRequest) GetShard() uint32 {
@@ -14778,7 +14987,7 @@ type SyncShardTimeReply struct {
 
 func (x *SyncShardTimeReply) Reset() {
 	*x = SyncShardTimeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14790,7 +14999,7 @@ func (x *SyncShardTimeReply) String() string {
 func (*SyncShardTimeReply) ProtoMessage() {}
 
 func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14803,7 +15012,7 @@ func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeReply.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *SyncShardTimeReply) GetAheadMs() int64 {
@@ -14835,7 +15044,7 @@ type ResizeClusterRequest struct {
 
 func (x *ResizeClusterRequest) Reset() {
 	*x = ResizeClusterRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14847,7 +15056,7 @@ func (x *ResizeClusterRequest) String() string {
 func (*ResizeClusterRequest) ProtoMessage() {}
 
 func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14860,7 +15069,7 @@ func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ResizeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *ResizeClusterRequest) GetShardCount() uint32 {
@@ -14899,7 +15108,7 @@ type ResizeClusterReply struct {
 
 func (x *ResizeClusterReply) Reset() {
 	*x = ResizeClusterReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14911,7 +15120,7 @@ func (x *ResizeClusterReply) String() string {
 func (*ResizeClusterReply) ProtoMessage() {}
 
 func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14924,7 +15133,7 @@ func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterReply.ProtoReflect.Descriptor instead.
 func (*ResizeClusterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *ResizeClusterReply) GetShardCount() uint32 {
@@ -14961,7 +15170,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14973,7 +15182,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14986,7 +15195,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -15014,7 +15223,7 @@ type DrainNodeReply struct {
 
 func (x *DrainNodeReply) Reset() {
 	*x = DrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15026,7 +15235,7 @@ func (x *DrainNodeReply) String() string {
 func (*DrainNodeReply) ProtoMessage() {}
 
 func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15039,7 +15248,7 @@ func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeReply.ProtoReflect.Descriptor instead.
 func (*DrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *DrainNodeReply) GetSteps() []*PlanStep {
@@ -15060,7 +15269,7 @@ type UndrainNodeRequest struct {
 
 func (x *UndrainNodeRequest) Reset() {
 	*x = UndrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15072,7 +15281,7 @@ func (x *UndrainNodeRequest) String() string {
 func (*UndrainNodeRequest) ProtoMessage() {}
 
 func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15085,7 +15294,7 @@ func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*UndrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *UndrainNodeRequest) GetNode() string {
@@ -15104,7 +15313,7 @@ type UndrainNodeReply struct {
 
 func (x *UndrainNodeReply) Reset() {
 	*x = UndrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15116,7 +15325,7 @@ func (x *UndrainNodeReply) String() string {
 func (*UndrainNodeReply) ProtoMessage() {}
 
 func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15129,7 +15338,7 @@ func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeReply.ProtoReflect.Descriptor instead.
 func (*UndrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
 }
 
 // Lists node operations.
@@ -15145,7 +15354,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15157,7 +15366,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15170,7 +15379,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *ListOperationsRequest) GetBefore() uint64 {
@@ -15198,7 +15407,7 @@ type ListOperationsReply struct {
 
 func (x *ListOperationsReply) Reset() {
 	*x = ListOperationsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15210,7 +15419,7 @@ func (x *ListOperationsReply) String() string {
 func (*ListOperationsReply) ProtoMessage() {}
 
 func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15223,7 +15432,7 @@ func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsReply.ProtoReflect.Descriptor instead.
 func (*ListOperationsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *ListOperationsReply) GetOperations() []*Operation {
@@ -15244,7 +15453,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15256,7 +15465,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15269,7 +15478,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *GetOperationRequest) GetOperation() uint64 {
@@ -15290,7 +15499,7 @@ type GetOperationReply struct {
 
 func (x *GetOperationReply) Reset() {
 	*x = GetOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15302,7 +15511,7 @@ func (x *GetOperationReply) String() string {
 func (*GetOperationReply) ProtoMessage() {}
 
 func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15315,7 +15524,7 @@ func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationReply.ProtoReflect.Descriptor instead.
 func (*GetOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *GetOperationReply) GetOperation() *Operation {
@@ -15338,7 +15547,7 @@ type CancelOperationRequest struct {
 
 func (x *CancelOperationRequest) Reset() {
 	*x = CancelOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15350,7 +15559,7 @@ func (x *CancelOperationRequest) String() string {
 func (*CancelOperationRequest) ProtoMessage() {}
 
 func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15363,7 +15572,7 @@ func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *CancelOperationRequest) GetOperation() uint64 {
@@ -15393,7 +15602,7 @@ type CancelOperationReply struct {
 
 func (x *CancelOperationReply) Reset() {
 	*x = CancelOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15405,7 +15614,7 @@ func (x *CancelOperationReply) String() string {
 func (*CancelOperationReply) ProtoMessage() {}
 
 func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15418,7 +15627,7 @@ func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationReply.ProtoReflect.Descriptor instead.
 func (*CancelOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *CancelOperationReply) GetSteps() []*PlanStep {
@@ -15445,7 +15654,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15457,7 +15666,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15470,7 +15679,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
 }
 
 // The cluster's CA.
@@ -15484,7 +15693,7 @@ type GetAuthorityReply struct {
 
 func (x *GetAuthorityReply) Reset() {
 	*x = GetAuthorityReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15496,7 +15705,7 @@ func (x *GetAuthorityReply) String() string {
 func (*GetAuthorityReply) ProtoMessage() {}
 
 func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15509,7 +15718,7 @@ func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityReply.ProtoReflect.Descriptor instead.
 func (*GetAuthorityReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *GetAuthorityReply) GetAuthority() string {
@@ -15548,7 +15757,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15560,7 +15769,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15573,7 +15782,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -15666,7 +15875,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15678,7 +15887,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15691,7 +15900,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *JoinReply) GetCertificate() string {
@@ -15770,7 +15979,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15782,7 +15991,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15795,7 +16004,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *Setting) GetName() string {
@@ -15828,7 +16037,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15840,7 +16049,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15853,7 +16062,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *Grant) GetPermission() string {
@@ -15892,7 +16101,7 @@ type UserKey struct {
 
 func (x *UserKey) Reset() {
 	*x = UserKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15904,7 +16113,7 @@ func (x *UserKey) String() string {
 func (*UserKey) ProtoMessage() {}
 
 func (x *UserKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15917,7 +16126,7 @@ func (x *UserKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserKey.ProtoReflect.Descriptor instead.
 func (*UserKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *UserKey) GetKeyId() string {
@@ -15960,7 +16169,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15972,7 +16181,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15985,7 +16194,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *User) GetName() string {
@@ -16034,7 +16243,7 @@ type UserReply struct {
 
 func (x *UserReply) Reset() {
 	*x = UserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16046,7 +16255,7 @@ func (x *UserReply) String() string {
 func (*UserReply) ProtoMessage() {}
 
 func (x *UserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16059,7 +16268,7 @@ func (x *UserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserReply.ProtoReflect.Descriptor instead.
 func (*UserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *UserReply) GetUser() *User {
@@ -16090,7 +16299,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16102,7 +16311,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16115,7 +16324,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -16174,7 +16383,7 @@ type AddUserKeyRequest struct {
 
 func (x *AddUserKeyRequest) Reset() {
 	*x = AddUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16186,7 +16395,7 @@ func (x *AddUserKeyRequest) String() string {
 func (*AddUserKeyRequest) ProtoMessage() {}
 
 func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16199,7 +16408,7 @@ func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*AddUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *AddUserKeyRequest) GetName() string {
@@ -16250,7 +16459,7 @@ type DeleteUserKeyRequest struct {
 
 func (x *DeleteUserKeyRequest) Reset() {
 	*x = DeleteUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16262,7 +16471,7 @@ func (x *DeleteUserKeyRequest) String() string {
 func (*DeleteUserKeyRequest) ProtoMessage() {}
 
 func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16275,7 +16484,7 @@ func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *DeleteUserKeyRequest) GetName() string {
@@ -16303,7 +16512,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16315,7 +16524,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16328,7 +16537,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -16347,7 +16556,7 @@ type DeleteUserReply struct {
 
 func (x *DeleteUserReply) Reset() {
 	*x = DeleteUserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16359,7 +16568,7 @@ func (x *DeleteUserReply) String() string {
 func (*DeleteUserReply) ProtoMessage() {}
 
 func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16372,7 +16581,7 @@ func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserReply.ProtoReflect.Descriptor instead.
 func (*DeleteUserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
 }
 
 // Rejects every call of a principal, and stops its streams, webhooks and mirrors. A repeat succeeds.
@@ -16386,7 +16595,7 @@ type SuspendUserRequest struct {
 
 func (x *SuspendUserRequest) Reset() {
 	*x = SuspendUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16398,7 +16607,7 @@ func (x *SuspendUserRequest) String() string {
 func (*SuspendUserRequest) ProtoMessage() {}
 
 func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16411,7 +16620,7 @@ func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendUserRequest.ProtoReflect.Descriptor instead.
 func (*SuspendUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *SuspendUserRequest) GetName() string {
@@ -16432,7 +16641,7 @@ type ResumeUserRequest struct {
 
 func (x *ResumeUserRequest) Reset() {
 	*x = ResumeUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16444,7 +16653,7 @@ func (x *ResumeUserRequest) String() string {
 func (*ResumeUserRequest) ProtoMessage() {}
 
 func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16457,7 +16666,7 @@ func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeUserRequest.ProtoReflect.Descriptor instead.
 func (*ResumeUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *ResumeUserRequest) GetName() string {
@@ -16480,7 +16689,7 @@ type UpdateDefaultQuotasRequest struct {
 
 func (x *UpdateDefaultQuotasRequest) Reset() {
 	*x = UpdateDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16492,7 +16701,7 @@ func (x *UpdateDefaultQuotasRequest) String() string {
 func (*UpdateDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16505,7 +16714,7 @@ func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *UpdateDefaultQuotasRequest) GetKind() string {
@@ -16533,7 +16742,7 @@ type GetDefaultQuotasRequest struct {
 
 func (x *GetDefaultQuotasRequest) Reset() {
 	*x = GetDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16545,7 +16754,7 @@ func (x *GetDefaultQuotasRequest) String() string {
 func (*GetDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16558,7 +16767,7 @@ func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *GetDefaultQuotasRequest) GetKind() string {
@@ -16579,7 +16788,7 @@ type DefaultQuotasReply struct {
 
 func (x *DefaultQuotasReply) Reset() {
 	*x = DefaultQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16591,7 +16800,7 @@ func (x *DefaultQuotasReply) String() string {
 func (*DefaultQuotasReply) ProtoMessage() {}
 
 func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16604,7 +16813,7 @@ func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DefaultQuotasReply.ProtoReflect.Descriptor instead.
 func (*DefaultQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *DefaultQuotasReply) GetQuotas() *Quotas {
@@ -16625,7 +16834,7 @@ type GetUserRequest struct {
 
 func (x *GetUserRequest) Reset() {
 	*x = GetUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16637,7 +16846,7 @@ func (x *GetUserRequest) String() string {
 func (*GetUserRequest) ProtoMessage() {}
 
 func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16650,7 +16859,7 @@ func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserRequest.ProtoReflect.Descriptor instead.
 func (*GetUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *GetUserRequest) GetName() string {
@@ -16673,7 +16882,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16685,7 +16894,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16698,7 +16907,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *ListUsersRequest) GetAfter() string {
@@ -16726,7 +16935,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16738,7 +16947,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16751,7 +16960,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -16774,7 +16983,7 @@ type AddGrantsRequest struct {
 
 func (x *AddGrantsRequest) Reset() {
 	*x = AddGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16786,7 +16995,7 @@ func (x *AddGrantsRequest) String() string {
 func (*AddGrantsRequest) ProtoMessage() {}
 
 func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16799,7 +17008,7 @@ func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddGrantsRequest.ProtoReflect.Descriptor instead.
 func (*AddGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *AddGrantsRequest) GetName() string {
@@ -16829,7 +17038,7 @@ type RemoveGrantsRequest struct {
 
 func (x *RemoveGrantsRequest) Reset() {
 	*x = RemoveGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16841,7 +17050,7 @@ func (x *RemoveGrantsRequest) String() string {
 func (*RemoveGrantsRequest) ProtoMessage() {}
 
 func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16854,7 +17063,7 @@ func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveGrantsRequest.ProtoReflect.Descriptor instead.
 func (*RemoveGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *RemoveGrantsRequest) GetName() string {
@@ -16888,7 +17097,7 @@ type SetAuthModeRequest struct {
 
 func (x *SetAuthModeRequest) Reset() {
 	*x = SetAuthModeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16900,7 +17109,7 @@ func (x *SetAuthModeRequest) String() string {
 func (*SetAuthModeRequest) ProtoMessage() {}
 
 func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16913,7 +17122,7 @@ func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeRequest.ProtoReflect.Descriptor instead.
 func (*SetAuthModeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *SetAuthModeRequest) GetMode() AuthMode {
@@ -16953,7 +17162,7 @@ type SetAuthModeReply struct {
 
 func (x *SetAuthModeReply) Reset() {
 	*x = SetAuthModeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16965,7 +17174,7 @@ func (x *SetAuthModeReply) String() string {
 func (*SetAuthModeReply) ProtoMessage() {}
 
 func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16978,7 +17187,7 @@ func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeReply.ProtoReflect.Descriptor instead.
 func (*SetAuthModeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
 }
 
 // Returns the authorization mode, and the caller's identity and grants.
@@ -16990,7 +17199,7 @@ type GetAuthStatusRequest struct {
 
 func (x *GetAuthStatusRequest) Reset() {
 	*x = GetAuthStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17002,7 +17211,7 @@ func (x *GetAuthStatusRequest) String() string {
 func (*GetAuthStatusRequest) ProtoMessage() {}
 
 func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17015,7 +17224,7 @@ func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
 }
 
 // The mode and the caller.
@@ -17037,7 +17246,7 @@ type GetAuthStatusReply struct {
 
 func (x *GetAuthStatusReply) Reset() {
 	*x = GetAuthStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17049,7 +17258,7 @@ func (x *GetAuthStatusReply) String() string {
 func (*GetAuthStatusReply) ProtoMessage() {}
 
 func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17062,7 +17271,7 @@ func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusReply.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
 }
 
 func (x *GetAuthStatusReply) GetMode() AuthMode {
@@ -17118,7 +17327,7 @@ type GetPermissionRequest struct {
 
 func (x *GetPermissionRequest) Reset() {
 	*x = GetPermissionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17130,7 +17339,7 @@ func (x *GetPermissionRequest) String() string {
 func (*GetPermissionRequest) ProtoMessage() {}
 
 func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17143,7 +17352,7 @@ func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
 }
 
 func (x *GetPermissionRequest) GetPermission() string {
@@ -17187,7 +17396,7 @@ type GetPermissionReply struct {
 
 func (x *GetPermissionReply) Reset() {
 	*x = GetPermissionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17199,7 +17408,7 @@ func (x *GetPermissionReply) String() string {
 func (*GetPermissionReply) ProtoMessage() {}
 
 func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17212,7 +17421,7 @@ func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionReply.ProtoReflect.Descriptor instead.
 func (*GetPermissionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
 }
 
 func (x *GetPermissionReply) GetGranted() bool {
@@ -17448,7 +17657,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\adeleted\x18\x01 \x01(\x04R\adeleted\x12\x12\n" +
 	"\x04left\x18\x02 \x01(\x04R\x04left\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x17\n" +
-	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\"\xcd\x01\n" +
+	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\"\xeb\x01\n" +
 	"\x18BrowseDeadLettersRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -17457,11 +17666,22 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\"\n" +
 	"\runtil_time_ms\x18\x05 \x01(\x03R\vuntilTimeMs\x12\x14\n" +
 	"\x05after\x18\x06 \x01(\fR\x05after\x12\x14\n" +
-	"\x05limit\x18\a \x01(\rR\x05limit\"g\n" +
+	"\x05limit\x18\a \x01(\rR\x05limit\x12\x1c\n" +
+	"\tunchecked\x18\b \x01(\bR\tunchecked\"g\n" +
 	"\x16BrowseDeadLettersReply\x129\n" +
 	"\fdead_letters\x18\x01 \x03(\v2\x16.tallymq.v1.DeadLetterR\vdeadLetters\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\"\xe7\x01\n" +
 	"\x19RedriveDeadLettersRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
+	"\n" +
+	"message_id\x18\x03 \x01(\fR\tmessageId\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\"\n" +
+	"\runtil_time_ms\x18\x05 \x01(\x03R\vuntilTimeMs\x12\x14\n" +
+	"\x05after\x18\x06 \x01(\fR\x05after\x12\x14\n" +
+	"\x05limit\x18\a \x01(\rR\x05limit\x12\x17\n" +
+	"\adry_run\x18\b \x01(\bR\x06dryRun\"\xeb\x01\n" +
+	"\x1dRedriveUnlessOvertakenRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
 	"\n" +
@@ -17583,12 +17803,15 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\runtil_time_ms\x18\x05 \x01(\x03R\vuntilTimeMs\x12\x14\n" +
 	"\x05after\x18\x06 \x01(\fR\x05after\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x17\n" +
-	"\adry_run\x18\b \x01(\bR\x06dryRun\"k\n" +
+	"\adry_run\x18\b \x01(\bR\x06dryRun\"\xda\x01\n" +
 	"\x12HandledDeadLetters\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x12\n" +
 	"\x04page\x18\x03 \x01(\fR\x04page\x12\x17\n" +
-	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\"\xe8\x01\n" +
+	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12#\n" +
+	"\rovertaken_ids\x18\x05 \x03(\fR\fovertakenIds\x12.\n" +
+	"\x13maybe_overtaken_ids\x18\x06 \x03(\fR\x11maybeOvertakenIds\x12\x18\n" +
+	"\achecked\x18\a \x01(\bR\achecked\"\x9d\x02\n" +
 	"\n" +
 	"DeadLetter\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
@@ -17599,7 +17822,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\atime_ms\x18\x06 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\a \x01(\fR\tmessageId\x12*\n" +
-	"\x06record\x18\b \x01(\v2\x12.tallymq.v1.RecordR\x06record\"\xa8\x01\n" +
+	"\x06record\x18\b \x01(\v2\x12.tallymq.v1.RecordR\x06record\x123\n" +
+	"\tovertaken\x18\t \x01(\x0e2\x15.tallymq.v1.OvertakenR\tovertaken\"\xa8\x01\n" +
 	"\rBrowseRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12\x16\n" +
@@ -18505,7 +18729,11 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x1bDELIVERY_STATE_ACKNOWLEDGED\x10\x05\x12\x1b\n" +
 	"\x17DELIVERY_STATE_FILTERED\x10\x06\x12\x1a\n" +
 	"\x16DELIVERY_STATE_SKIPPED\x10\a\x12\x19\n" +
-	"\x15DELIVERY_STATE_PASSED\x10\b*\x99\x01\n" +
+	"\x15DELIVERY_STATE_PASSED\x10\b*G\n" +
+	"\tOvertaken\x12\x15\n" +
+	"\x11OVERTAKEN_UNKNOWN\x10\x00\x12\x10\n" +
+	"\fOVERTAKEN_NO\x10\x01\x12\x11\n" +
+	"\rOVERTAKEN_YES\x10\x02*\x99\x01\n" +
 	"\x10TransactionState\x12!\n" +
 	"\x1dTRANSACTION_STATE_UNSPECIFIED\x10\x00\x12\x1e\n" +
 	"\x1aTRANSACTION_STATE_IN_DOUBT\x10\x01\x12\x1f\n" +
@@ -18561,7 +18789,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x15AUTH_MODE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rAUTH_MODE_OFF\x10\x01\x12\x18\n" +
 	"\x14AUTH_MODE_AUDIT_ONLY\x10\x02\x12\x17\n" +
-	"\x13AUTH_MODE_ENFORCING\x10\x032\xe59\n" +
+	"\x13AUTH_MODE_ENFORCING\x10\x032\xca:\n" +
 	"\x05Admin\x12K\n" +
 	"\vCreateTopic\x12\x1e.tallymq.v1.CreateTopicRequest\x1a\x1c.tallymq.v1.CreateTopicReply\x12K\n" +
 	"\vUpdateTopic\x12\x1e.tallymq.v1.UpdateTopicRequest\x1a\x1c.tallymq.v1.UpdateTopicReply\x12K\n" +
@@ -18580,7 +18808,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x0fListDeadLetters\x12\".tallymq.v1.ListDeadLettersRequest\x1a .tallymq.v1.ListDeadLettersReply\x12]\n" +
 	"\x11DeleteDeadLetters\x12$.tallymq.v1.DeleteDeadLettersRequest\x1a\".tallymq.v1.DeleteDeadLettersReply\x12]\n" +
 	"\x11BrowseDeadLetters\x12$.tallymq.v1.BrowseDeadLettersRequest\x1a\".tallymq.v1.BrowseDeadLettersReply\x12[\n" +
-	"\x12RedriveDeadLetters\x12%.tallymq.v1.RedriveDeadLettersRequest\x1a\x1e.tallymq.v1.HandledDeadLetters\x12[\n" +
+	"\x12RedriveDeadLetters\x12%.tallymq.v1.RedriveDeadLettersRequest\x1a\x1e.tallymq.v1.HandledDeadLetters\x12c\n" +
+	"\x16RedriveUnlessOvertaken\x12).tallymq.v1.RedriveUnlessOvertakenRequest\x1a\x1e.tallymq.v1.HandledDeadLetters\x12[\n" +
 	"\x12DiscardDeadLetters\x12%.tallymq.v1.DiscardDeadLettersRequest\x1a\x1e.tallymq.v1.HandledDeadLetters\x12Q\n" +
 	"\x11TraceTransactions\x12$.tallymq.v1.TraceTransactionsRequest\x1a\x16.tallymq.v1.TraceReply\x12C\n" +
 	"\n" +
@@ -18686,592 +18915,597 @@ func file_tallymq_proto_admin_proto_rawDescGZIP() []byte {
 	return file_tallymq_proto_admin_proto_rawDescData
 }
 
-var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 230)
+var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
+var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 231)
 var file_tallymq_proto_admin_proto_goTypes = []any{
-	(TopicClass)(0),                      // 0: tallymq.v1.TopicClass
-	(TopicOrder)(0),                      // 1: tallymq.v1.TopicOrder
-	(TopicState)(0),                      // 2: tallymq.v1.TopicState
-	(ResetTo)(0),                         // 3: tallymq.v1.ResetTo
-	(MessageFate)(0),                     // 4: tallymq.v1.MessageFate
-	(MessageState)(0),                    // 5: tallymq.v1.MessageState
-	(DeliveryState)(0),                   // 6: tallymq.v1.DeliveryState
-	(TransactionState)(0),                // 7: tallymq.v1.TransactionState
-	(TransactionEventKind)(0),            // 8: tallymq.v1.TransactionEventKind
-	(NodeStage)(0),                       // 9: tallymq.v1.NodeStage
-	(BackupPart)(0),                      // 10: tallymq.v1.BackupPart
-	(OperationKind)(0),                   // 11: tallymq.v1.OperationKind
-	(OperationStage)(0),                  // 12: tallymq.v1.OperationStage
-	(PlanStepKind)(0),                    // 13: tallymq.v1.PlanStepKind
-	(AuthMode)(0),                        // 14: tallymq.v1.AuthMode
-	(*TopicSettings)(nil),                // 15: tallymq.v1.TopicSettings
-	(*Topic)(nil),                        // 16: tallymq.v1.Topic
-	(*Queue)(nil),                        // 17: tallymq.v1.Queue
-	(*CreateTopicRequest)(nil),           // 18: tallymq.v1.CreateTopicRequest
-	(*CreateTopicReply)(nil),             // 19: tallymq.v1.CreateTopicReply
-	(*UpdateTopicRequest)(nil),           // 20: tallymq.v1.UpdateTopicRequest
-	(*UpdateTopicReply)(nil),             // 21: tallymq.v1.UpdateTopicReply
-	(*DeleteTopicRequest)(nil),           // 22: tallymq.v1.DeleteTopicRequest
-	(*DeleteTopicReply)(nil),             // 23: tallymq.v1.DeleteTopicReply
-	(*ListTopicsRequest)(nil),            // 24: tallymq.v1.ListTopicsRequest
-	(*ListTopicsReply)(nil),              // 25: tallymq.v1.ListTopicsReply
-	(*GetTopicRequest)(nil),              // 26: tallymq.v1.GetTopicRequest
-	(*GetTopicReply)(nil),                // 27: tallymq.v1.GetTopicReply
-	(*RetentionHolder)(nil),              // 28: tallymq.v1.RetentionHolder
-	(*GroupSettings)(nil),                // 29: tallymq.v1.GroupSettings
-	(*Group)(nil),                        // 30: tallymq.v1.Group
-	(*GroupTopicSettings)(nil),           // 31: tallymq.v1.GroupTopicSettings
-	(*GroupOptions)(nil),                 // 32: tallymq.v1.GroupOptions
-	(*GroupTopicOptions)(nil),            // 33: tallymq.v1.GroupTopicOptions
-	(*GroupQueue)(nil),                   // 34: tallymq.v1.GroupQueue
-	(*PutGroupRequest)(nil),              // 35: tallymq.v1.PutGroupRequest
-	(*PutGroupReply)(nil),                // 36: tallymq.v1.PutGroupReply
-	(*UpdateGroupRequest)(nil),           // 37: tallymq.v1.UpdateGroupRequest
-	(*UpdateGroupReply)(nil),             // 38: tallymq.v1.UpdateGroupReply
-	(*ResetGroupRequest)(nil),            // 39: tallymq.v1.ResetGroupRequest
-	(*ResetGroupReply)(nil),              // 40: tallymq.v1.ResetGroupReply
-	(*GroupReset)(nil),                   // 41: tallymq.v1.GroupReset
-	(*QueueReset)(nil),                   // 42: tallymq.v1.QueueReset
-	(*ListGroupsRequest)(nil),            // 43: tallymq.v1.ListGroupsRequest
-	(*ListGroupsReply)(nil),              // 44: tallymq.v1.ListGroupsReply
-	(*GetGroupRequest)(nil),              // 45: tallymq.v1.GetGroupRequest
-	(*GetGroupReply)(nil),                // 46: tallymq.v1.GetGroupReply
-	(*DeleteGroupRequest)(nil),           // 47: tallymq.v1.DeleteGroupRequest
-	(*DeleteGroupReply)(nil),             // 48: tallymq.v1.DeleteGroupReply
-	(*ListDeadLettersRequest)(nil),       // 49: tallymq.v1.ListDeadLettersRequest
-	(*ListDeadLettersReply)(nil),         // 50: tallymq.v1.ListDeadLettersReply
-	(*DeleteDeadLettersRequest)(nil),     // 51: tallymq.v1.DeleteDeadLettersRequest
-	(*DeleteDeadLettersReply)(nil),       // 52: tallymq.v1.DeleteDeadLettersReply
-	(*BrowseDeadLettersRequest)(nil),     // 53: tallymq.v1.BrowseDeadLettersRequest
-	(*BrowseDeadLettersReply)(nil),       // 54: tallymq.v1.BrowseDeadLettersReply
-	(*RedriveDeadLettersRequest)(nil),    // 55: tallymq.v1.RedriveDeadLettersRequest
-	(*ScanGroupRequest)(nil),             // 56: tallymq.v1.ScanGroupRequest
-	(*ScanGroupReply)(nil),               // 57: tallymq.v1.ScanGroupReply
-	(*TraceTransactionsRequest)(nil),     // 58: tallymq.v1.TraceTransactionsRequest
-	(*TraceQueueRequest)(nil),            // 59: tallymq.v1.TraceQueueRequest
-	(*TraceReply)(nil),                   // 60: tallymq.v1.TraceReply
-	(*TracedMessage)(nil),                // 61: tallymq.v1.TracedMessage
-	(*TracedDelivery)(nil),               // 62: tallymq.v1.TracedDelivery
-	(*ScannedMessage)(nil),               // 63: tallymq.v1.ScannedMessage
-	(*RedeliverMessagesRequest)(nil),     // 64: tallymq.v1.RedeliverMessagesRequest
-	(*RedeliverMessagesReply)(nil),       // 65: tallymq.v1.RedeliverMessagesReply
-	(*DiscardDeadLettersRequest)(nil),    // 66: tallymq.v1.DiscardDeadLettersRequest
-	(*HandledDeadLetters)(nil),           // 67: tallymq.v1.HandledDeadLetters
-	(*DeadLetter)(nil),                   // 68: tallymq.v1.DeadLetter
-	(*BrowseRequest)(nil),                // 69: tallymq.v1.BrowseRequest
-	(*BrowseReply)(nil),                  // 70: tallymq.v1.BrowseReply
-	(*FindMessagesRequest)(nil),          // 71: tallymq.v1.FindMessagesRequest
-	(*FindMessagesReply)(nil),            // 72: tallymq.v1.FindMessagesReply
-	(*GetMessageRequest)(nil),            // 73: tallymq.v1.GetMessageRequest
-	(*GetMessageReply)(nil),              // 74: tallymq.v1.GetMessageReply
-	(*ListMqttSessionsRequest)(nil),      // 75: tallymq.v1.ListMqttSessionsRequest
-	(*ListMqttSessionsReply)(nil),        // 76: tallymq.v1.ListMqttSessionsReply
-	(*MqttSession)(nil),                  // 77: tallymq.v1.MqttSession
-	(*DeleteMqttSessionRequest)(nil),     // 78: tallymq.v1.DeleteMqttSessionRequest
-	(*DeleteMqttSessionReply)(nil),       // 79: tallymq.v1.DeleteMqttSessionReply
-	(*ListRetainedMessagesRequest)(nil),  // 80: tallymq.v1.ListRetainedMessagesRequest
-	(*ListRetainedMessagesReply)(nil),    // 81: tallymq.v1.ListRetainedMessagesReply
-	(*RetainedMessage)(nil),              // 82: tallymq.v1.RetainedMessage
-	(*DeleteRetainedMessageRequest)(nil), // 83: tallymq.v1.DeleteRetainedMessageRequest
-	(*DeleteRetainedMessageReply)(nil),   // 84: tallymq.v1.DeleteRetainedMessageReply
-	(*ListDelayedMessagesRequest)(nil),   // 85: tallymq.v1.ListDelayedMessagesRequest
-	(*ListDelayedMessagesReply)(nil),     // 86: tallymq.v1.ListDelayedMessagesReply
-	(*DelayedMessage)(nil),               // 87: tallymq.v1.DelayedMessage
-	(*ListConnectionsRequest)(nil),       // 88: tallymq.v1.ListConnectionsRequest
-	(*ListConnectionsReply)(nil),         // 89: tallymq.v1.ListConnectionsReply
-	(*Connection)(nil),                   // 90: tallymq.v1.Connection
-	(*CloseConnectionsRequest)(nil),      // 91: tallymq.v1.CloseConnectionsRequest
-	(*CloseConnectionsReply)(nil),        // 92: tallymq.v1.CloseConnectionsReply
-	(*ListAuditRecordsRequest)(nil),      // 93: tallymq.v1.ListAuditRecordsRequest
-	(*ListAuditRecordsReply)(nil),        // 94: tallymq.v1.ListAuditRecordsReply
-	(*AuditRecord)(nil),                  // 95: tallymq.v1.AuditRecord
-	(*CancelMessageRequest)(nil),         // 96: tallymq.v1.CancelMessageRequest
-	(*CancelMessageReply)(nil),           // 97: tallymq.v1.CancelMessageReply
-	(*Transaction)(nil),                  // 98: tallymq.v1.Transaction
-	(*TransactionEvent)(nil),             // 99: tallymq.v1.TransactionEvent
-	(*ListTransactionsRequest)(nil),      // 100: tallymq.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),        // 101: tallymq.v1.ListTransactionsReply
-	(*GetTransactionRequest)(nil),        // 102: tallymq.v1.GetTransactionRequest
-	(*GetTransactionReply)(nil),          // 103: tallymq.v1.GetTransactionReply
-	(*CheckTransactionRequest)(nil),      // 104: tallymq.v1.CheckTransactionRequest
-	(*CheckTransactionReply)(nil),        // 105: tallymq.v1.CheckTransactionReply
-	(*DecideTransactionRequest)(nil),     // 106: tallymq.v1.DecideTransactionRequest
-	(*DecideTransactionReply)(nil),       // 107: tallymq.v1.DecideTransactionReply
-	(*Mirror)(nil),                       // 108: tallymq.v1.Mirror
-	(*MirroredTopic)(nil),                // 109: tallymq.v1.MirroredTopic
-	(*CreateMirrorRequest)(nil),          // 110: tallymq.v1.CreateMirrorRequest
-	(*GetMirrorRequest)(nil),             // 111: tallymq.v1.GetMirrorRequest
-	(*MirrorReply)(nil),                  // 112: tallymq.v1.MirrorReply
-	(*ListMirrorsRequest)(nil),           // 113: tallymq.v1.ListMirrorsRequest
-	(*ListMirrorsReply)(nil),             // 114: tallymq.v1.ListMirrorsReply
-	(*DeleteMirrorRequest)(nil),          // 115: tallymq.v1.DeleteMirrorRequest
-	(*DeleteMirrorReply)(nil),            // 116: tallymq.v1.DeleteMirrorReply
-	(*GetMirrorSourceRequest)(nil),       // 117: tallymq.v1.GetMirrorSourceRequest
-	(*MirrorSource)(nil),                 // 118: tallymq.v1.MirrorSource
-	(*MirrorCheckpoint)(nil),             // 119: tallymq.v1.MirrorCheckpoint
-	(*BrowseForMirrorRequest)(nil),       // 120: tallymq.v1.BrowseForMirrorRequest
-	(*MirrorOrigin)(nil),                 // 121: tallymq.v1.MirrorOrigin
-	(*MirrorCopy)(nil),                   // 122: tallymq.v1.MirrorCopy
-	(*MirrorBatch)(nil),                  // 123: tallymq.v1.MirrorBatch
-	(*MirrorFinished)(nil),               // 124: tallymq.v1.MirrorFinished
-	(*MirrorPage)(nil),                   // 125: tallymq.v1.MirrorPage
-	(*Webhook)(nil),                      // 126: tallymq.v1.Webhook
-	(*CreateWebhookRequest)(nil),         // 127: tallymq.v1.CreateWebhookRequest
-	(*UpdateWebhookRequest)(nil),         // 128: tallymq.v1.UpdateWebhookRequest
-	(*GetWebhookRequest)(nil),            // 129: tallymq.v1.GetWebhookRequest
-	(*WebhookReply)(nil),                 // 130: tallymq.v1.WebhookReply
-	(*DeleteWebhookRequest)(nil),         // 131: tallymq.v1.DeleteWebhookRequest
-	(*DeleteWebhookReply)(nil),           // 132: tallymq.v1.DeleteWebhookReply
-	(*ListWebhooksRequest)(nil),          // 133: tallymq.v1.ListWebhooksRequest
-	(*ListWebhooksReply)(nil),            // 134: tallymq.v1.ListWebhooksReply
-	(*Quotas)(nil),                       // 135: tallymq.v1.Quotas
-	(*Account)(nil),                      // 136: tallymq.v1.Account
-	(*CreateTenantRequest)(nil),          // 137: tallymq.v1.CreateTenantRequest
-	(*CreateTenantReply)(nil),            // 138: tallymq.v1.CreateTenantReply
-	(*UpdateTenantRequest)(nil),          // 139: tallymq.v1.UpdateTenantRequest
-	(*UpdateTenantReply)(nil),            // 140: tallymq.v1.UpdateTenantReply
-	(*DeleteTenantRequest)(nil),          // 141: tallymq.v1.DeleteTenantRequest
-	(*DeleteTenantReply)(nil),            // 142: tallymq.v1.DeleteTenantReply
-	(*ListTenantsRequest)(nil),           // 143: tallymq.v1.ListTenantsRequest
-	(*ListTenantsReply)(nil),             // 144: tallymq.v1.ListTenantsReply
-	(*GetTenantRequest)(nil),             // 145: tallymq.v1.GetTenantRequest
-	(*GetTenantReply)(nil),               // 146: tallymq.v1.GetTenantReply
-	(*UpdateUserQuotasRequest)(nil),      // 147: tallymq.v1.UpdateUserQuotasRequest
-	(*UpdateUserQuotasReply)(nil),        // 148: tallymq.v1.UpdateUserQuotasReply
-	(*GetUserQuotasRequest)(nil),         // 149: tallymq.v1.GetUserQuotasRequest
-	(*GetUserQuotasReply)(nil),           // 150: tallymq.v1.GetUserQuotasReply
-	(*GetClusterStatusRequest)(nil),      // 151: tallymq.v1.GetClusterStatusRequest
-	(*GetClusterStatusReply)(nil),        // 152: tallymq.v1.GetClusterStatusReply
-	(*NodeStatus)(nil),                   // 153: tallymq.v1.NodeStatus
-	(*ShardStatus)(nil),                  // 154: tallymq.v1.ShardStatus
-	(*ListNodesRequest)(nil),             // 155: tallymq.v1.ListNodesRequest
-	(*ListNodesReply)(nil),               // 156: tallymq.v1.ListNodesReply
-	(*GetNodeRequest)(nil),               // 157: tallymq.v1.GetNodeRequest
-	(*GetNodeReply)(nil),                 // 158: tallymq.v1.GetNodeReply
-	(*NodeReport)(nil),                   // 159: tallymq.v1.NodeReport
-	(*DiskStatus)(nil),                   // 160: tallymq.v1.DiskStatus
-	(*StalledReplica)(nil),               // 161: tallymq.v1.StalledReplica
-	(*BlockedKey)(nil),                   // 162: tallymq.v1.BlockedKey
-	(*StalledGroup)(nil),                 // 163: tallymq.v1.StalledGroup
-	(*GetHistoryRequest)(nil),            // 164: tallymq.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),              // 165: tallymq.v1.GetHistoryReply
-	(*HistorySample)(nil),                // 166: tallymq.v1.HistorySample
-	(*GetFlowsRequest)(nil),              // 167: tallymq.v1.GetFlowsRequest
-	(*GetFlowsReply)(nil),                // 168: tallymq.v1.GetFlowsReply
-	(*ProducerFlow)(nil),                 // 169: tallymq.v1.ProducerFlow
-	(*ConsumerFlow)(nil),                 // 170: tallymq.v1.ConsumerFlow
-	(*GatewayStatus)(nil),                // 171: tallymq.v1.GatewayStatus
-	(*GroupLag)(nil),                     // 172: tallymq.v1.GroupLag
-	(*DeadLetterCounts)(nil),             // 173: tallymq.v1.DeadLetterCounts
-	(*DeadLetterCount)(nil),              // 174: tallymq.v1.DeadLetterCount
-	(*CertificateStatus)(nil),            // 175: tallymq.v1.CertificateStatus
-	(*ListShardsRequest)(nil),            // 176: tallymq.v1.ListShardsRequest
-	(*ListShardsReply)(nil),              // 177: tallymq.v1.ListShardsReply
-	(*BeginBackupRequest)(nil),           // 178: tallymq.v1.BeginBackupRequest
-	(*BeginBackupReply)(nil),             // 179: tallymq.v1.BeginBackupReply
-	(*BackupShard)(nil),                  // 180: tallymq.v1.BackupShard
-	(*ConfirmBackupRequest)(nil),         // 181: tallymq.v1.ConfirmBackupRequest
-	(*ConfirmBackupReply)(nil),           // 182: tallymq.v1.ConfirmBackupReply
-	(*GetBackupPageRequest)(nil),         // 183: tallymq.v1.GetBackupPageRequest
-	(*GetBackupPageReply)(nil),           // 184: tallymq.v1.GetBackupPageReply
-	(*EndBackupRequest)(nil),             // 185: tallymq.v1.EndBackupRequest
-	(*EndBackupReply)(nil),               // 186: tallymq.v1.EndBackupReply
-	(*GetShardRequest)(nil),              // 187: tallymq.v1.GetShardRequest
-	(*GetShardReply)(nil),                // 188: tallymq.v1.GetShardReply
-	(*ShardReport)(nil),                  // 189: tallymq.v1.ShardReport
-	(*PeerCopy)(nil),                     // 190: tallymq.v1.PeerCopy
-	(*Operation)(nil),                    // 191: tallymq.v1.Operation
-	(*PlanStep)(nil),                     // 192: tallymq.v1.PlanStep
-	(*AddNodeRequest)(nil),               // 193: tallymq.v1.AddNodeRequest
-	(*AddNodeReply)(nil),                 // 194: tallymq.v1.AddNodeReply
-	(*RemoveNodeRequest)(nil),            // 195: tallymq.v1.RemoveNodeRequest
-	(*RemoveNodeReply)(nil),              // 196: tallymq.v1.RemoveNodeReply
-	(*ReplaceNodeRequest)(nil),           // 197: tallymq.v1.ReplaceNodeRequest
-	(*ReplaceNodeReply)(nil),             // 198: tallymq.v1.ReplaceNodeReply
-	(*TransferShardRequest)(nil),         // 199: tallymq.v1.TransferShardRequest
-	(*TransferShardReply)(nil),           // 200: tallymq.v1.TransferShardReply
-	(*SyncShardTimeRequest)(nil),         // 201: tallymq.v1.SyncShardTimeRequest
-	(*SyncShardTimeReply)(nil),           // 202: tallymq.v1.SyncShardTimeReply
-	(*ResizeClusterRequest)(nil),         // 203: tallymq.v1.ResizeClusterRequest
-	(*ResizeClusterReply)(nil),           // 204: tallymq.v1.ResizeClusterReply
-	(*DrainNodeRequest)(nil),             // 205: tallymq.v1.DrainNodeRequest
-	(*DrainNodeReply)(nil),               // 206: tallymq.v1.DrainNodeReply
-	(*UndrainNodeRequest)(nil),           // 207: tallymq.v1.UndrainNodeRequest
-	(*UndrainNodeReply)(nil),             // 208: tallymq.v1.UndrainNodeReply
-	(*ListOperationsRequest)(nil),        // 209: tallymq.v1.ListOperationsRequest
-	(*ListOperationsReply)(nil),          // 210: tallymq.v1.ListOperationsReply
-	(*GetOperationRequest)(nil),          // 211: tallymq.v1.GetOperationRequest
-	(*GetOperationReply)(nil),            // 212: tallymq.v1.GetOperationReply
-	(*CancelOperationRequest)(nil),       // 213: tallymq.v1.CancelOperationRequest
-	(*CancelOperationReply)(nil),         // 214: tallymq.v1.CancelOperationReply
-	(*GetAuthorityRequest)(nil),          // 215: tallymq.v1.GetAuthorityRequest
-	(*GetAuthorityReply)(nil),            // 216: tallymq.v1.GetAuthorityReply
-	(*JoinRequest)(nil),                  // 217: tallymq.v1.JoinRequest
-	(*JoinReply)(nil),                    // 218: tallymq.v1.JoinReply
-	(*Setting)(nil),                      // 219: tallymq.v1.Setting
-	(*Grant)(nil),                        // 220: tallymq.v1.Grant
-	(*UserKey)(nil),                      // 221: tallymq.v1.UserKey
-	(*User)(nil),                         // 222: tallymq.v1.User
-	(*UserReply)(nil),                    // 223: tallymq.v1.UserReply
-	(*CreateUserRequest)(nil),            // 224: tallymq.v1.CreateUserRequest
-	(*AddUserKeyRequest)(nil),            // 225: tallymq.v1.AddUserKeyRequest
-	(*DeleteUserKeyRequest)(nil),         // 226: tallymq.v1.DeleteUserKeyRequest
-	(*DeleteUserRequest)(nil),            // 227: tallymq.v1.DeleteUserRequest
-	(*DeleteUserReply)(nil),              // 228: tallymq.v1.DeleteUserReply
-	(*SuspendUserRequest)(nil),           // 229: tallymq.v1.SuspendUserRequest
-	(*ResumeUserRequest)(nil),            // 230: tallymq.v1.ResumeUserRequest
-	(*UpdateDefaultQuotasRequest)(nil),   // 231: tallymq.v1.UpdateDefaultQuotasRequest
-	(*GetDefaultQuotasRequest)(nil),      // 232: tallymq.v1.GetDefaultQuotasRequest
-	(*DefaultQuotasReply)(nil),           // 233: tallymq.v1.DefaultQuotasReply
-	(*GetUserRequest)(nil),               // 234: tallymq.v1.GetUserRequest
-	(*ListUsersRequest)(nil),             // 235: tallymq.v1.ListUsersRequest
-	(*ListUsersReply)(nil),               // 236: tallymq.v1.ListUsersReply
-	(*AddGrantsRequest)(nil),             // 237: tallymq.v1.AddGrantsRequest
-	(*RemoveGrantsRequest)(nil),          // 238: tallymq.v1.RemoveGrantsRequest
-	(*SetAuthModeRequest)(nil),           // 239: tallymq.v1.SetAuthModeRequest
-	(*SetAuthModeReply)(nil),             // 240: tallymq.v1.SetAuthModeReply
-	(*GetAuthStatusRequest)(nil),         // 241: tallymq.v1.GetAuthStatusRequest
-	(*GetAuthStatusReply)(nil),           // 242: tallymq.v1.GetAuthStatusReply
-	(*GetPermissionRequest)(nil),         // 243: tallymq.v1.GetPermissionRequest
-	(*GetPermissionReply)(nil),           // 244: tallymq.v1.GetPermissionReply
-	(*HandlerConflict)(nil),              // 245: tallymq.v1.HandlerConflict
-	(*Record)(nil),                       // 246: tallymq.v1.Record
-	(*Delivery)(nil),                     // 247: tallymq.v1.Delivery
-	(*Handle)(nil),                       // 248: tallymq.v1.Handle
+	(TopicClass)(0),                       // 0: tallymq.v1.TopicClass
+	(TopicOrder)(0),                       // 1: tallymq.v1.TopicOrder
+	(TopicState)(0),                       // 2: tallymq.v1.TopicState
+	(ResetTo)(0),                          // 3: tallymq.v1.ResetTo
+	(MessageFate)(0),                      // 4: tallymq.v1.MessageFate
+	(MessageState)(0),                     // 5: tallymq.v1.MessageState
+	(DeliveryState)(0),                    // 6: tallymq.v1.DeliveryState
+	(Overtaken)(0),                        // 7: tallymq.v1.Overtaken
+	(TransactionState)(0),                 // 8: tallymq.v1.TransactionState
+	(TransactionEventKind)(0),             // 9: tallymq.v1.TransactionEventKind
+	(NodeStage)(0),                        // 10: tallymq.v1.NodeStage
+	(BackupPart)(0),                       // 11: tallymq.v1.BackupPart
+	(OperationKind)(0),                    // 12: tallymq.v1.OperationKind
+	(OperationStage)(0),                   // 13: tallymq.v1.OperationStage
+	(PlanStepKind)(0),                     // 14: tallymq.v1.PlanStepKind
+	(AuthMode)(0),                         // 15: tallymq.v1.AuthMode
+	(*TopicSettings)(nil),                 // 16: tallymq.v1.TopicSettings
+	(*Topic)(nil),                         // 17: tallymq.v1.Topic
+	(*Queue)(nil),                         // 18: tallymq.v1.Queue
+	(*CreateTopicRequest)(nil),            // 19: tallymq.v1.CreateTopicRequest
+	(*CreateTopicReply)(nil),              // 20: tallymq.v1.CreateTopicReply
+	(*UpdateTopicRequest)(nil),            // 21: tallymq.v1.UpdateTopicRequest
+	(*UpdateTopicReply)(nil),              // 22: tallymq.v1.UpdateTopicReply
+	(*DeleteTopicRequest)(nil),            // 23: tallymq.v1.DeleteTopicRequest
+	(*DeleteTopicReply)(nil),              // 24: tallymq.v1.DeleteTopicReply
+	(*ListTopicsRequest)(nil),             // 25: tallymq.v1.ListTopicsRequest
+	(*ListTopicsReply)(nil),               // 26: tallymq.v1.ListTopicsReply
+	(*GetTopicRequest)(nil),               // 27: tallymq.v1.GetTopicRequest
+	(*GetTopicReply)(nil),                 // 28: tallymq.v1.GetTopicReply
+	(*RetentionHolder)(nil),               // 29: tallymq.v1.RetentionHolder
+	(*GroupSettings)(nil),                 // 30: tallymq.v1.GroupSettings
+	(*Group)(nil),                         // 31: tallymq.v1.Group
+	(*GroupTopicSettings)(nil),            // 32: tallymq.v1.GroupTopicSettings
+	(*GroupOptions)(nil),                  // 33: tallymq.v1.GroupOptions
+	(*GroupTopicOptions)(nil),             // 34: tallymq.v1.GroupTopicOptions
+	(*GroupQueue)(nil),                    // 35: tallymq.v1.GroupQueue
+	(*PutGroupRequest)(nil),               // 36: tallymq.v1.PutGroupRequest
+	(*PutGroupReply)(nil),                 // 37: tallymq.v1.PutGroupReply
+	(*UpdateGroupRequest)(nil),            // 38: tallymq.v1.UpdateGroupRequest
+	(*UpdateGroupReply)(nil),              // 39: tallymq.v1.UpdateGroupReply
+	(*ResetGroupRequest)(nil),             // 40: tallymq.v1.ResetGroupRequest
+	(*ResetGroupReply)(nil),               // 41: tallymq.v1.ResetGroupReply
+	(*GroupReset)(nil),                    // 42: tallymq.v1.GroupReset
+	(*QueueReset)(nil),                    // 43: tallymq.v1.QueueReset
+	(*ListGroupsRequest)(nil),             // 44: tallymq.v1.ListGroupsRequest
+	(*ListGroupsReply)(nil),               // 45: tallymq.v1.ListGroupsReply
+	(*GetGroupRequest)(nil),               // 46: tallymq.v1.GetGroupRequest
+	(*GetGroupReply)(nil),                 // 47: tallymq.v1.GetGroupReply
+	(*DeleteGroupRequest)(nil),            // 48: tallymq.v1.DeleteGroupRequest
+	(*DeleteGroupReply)(nil),              // 49: tallymq.v1.DeleteGroupReply
+	(*ListDeadLettersRequest)(nil),        // 50: tallymq.v1.ListDeadLettersRequest
+	(*ListDeadLettersReply)(nil),          // 51: tallymq.v1.ListDeadLettersReply
+	(*DeleteDeadLettersRequest)(nil),      // 52: tallymq.v1.DeleteDeadLettersRequest
+	(*DeleteDeadLettersReply)(nil),        // 53: tallymq.v1.DeleteDeadLettersReply
+	(*BrowseDeadLettersRequest)(nil),      // 54: tallymq.v1.BrowseDeadLettersRequest
+	(*BrowseDeadLettersReply)(nil),        // 55: tallymq.v1.BrowseDeadLettersReply
+	(*RedriveDeadLettersRequest)(nil),     // 56: tallymq.v1.RedriveDeadLettersRequest
+	(*RedriveUnlessOvertakenRequest)(nil), // 57: tallymq.v1.RedriveUnlessOvertakenRequest
+	(*ScanGroupRequest)(nil),              // 58: tallymq.v1.ScanGroupRequest
+	(*ScanGroupReply)(nil),                // 59: tallymq.v1.ScanGroupReply
+	(*TraceTransactionsRequest)(nil),      // 60: tallymq.v1.TraceTransactionsRequest
+	(*TraceQueueRequest)(nil),             // 61: tallymq.v1.TraceQueueRequest
+	(*TraceReply)(nil),                    // 62: tallymq.v1.TraceReply
+	(*TracedMessage)(nil),                 // 63: tallymq.v1.TracedMessage
+	(*TracedDelivery)(nil),                // 64: tallymq.v1.TracedDelivery
+	(*ScannedMessage)(nil),                // 65: tallymq.v1.ScannedMessage
+	(*RedeliverMessagesRequest)(nil),      // 66: tallymq.v1.RedeliverMessagesRequest
+	(*RedeliverMessagesReply)(nil),        // 67: tallymq.v1.RedeliverMessagesReply
+	(*DiscardDeadLettersRequest)(nil),     // 68: tallymq.v1.DiscardDeadLettersRequest
+	(*HandledDeadLetters)(nil),            // 69: tallymq.v1.HandledDeadLetters
+	(*DeadLetter)(nil),                    // 70: tallymq.v1.DeadLetter
+	(*BrowseRequest)(nil),                 // 71: tallymq.v1.BrowseRequest
+	(*BrowseReply)(nil),                   // 72: tallymq.v1.BrowseReply
+	(*FindMessagesRequest)(nil),           // 73: tallymq.v1.FindMessagesRequest
+	(*FindMessagesReply)(nil),             // 74: tallymq.v1.FindMessagesReply
+	(*GetMessageRequest)(nil),             // 75: tallymq.v1.GetMessageRequest
+	(*GetMessageReply)(nil),               // 76: tallymq.v1.GetMessageReply
+	(*ListMqttSessionsRequest)(nil),       // 77: tallymq.v1.ListMqttSessionsRequest
+	(*ListMqttSessionsReply)(nil),         // 78: tallymq.v1.ListMqttSessionsReply
+	(*MqttSession)(nil),                   // 79: tallymq.v1.MqttSession
+	(*DeleteMqttSessionRequest)(nil),      // 80: tallymq.v1.DeleteMqttSessionRequest
+	(*DeleteMqttSessionReply)(nil),        // 81: tallymq.v1.DeleteMqttSessionReply
+	(*ListRetainedMessagesRequest)(nil),   // 82: tallymq.v1.ListRetainedMessagesRequest
+	(*ListRetainedMessagesReply)(nil),     // 83: tallymq.v1.ListRetainedMessagesReply
+	(*RetainedMessage)(nil),               // 84: tallymq.v1.RetainedMessage
+	(*DeleteRetainedMessageRequest)(nil),  // 85: tallymq.v1.DeleteRetainedMessageRequest
+	(*DeleteRetainedMessageReply)(nil),    // 86: tallymq.v1.DeleteRetainedMessageReply
+	(*ListDelayedMessagesRequest)(nil),    // 87: tallymq.v1.ListDelayedMessagesRequest
+	(*ListDelayedMessagesReply)(nil),      // 88: tallymq.v1.ListDelayedMessagesReply
+	(*DelayedMessage)(nil),                // 89: tallymq.v1.DelayedMessage
+	(*ListConnectionsRequest)(nil),        // 90: tallymq.v1.ListConnectionsRequest
+	(*ListConnectionsReply)(nil),          // 91: tallymq.v1.ListConnectionsReply
+	(*Connection)(nil),                    // 92: tallymq.v1.Connection
+	(*CloseConnectionsRequest)(nil),       // 93: tallymq.v1.CloseConnectionsRequest
+	(*CloseConnectionsReply)(nil),         // 94: tallymq.v1.CloseConnectionsReply
+	(*ListAuditRecordsRequest)(nil),       // 95: tallymq.v1.ListAuditRecordsRequest
+	(*ListAuditRecordsReply)(nil),         // 96: tallymq.v1.ListAuditRecordsReply
+	(*AuditRecord)(nil),                   // 97: tallymq.v1.AuditRecord
+	(*CancelMessageRequest)(nil),          // 98: tallymq.v1.CancelMessageRequest
+	(*CancelMessageReply)(nil),            // 99: tallymq.v1.CancelMessageReply
+	(*Transaction)(nil),                   // 100: tallymq.v1.Transaction
+	(*TransactionEvent)(nil),              // 101: tallymq.v1.TransactionEvent
+	(*ListTransactionsRequest)(nil),       // 102: tallymq.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),         // 103: tallymq.v1.ListTransactionsReply
+	(*GetTransactionRequest)(nil),         // 104: tallymq.v1.GetTransactionRequest
+	(*GetTransactionReply)(nil),           // 105: tallymq.v1.GetTransactionReply
+	(*CheckTransactionRequest)(nil),       // 106: tallymq.v1.CheckTransactionRequest
+	(*CheckTransactionReply)(nil),         // 107: tallymq.v1.CheckTransactionReply
+	(*DecideTransactionRequest)(nil),      // 108: tallymq.v1.DecideTransactionRequest
+	(*DecideTransactionReply)(nil),        // 109: tallymq.v1.DecideTransactionReply
+	(*Mirror)(nil),                        // 110: tallymq.v1.Mirror
+	(*MirroredTopic)(nil),                 // 111: tallymq.v1.MirroredTopic
+	(*CreateMirrorRequest)(nil),           // 112: tallymq.v1.CreateMirrorRequest
+	(*GetMirrorRequest)(nil),              // 113: tallymq.v1.GetMirrorRequest
+	(*MirrorReply)(nil),                   // 114: tallymq.v1.MirrorReply
+	(*ListMirrorsRequest)(nil),            // 115: tallymq.v1.ListMirrorsRequest
+	(*ListMirrorsReply)(nil),              // 116: tallymq.v1.ListMirrorsReply
+	(*DeleteMirrorRequest)(nil),           // 117: tallymq.v1.DeleteMirrorRequest
+	(*DeleteMirrorReply)(nil),             // 118: tallymq.v1.DeleteMirrorReply
+	(*GetMirrorSourceRequest)(nil),        // 119: tallymq.v1.GetMirrorSourceRequest
+	(*MirrorSource)(nil),                  // 120: tallymq.v1.MirrorSource
+	(*MirrorCheckpoint)(nil),              // 121: tallymq.v1.MirrorCheckpoint
+	(*BrowseForMirrorRequest)(nil),        // 122: tallymq.v1.BrowseForMirrorRequest
+	(*MirrorOrigin)(nil),                  // 123: tallymq.v1.MirrorOrigin
+	(*MirrorCopy)(nil),                    // 124: tallymq.v1.MirrorCopy
+	(*MirrorBatch)(nil),                   // 125: tallymq.v1.MirrorBatch
+	(*MirrorFinished)(nil),                // 126: tallymq.v1.MirrorFinished
+	(*MirrorPage)(nil),                    // 127: tallymq.v1.MirrorPage
+	(*Webhook)(nil),                       // 128: tallymq.v1.Webhook
+	(*CreateWebhookRequest)(nil),          // 129: tallymq.v1.CreateWebhookRequest
+	(*UpdateWebhookRequest)(nil),          // 130: tallymq.v1.UpdateWebhookRequest
+	(*GetWebhookRequest)(nil),             // 131: tallymq.v1.GetWebhookRequest
+	(*WebhookReply)(nil),                  // 132: tallymq.v1.WebhookReply
+	(*DeleteWebhookRequest)(nil),          // 133: tallymq.v1.DeleteWebhookRequest
+	(*DeleteWebhookReply)(nil),            // 134: tallymq.v1.DeleteWebhookReply
+	(*ListWebhooksRequest)(nil),           // 135: tallymq.v1.ListWebhooksRequest
+	(*ListWebhooksReply)(nil),             // 136: tallymq.v1.ListWebhooksReply
+	(*Quotas)(nil),                        // 137: tallymq.v1.Quotas
+	(*Account)(nil),                       // 138: tallymq.v1.Account
+	(*CreateTenantRequest)(nil),           // 139: tallymq.v1.CreateTenantRequest
+	(*CreateTenantReply)(nil),             // 140: tallymq.v1.CreateTenantReply
+	(*UpdateTenantRequest)(nil),           // 141: tallymq.v1.UpdateTenantRequest
+	(*UpdateTenantReply)(nil),             // 142: tallymq.v1.UpdateTenantReply
+	(*DeleteTenantRequest)(nil),           // 143: tallymq.v1.DeleteTenantRequest
+	(*DeleteTenantReply)(nil),             // 144: tallymq.v1.DeleteTenantReply
+	(*ListTenantsRequest)(nil),            // 145: tallymq.v1.ListTenantsRequest
+	(*ListTenantsReply)(nil),              // 146: tallymq.v1.ListTenantsReply
+	(*GetTenantRequest)(nil),              // 147: tallymq.v1.GetTenantRequest
+	(*GetTenantReply)(nil),                // 148: tallymq.v1.GetTenantReply
+	(*UpdateUserQuotasRequest)(nil),       // 149: tallymq.v1.UpdateUserQuotasRequest
+	(*UpdateUserQuotasReply)(nil),         // 150: tallymq.v1.UpdateUserQuotasReply
+	(*GetUserQuotasRequest)(nil),          // 151: tallymq.v1.GetUserQuotasRequest
+	(*GetUserQuotasReply)(nil),            // 152: tallymq.v1.GetUserQuotasReply
+	(*GetClusterStatusRequest)(nil),       // 153: tallymq.v1.GetClusterStatusRequest
+	(*GetClusterStatusReply)(nil),         // 154: tallymq.v1.GetClusterStatusReply
+	(*NodeStatus)(nil),                    // 155: tallymq.v1.NodeStatus
+	(*ShardStatus)(nil),                   // 156: tallymq.v1.ShardStatus
+	(*ListNodesRequest)(nil),              // 157: tallymq.v1.ListNodesRequest
+	(*ListNodesReply)(nil),                // 158: tallymq.v1.ListNodesReply
+	(*GetNodeRequest)(nil),                // 159: tallymq.v1.GetNodeRequest
+	(*GetNodeReply)(nil),                  // 160: tallymq.v1.GetNodeReply
+	(*NodeReport)(nil),                    // 161: tallymq.v1.NodeReport
+	(*DiskStatus)(nil),                    // 162: tallymq.v1.DiskStatus
+	(*StalledReplica)(nil),                // 163: tallymq.v1.StalledReplica
+	(*BlockedKey)(nil),                    // 164: tallymq.v1.BlockedKey
+	(*StalledGroup)(nil),                  // 165: tallymq.v1.StalledGroup
+	(*GetHistoryRequest)(nil),             // 166: tallymq.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),               // 167: tallymq.v1.GetHistoryReply
+	(*HistorySample)(nil),                 // 168: tallymq.v1.HistorySample
+	(*GetFlowsRequest)(nil),               // 169: tallymq.v1.GetFlowsRequest
+	(*GetFlowsReply)(nil),                 // 170: tallymq.v1.GetFlowsReply
+	(*ProducerFlow)(nil),                  // 171: tallymq.v1.ProducerFlow
+	(*ConsumerFlow)(nil),                  // 172: tallymq.v1.ConsumerFlow
+	(*GatewayStatus)(nil),                 // 173: tallymq.v1.GatewayStatus
+	(*GroupLag)(nil),                      // 174: tallymq.v1.GroupLag
+	(*DeadLetterCounts)(nil),              // 175: tallymq.v1.DeadLetterCounts
+	(*DeadLetterCount)(nil),               // 176: tallymq.v1.DeadLetterCount
+	(*CertificateStatus)(nil),             // 177: tallymq.v1.CertificateStatus
+	(*ListShardsRequest)(nil),             // 178: tallymq.v1.ListShardsRequest
+	(*ListShardsReply)(nil),               // 179: tallymq.v1.ListShardsReply
+	(*BeginBackupRequest)(nil),            // 180: tallymq.v1.BeginBackupRequest
+	(*BeginBackupReply)(nil),              // 181: tallymq.v1.BeginBackupReply
+	(*BackupShard)(nil),                   // 182: tallymq.v1.BackupShard
+	(*ConfirmBackupRequest)(nil),          // 183: tallymq.v1.ConfirmBackupRequest
+	(*ConfirmBackupReply)(nil),            // 184: tallymq.v1.ConfirmBackupReply
+	(*GetBackupPageRequest)(nil),          // 185: tallymq.v1.GetBackupPageRequest
+	(*GetBackupPageReply)(nil),            // 186: tallymq.v1.GetBackupPageReply
+	(*EndBackupRequest)(nil),              // 187: tallymq.v1.EndBackupRequest
+	(*EndBackupReply)(nil),                // 188: tallymq.v1.EndBackupReply
+	(*GetShardRequest)(nil),               // 189: tallymq.v1.GetShardRequest
+	(*GetShardReply)(nil),                 // 190: tallymq.v1.GetShardReply
+	(*ShardReport)(nil),                   // 191: tallymq.v1.ShardReport
+	(*PeerCopy)(nil),                      // 192: tallymq.v1.PeerCopy
+	(*Operation)(nil),                     // 193: tallymq.v1.Operation
+	(*PlanStep)(nil),                      // 194: tallymq.v1.PlanStep
+	(*AddNodeRequest)(nil),                // 195: tallymq.v1.AddNodeRequest
+	(*AddNodeReply)(nil),                  // 196: tallymq.v1.AddNodeReply
+	(*RemoveNodeRequest)(nil),             // 197: tallymq.v1.RemoveNodeRequest
+	(*RemoveNodeReply)(nil),               // 198: tallymq.v1.RemoveNodeReply
+	(*ReplaceNodeRequest)(nil),            // 199: tallymq.v1.ReplaceNodeRequest
+	(*ReplaceNodeReply)(nil),              // 200: tallymq.v1.ReplaceNodeReply
+	(*TransferShardRequest)(nil),          // 201: tallymq.v1.TransferShardRequest
+	(*TransferShardReply)(nil),            // 202: tallymq.v1.TransferShardReply
+	(*SyncShardTimeRequest)(nil),          // 203: tallymq.v1.SyncShardTimeRequest
+	(*SyncShardTimeReply)(nil),            // 204: tallymq.v1.SyncShardTimeReply
+	(*ResizeClusterRequest)(nil),          // 205: tallymq.v1.ResizeClusterRequest
+	(*ResizeClusterReply)(nil),            // 206: tallymq.v1.ResizeClusterReply
+	(*DrainNodeRequest)(nil),              // 207: tallymq.v1.DrainNodeRequest
+	(*DrainNodeReply)(nil),                // 208: tallymq.v1.DrainNodeReply
+	(*UndrainNodeRequest)(nil),            // 209: tallymq.v1.UndrainNodeRequest
+	(*UndrainNodeReply)(nil),              // 210: tallymq.v1.UndrainNodeReply
+	(*ListOperationsRequest)(nil),         // 211: tallymq.v1.ListOperationsRequest
+	(*ListOperationsReply)(nil),           // 212: tallymq.v1.ListOperationsReply
+	(*GetOperationRequest)(nil),           // 213: tallymq.v1.GetOperationRequest
+	(*GetOperationReply)(nil),             // 214: tallymq.v1.GetOperationReply
+	(*CancelOperationRequest)(nil),        // 215: tallymq.v1.CancelOperationRequest
+	(*CancelOperationReply)(nil),          // 216: tallymq.v1.CancelOperationReply
+	(*GetAuthorityRequest)(nil),           // 217: tallymq.v1.GetAuthorityRequest
+	(*GetAuthorityReply)(nil),             // 218: tallymq.v1.GetAuthorityReply
+	(*JoinRequest)(nil),                   // 219: tallymq.v1.JoinRequest
+	(*JoinReply)(nil),                     // 220: tallymq.v1.JoinReply
+	(*Setting)(nil),                       // 221: tallymq.v1.Setting
+	(*Grant)(nil),                         // 222: tallymq.v1.Grant
+	(*UserKey)(nil),                       // 223: tallymq.v1.UserKey
+	(*User)(nil),                          // 224: tallymq.v1.User
+	(*UserReply)(nil),                     // 225: tallymq.v1.UserReply
+	(*CreateUserRequest)(nil),             // 226: tallymq.v1.CreateUserRequest
+	(*AddUserKeyRequest)(nil),             // 227: tallymq.v1.AddUserKeyRequest
+	(*DeleteUserKeyRequest)(nil),          // 228: tallymq.v1.DeleteUserKeyRequest
+	(*DeleteUserRequest)(nil),             // 229: tallymq.v1.DeleteUserRequest
+	(*DeleteUserReply)(nil),               // 230: tallymq.v1.DeleteUserReply
+	(*SuspendUserRequest)(nil),            // 231: tallymq.v1.SuspendUserRequest
+	(*ResumeUserRequest)(nil),             // 232: tallymq.v1.ResumeUserRequest
+	(*UpdateDefaultQuotasRequest)(nil),    // 233: tallymq.v1.UpdateDefaultQuotasRequest
+	(*GetDefaultQuotasRequest)(nil),       // 234: tallymq.v1.GetDefaultQuotasRequest
+	(*DefaultQuotasReply)(nil),            // 235: tallymq.v1.DefaultQuotasReply
+	(*GetUserRequest)(nil),                // 236: tallymq.v1.GetUserRequest
+	(*ListUsersRequest)(nil),              // 237: tallymq.v1.ListUsersRequest
+	(*ListUsersReply)(nil),                // 238: tallymq.v1.ListUsersReply
+	(*AddGrantsRequest)(nil),              // 239: tallymq.v1.AddGrantsRequest
+	(*RemoveGrantsRequest)(nil),           // 240: tallymq.v1.RemoveGrantsRequest
+	(*SetAuthModeRequest)(nil),            // 241: tallymq.v1.SetAuthModeRequest
+	(*SetAuthModeReply)(nil),              // 242: tallymq.v1.SetAuthModeReply
+	(*GetAuthStatusRequest)(nil),          // 243: tallymq.v1.GetAuthStatusRequest
+	(*GetAuthStatusReply)(nil),            // 244: tallymq.v1.GetAuthStatusReply
+	(*GetPermissionRequest)(nil),          // 245: tallymq.v1.GetPermissionRequest
+	(*GetPermissionReply)(nil),            // 246: tallymq.v1.GetPermissionReply
+	(*HandlerConflict)(nil),               // 247: tallymq.v1.HandlerConflict
+	(*Record)(nil),                        // 248: tallymq.v1.Record
+	(*Delivery)(nil),                      // 249: tallymq.v1.Delivery
+	(*Handle)(nil),                        // 250: tallymq.v1.Handle
 }
 var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	1,   // 0: tallymq.v1.TopicSettings.order:type_name -> tallymq.v1.TopicOrder
 	0,   // 1: tallymq.v1.TopicSettings.topic_class:type_name -> tallymq.v1.TopicClass
-	15,  // 2: tallymq.v1.Topic.settings:type_name -> tallymq.v1.TopicSettings
+	16,  // 2: tallymq.v1.Topic.settings:type_name -> tallymq.v1.TopicSettings
 	2,   // 3: tallymq.v1.Topic.state:type_name -> tallymq.v1.TopicState
-	17,  // 4: tallymq.v1.Topic.queues:type_name -> tallymq.v1.Queue
-	15,  // 5: tallymq.v1.CreateTopicRequest.settings:type_name -> tallymq.v1.TopicSettings
-	16,  // 6: tallymq.v1.CreateTopicReply.topic:type_name -> tallymq.v1.Topic
+	18,  // 4: tallymq.v1.Topic.queues:type_name -> tallymq.v1.Queue
+	16,  // 5: tallymq.v1.CreateTopicRequest.settings:type_name -> tallymq.v1.TopicSettings
+	17,  // 6: tallymq.v1.CreateTopicReply.topic:type_name -> tallymq.v1.Topic
 	0,   // 7: tallymq.v1.UpdateTopicRequest.topic_class:type_name -> tallymq.v1.TopicClass
-	16,  // 8: tallymq.v1.UpdateTopicReply.topic:type_name -> tallymq.v1.Topic
-	16,  // 9: tallymq.v1.UpdateTopicReply.previous:type_name -> tallymq.v1.Topic
-	16,  // 10: tallymq.v1.ListTopicsReply.topics:type_name -> tallymq.v1.Topic
-	16,  // 11: tallymq.v1.GetTopicReply.topic:type_name -> tallymq.v1.Topic
-	28,  // 12: tallymq.v1.GetTopicReply.retention_holders:type_name -> tallymq.v1.RetentionHolder
-	29,  // 13: tallymq.v1.Group.settings:type_name -> tallymq.v1.GroupSettings
-	34,  // 14: tallymq.v1.Group.queues:type_name -> tallymq.v1.GroupQueue
-	31,  // 15: tallymq.v1.Group.topic_settings:type_name -> tallymq.v1.GroupTopicSettings
-	29,  // 16: tallymq.v1.Group.default_settings:type_name -> tallymq.v1.GroupSettings
-	32,  // 17: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
-	33,  // 18: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
-	41,  // 19: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
-	172, // 20: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
-	245, // 21: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	29,  // 22: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
-	32,  // 23: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
-	29,  // 24: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
-	30,  // 25: tallymq.v1.PutGroupReply.group:type_name -> tallymq.v1.Group
-	29,  // 26: tallymq.v1.PutGroupReply.replaced:type_name -> tallymq.v1.GroupSettings
-	29,  // 27: tallymq.v1.UpdateGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
-	32,  // 28: tallymq.v1.UpdateGroupRequest.options:type_name -> tallymq.v1.GroupOptions
-	30,  // 29: tallymq.v1.UpdateGroupReply.group:type_name -> tallymq.v1.Group
+	17,  // 8: tallymq.v1.UpdateTopicReply.topic:type_name -> tallymq.v1.Topic
+	17,  // 9: tallymq.v1.UpdateTopicReply.previous:type_name -> tallymq.v1.Topic
+	17,  // 10: tallymq.v1.ListTopicsReply.topics:type_name -> tallymq.v1.Topic
+	17,  // 11: tallymq.v1.GetTopicReply.topic:type_name -> tallymq.v1.Topic
+	29,  // 12: tallymq.v1.GetTopicReply.retention_holders:type_name -> tallymq.v1.RetentionHolder
+	30,  // 13: tallymq.v1.Group.settings:type_name -> tallymq.v1.GroupSettings
+	35,  // 14: tallymq.v1.Group.queues:type_name -> tallymq.v1.GroupQueue
+	32,  // 15: tallymq.v1.Group.topic_settings:type_name -> tallymq.v1.GroupTopicSettings
+	30,  // 16: tallymq.v1.Group.default_settings:type_name -> tallymq.v1.GroupSettings
+	33,  // 17: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
+	34,  // 18: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
+	42,  // 19: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
+	174, // 20: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
+	247, // 21: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	30,  // 22: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
+	33,  // 23: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
+	30,  // 24: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
+	31,  // 25: tallymq.v1.PutGroupReply.group:type_name -> tallymq.v1.Group
+	30,  // 26: tallymq.v1.PutGroupReply.replaced:type_name -> tallymq.v1.GroupSettings
+	30,  // 27: tallymq.v1.UpdateGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
+	33,  // 28: tallymq.v1.UpdateGroupRequest.options:type_name -> tallymq.v1.GroupOptions
+	31,  // 29: tallymq.v1.UpdateGroupReply.group:type_name -> tallymq.v1.Group
 	3,   // 30: tallymq.v1.ResetGroupRequest.to:type_name -> tallymq.v1.ResetTo
-	41,  // 31: tallymq.v1.ResetGroupReply.reset:type_name -> tallymq.v1.GroupReset
-	42,  // 32: tallymq.v1.ResetGroupReply.queues:type_name -> tallymq.v1.QueueReset
-	30,  // 33: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
-	30,  // 34: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
-	68,  // 35: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	68,  // 36: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	63,  // 37: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
-	61,  // 38: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
+	42,  // 31: tallymq.v1.ResetGroupReply.reset:type_name -> tallymq.v1.GroupReset
+	43,  // 32: tallymq.v1.ResetGroupReply.queues:type_name -> tallymq.v1.QueueReset
+	31,  // 33: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
+	31,  // 34: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
+	70,  // 35: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	70,  // 36: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	65,  // 37: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
+	63,  // 38: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
 	5,   // 39: tallymq.v1.TracedMessage.state:type_name -> tallymq.v1.MessageState
-	62,  // 40: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
+	64,  // 40: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
 	6,   // 41: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
 	4,   // 42: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
-	246, // 43: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
-	247, // 44: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	247, // 45: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
-	98,  // 46: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	246, // 47: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
-	77,  // 48: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
-	82,  // 49: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
-	87,  // 50: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
-	90,  // 51: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
-	95,  // 52: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
-	248, // 53: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
-	7,   // 54: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
-	8,   // 55: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	98,  // 56: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	98,  // 57: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	99,  // 58: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	98,  // 59: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	109, // 60: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
-	108, // 61: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
-	108, // 62: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
-	119, // 63: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	121, // 64: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
-	122, // 65: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
-	119, // 66: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	118, // 67: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
-	119, // 68: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	123, // 69: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
-	124, // 70: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
-	126, // 71: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
-	126, // 72: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
-	135, // 73: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
-	135, // 74: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
-	135, // 75: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	136, // 76: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
-	135, // 77: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	136, // 78: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
-	136, // 79: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
-	136, // 80: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
-	136, // 81: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
-	135, // 82: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	136, // 83: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
-	136, // 84: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
-	153, // 85: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	154, // 86: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
-	9,   // 87: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	153, // 88: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	153, // 89: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	159, // 90: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	175, // 91: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	173, // 92: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	172, // 93: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	171, // 94: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
-	163, // 95: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
-	163, // 96: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
-	160, // 97: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
-	161, // 98: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
-	162, // 99: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
-	245, // 100: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	166, // 101: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
-	169, // 102: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
-	170, // 103: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
-	174, // 104: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	189, // 105: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	180, // 106: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
-	10,  // 107: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
-	189, // 108: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	154, // 109: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	190, // 110: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
-	11,  // 111: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
-	12,  // 112: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
-	13,  // 113: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	192, // 114: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	191, // 115: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	192, // 116: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	191, // 117: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	192, // 118: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	191, // 119: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	192, // 120: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	192, // 121: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
-	192, // 122: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	191, // 123: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	191, // 124: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	192, // 125: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	191, // 126: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	153, // 127: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	219, // 128: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	221, // 129: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
-	220, // 130: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
-	222, // 131: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
-	135, // 132: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	135, // 133: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
-	222, // 134: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
-	220, // 135: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	220, // 136: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	14,  // 137: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
-	14,  // 138: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
-	220, // 139: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
-	14,  // 140: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
-	18,  // 141: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
-	20,  // 142: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
-	22,  // 143: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
-	24,  // 144: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
-	26,  // 145: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
-	35,  // 146: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
-	37,  // 147: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
-	39,  // 148: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
-	43,  // 149: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
-	45,  // 150: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
-	47,  // 151: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
-	49,  // 152: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	51,  // 153: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	53,  // 154: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
-	55,  // 155: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
-	66,  // 156: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
-	58,  // 157: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
-	59,  // 158: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
-	56,  // 159: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
-	64,  // 160: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
-	69,  // 161: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	85,  // 162: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
-	96,  // 163: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
-	71,  // 164: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
-	73,  // 165: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	100, // 166: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	102, // 167: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	104, // 168: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	106, // 169: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	75,  // 170: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
-	78,  // 171: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
-	80,  // 172: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
-	83,  // 173: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
-	110, // 174: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
-	113, // 175: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
-	111, // 176: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
-	115, // 177: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
-	117, // 178: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
-	120, // 179: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
-	127, // 180: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
-	128, // 181: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
-	131, // 182: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
-	129, // 183: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
-	133, // 184: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
-	137, // 185: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
-	139, // 186: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
-	141, // 187: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
-	143, // 188: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
-	145, // 189: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
-	147, // 190: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
-	149, // 191: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
-	231, // 192: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
-	232, // 193: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
-	224, // 194: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
-	235, // 195: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
-	234, // 196: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
-	227, // 197: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
-	229, // 198: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
-	230, // 199: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
-	225, // 200: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
-	226, // 201: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
-	237, // 202: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
-	238, // 203: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
-	239, // 204: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
-	241, // 205: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
-	243, // 206: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
-	151, // 207: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	155, // 208: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	157, // 209: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	164, // 210: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
-	167, // 211: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
-	178, // 212: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
-	181, // 213: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
-	183, // 214: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
-	185, // 215: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
-	176, // 216: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	187, // 217: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	193, // 218: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	195, // 219: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	197, // 220: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	199, // 221: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	201, // 222: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
-	203, // 223: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
-	205, // 224: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
-	207, // 225: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
-	209, // 226: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	93,  // 227: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
-	88,  // 228: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
-	91,  // 229: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
-	211, // 230: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	213, // 231: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	215, // 232: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	217, // 233: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	19,  // 234: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	21,  // 235: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
-	23,  // 236: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	25,  // 237: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	27,  // 238: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	36,  // 239: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	38,  // 240: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
-	40,  // 241: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
-	44,  // 242: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	46,  // 243: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	48,  // 244: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	50,  // 245: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	52,  // 246: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	54,  // 247: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
-	67,  // 248: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	67,  // 249: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	60,  // 250: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
-	60,  // 251: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
-	57,  // 252: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
-	65,  // 253: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
-	70,  // 254: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	86,  // 255: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
-	97,  // 256: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
-	72,  // 257: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
-	74,  // 258: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	101, // 259: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	103, // 260: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	105, // 261: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	107, // 262: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	76,  // 263: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
-	79,  // 264: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
-	81,  // 265: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
-	84,  // 266: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
-	112, // 267: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
-	114, // 268: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
-	112, // 269: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
-	116, // 270: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
-	118, // 271: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
-	125, // 272: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
-	130, // 273: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
-	130, // 274: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
-	132, // 275: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
-	130, // 276: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
-	134, // 277: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
-	138, // 278: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
-	140, // 279: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
-	142, // 280: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
-	144, // 281: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
-	146, // 282: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
-	148, // 283: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
-	150, // 284: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
-	233, // 285: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	233, // 286: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	223, // 287: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
-	236, // 288: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
-	223, // 289: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
-	228, // 290: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
-	223, // 291: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
-	223, // 292: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
-	223, // 293: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
-	223, // 294: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
-	223, // 295: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
-	223, // 296: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
-	240, // 297: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
-	242, // 298: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
-	244, // 299: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
-	152, // 300: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	156, // 301: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	158, // 302: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	165, // 303: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
-	168, // 304: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
-	179, // 305: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
-	182, // 306: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
-	184, // 307: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
-	186, // 308: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
-	177, // 309: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	188, // 310: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	194, // 311: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	196, // 312: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	198, // 313: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	200, // 314: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	202, // 315: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
-	204, // 316: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
-	206, // 317: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
-	208, // 318: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
-	210, // 319: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	94,  // 320: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
-	89,  // 321: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
-	92,  // 322: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
-	212, // 323: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	214, // 324: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	216, // 325: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	218, // 326: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	234, // [234:327] is the sub-list for method output_type
-	141, // [141:234] is the sub-list for method input_type
-	141, // [141:141] is the sub-list for extension type_name
-	141, // [141:141] is the sub-list for extension extendee
-	0,   // [0:141] is the sub-list for field type_name
+	248, // 43: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
+	7,   // 44: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
+	249, // 45: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	249, // 46: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
+	100, // 47: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	248, // 48: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	79,  // 49: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
+	84,  // 50: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
+	89,  // 51: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
+	92,  // 52: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
+	97,  // 53: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
+	250, // 54: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	8,   // 55: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
+	9,   // 56: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
+	100, // 57: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	100, // 58: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	101, // 59: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	100, // 60: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	111, // 61: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
+	110, // 62: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
+	110, // 63: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
+	121, // 64: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	123, // 65: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
+	124, // 66: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
+	121, // 67: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	120, // 68: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
+	121, // 69: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	125, // 70: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
+	126, // 71: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
+	128, // 72: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
+	128, // 73: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
+	137, // 74: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
+	137, // 75: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
+	137, // 76: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	138, // 77: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
+	137, // 78: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	138, // 79: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
+	138, // 80: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
+	138, // 81: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
+	138, // 82: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
+	137, // 83: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	138, // 84: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
+	138, // 85: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
+	155, // 86: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	156, // 87: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	10,  // 88: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
+	155, // 89: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	155, // 90: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	161, // 91: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	177, // 92: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	175, // 93: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	174, // 94: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	173, // 95: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
+	165, // 96: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
+	165, // 97: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
+	162, // 98: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
+	163, // 99: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
+	164, // 100: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
+	247, // 101: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	168, // 102: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
+	171, // 103: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
+	172, // 104: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
+	176, // 105: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	191, // 106: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	182, // 107: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
+	11,  // 108: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
+	191, // 109: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	156, // 110: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	192, // 111: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	12,  // 112: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
+	13,  // 113: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
+	14,  // 114: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
+	194, // 115: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	193, // 116: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	194, // 117: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	193, // 118: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	194, // 119: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	193, // 120: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	194, // 121: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	194, // 122: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
+	194, // 123: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	193, // 124: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	193, // 125: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	194, // 126: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	193, // 127: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	155, // 128: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	221, // 129: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	223, // 130: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
+	222, // 131: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
+	224, // 132: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
+	137, // 133: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	137, // 134: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
+	224, // 135: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
+	222, // 136: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	222, // 137: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	15,  // 138: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
+	15,  // 139: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
+	222, // 140: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
+	15,  // 141: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
+	19,  // 142: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
+	21,  // 143: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
+	23,  // 144: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
+	25,  // 145: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
+	27,  // 146: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
+	36,  // 147: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
+	38,  // 148: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
+	40,  // 149: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
+	44,  // 150: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
+	46,  // 151: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
+	48,  // 152: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
+	50,  // 153: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	52,  // 154: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	54,  // 155: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
+	56,  // 156: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
+	57,  // 157: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
+	68,  // 158: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
+	60,  // 159: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
+	61,  // 160: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
+	58,  // 161: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
+	66,  // 162: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
+	71,  // 163: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	87,  // 164: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
+	98,  // 165: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
+	73,  // 166: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
+	75,  // 167: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	102, // 168: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	104, // 169: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	106, // 170: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	108, // 171: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	77,  // 172: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
+	80,  // 173: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
+	82,  // 174: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
+	85,  // 175: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
+	112, // 176: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
+	115, // 177: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
+	113, // 178: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
+	117, // 179: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
+	119, // 180: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
+	122, // 181: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
+	129, // 182: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
+	130, // 183: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
+	133, // 184: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
+	131, // 185: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
+	135, // 186: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
+	139, // 187: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
+	141, // 188: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
+	143, // 189: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
+	145, // 190: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
+	147, // 191: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
+	149, // 192: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
+	151, // 193: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
+	233, // 194: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
+	234, // 195: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
+	226, // 196: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
+	237, // 197: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
+	236, // 198: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
+	229, // 199: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
+	231, // 200: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
+	232, // 201: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
+	227, // 202: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
+	228, // 203: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
+	239, // 204: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
+	240, // 205: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
+	241, // 206: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
+	243, // 207: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
+	245, // 208: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
+	153, // 209: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	157, // 210: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	159, // 211: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	166, // 212: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
+	169, // 213: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
+	180, // 214: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
+	183, // 215: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
+	185, // 216: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
+	187, // 217: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
+	178, // 218: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	189, // 219: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	195, // 220: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	197, // 221: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	199, // 222: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	201, // 223: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	203, // 224: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
+	205, // 225: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
+	207, // 226: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
+	209, // 227: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
+	211, // 228: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	95,  // 229: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
+	90,  // 230: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
+	93,  // 231: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
+	213, // 232: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	215, // 233: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	217, // 234: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	219, // 235: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	20,  // 236: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	22,  // 237: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
+	24,  // 238: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	26,  // 239: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	28,  // 240: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	37,  // 241: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	39,  // 242: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
+	41,  // 243: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
+	45,  // 244: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	47,  // 245: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	49,  // 246: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	51,  // 247: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	53,  // 248: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	55,  // 249: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
+	69,  // 250: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	69,  // 251: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
+	69,  // 252: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	62,  // 253: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
+	62,  // 254: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
+	59,  // 255: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
+	67,  // 256: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
+	72,  // 257: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	88,  // 258: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
+	99,  // 259: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
+	74,  // 260: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
+	76,  // 261: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	103, // 262: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	105, // 263: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	107, // 264: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	109, // 265: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	78,  // 266: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
+	81,  // 267: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
+	83,  // 268: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
+	86,  // 269: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
+	114, // 270: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
+	116, // 271: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
+	114, // 272: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
+	118, // 273: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
+	120, // 274: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
+	127, // 275: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
+	132, // 276: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
+	132, // 277: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
+	134, // 278: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
+	132, // 279: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
+	136, // 280: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
+	140, // 281: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
+	142, // 282: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
+	144, // 283: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
+	146, // 284: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
+	148, // 285: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
+	150, // 286: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
+	152, // 287: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
+	235, // 288: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	235, // 289: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	225, // 290: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
+	238, // 291: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
+	225, // 292: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
+	230, // 293: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
+	225, // 294: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
+	225, // 295: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
+	225, // 296: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
+	225, // 297: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
+	225, // 298: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
+	225, // 299: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
+	242, // 300: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
+	244, // 301: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
+	246, // 302: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
+	154, // 303: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	158, // 304: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	160, // 305: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	167, // 306: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
+	170, // 307: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
+	181, // 308: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
+	184, // 309: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
+	186, // 310: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
+	188, // 311: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
+	179, // 312: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	190, // 313: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	196, // 314: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	198, // 315: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	200, // 316: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	202, // 317: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	204, // 318: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
+	206, // 319: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
+	208, // 320: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
+	210, // 321: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
+	212, // 322: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	96,  // 323: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
+	91,  // 324: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
+	94,  // 325: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
+	214, // 326: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	216, // 327: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	218, // 328: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	220, // 329: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	236, // [236:330] is the sub-list for method output_type
+	142, // [142:236] is the sub-list for method input_type
+	142, // [142:142] is the sub-list for extension type_name
+	142, // [142:142] is the sub-list for extension extendee
+	0,   // [0:142] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_admin_proto_init() }
@@ -19283,19 +19517,19 @@ func file_tallymq_proto_admin_proto_init() {
 	file_tallymq_proto_admin_proto_msgTypes[5].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[17].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[24].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[46].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[78].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[113].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[120].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[144].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[157].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[47].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[79].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[114].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[121].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[145].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[158].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_admin_proto_rawDesc), len(file_tallymq_proto_admin_proto_rawDesc)),
-			NumEnums:      15,
-			NumMessages:   230,
+			NumEnums:      16,
+			NumMessages:   231,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

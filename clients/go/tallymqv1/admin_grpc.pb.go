@@ -21,99 +21,100 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Admin_CreateTopic_FullMethodName           = "/tallymq.v1.Admin/CreateTopic"
-	Admin_UpdateTopic_FullMethodName           = "/tallymq.v1.Admin/UpdateTopic"
-	Admin_DeleteTopic_FullMethodName           = "/tallymq.v1.Admin/DeleteTopic"
-	Admin_ListTopics_FullMethodName            = "/tallymq.v1.Admin/ListTopics"
-	Admin_GetTopic_FullMethodName              = "/tallymq.v1.Admin/GetTopic"
-	Admin_PutGroup_FullMethodName              = "/tallymq.v1.Admin/PutGroup"
-	Admin_UpdateGroup_FullMethodName           = "/tallymq.v1.Admin/UpdateGroup"
-	Admin_ResetGroup_FullMethodName            = "/tallymq.v1.Admin/ResetGroup"
-	Admin_ListGroups_FullMethodName            = "/tallymq.v1.Admin/ListGroups"
-	Admin_GetGroup_FullMethodName              = "/tallymq.v1.Admin/GetGroup"
-	Admin_DeleteGroup_FullMethodName           = "/tallymq.v1.Admin/DeleteGroup"
-	Admin_ListDeadLetters_FullMethodName       = "/tallymq.v1.Admin/ListDeadLetters"
-	Admin_DeleteDeadLetters_FullMethodName     = "/tallymq.v1.Admin/DeleteDeadLetters"
-	Admin_BrowseDeadLetters_FullMethodName     = "/tallymq.v1.Admin/BrowseDeadLetters"
-	Admin_RedriveDeadLetters_FullMethodName    = "/tallymq.v1.Admin/RedriveDeadLetters"
-	Admin_DiscardDeadLetters_FullMethodName    = "/tallymq.v1.Admin/DiscardDeadLetters"
-	Admin_TraceTransactions_FullMethodName     = "/tallymq.v1.Admin/TraceTransactions"
-	Admin_TraceQueue_FullMethodName            = "/tallymq.v1.Admin/TraceQueue"
-	Admin_ScanGroup_FullMethodName             = "/tallymq.v1.Admin/ScanGroup"
-	Admin_RedeliverMessages_FullMethodName     = "/tallymq.v1.Admin/RedeliverMessages"
-	Admin_Browse_FullMethodName                = "/tallymq.v1.Admin/Browse"
-	Admin_ListDelayedMessages_FullMethodName   = "/tallymq.v1.Admin/ListDelayedMessages"
-	Admin_CancelMessage_FullMethodName         = "/tallymq.v1.Admin/CancelMessage"
-	Admin_FindMessages_FullMethodName          = "/tallymq.v1.Admin/FindMessages"
-	Admin_GetMessage_FullMethodName            = "/tallymq.v1.Admin/GetMessage"
-	Admin_ListTransactions_FullMethodName      = "/tallymq.v1.Admin/ListTransactions"
-	Admin_GetTransaction_FullMethodName        = "/tallymq.v1.Admin/GetTransaction"
-	Admin_CheckTransaction_FullMethodName      = "/tallymq.v1.Admin/CheckTransaction"
-	Admin_DecideTransaction_FullMethodName     = "/tallymq.v1.Admin/DecideTransaction"
-	Admin_ListMqttSessions_FullMethodName      = "/tallymq.v1.Admin/ListMqttSessions"
-	Admin_DeleteMqttSession_FullMethodName     = "/tallymq.v1.Admin/DeleteMqttSession"
-	Admin_ListRetainedMessages_FullMethodName  = "/tallymq.v1.Admin/ListRetainedMessages"
-	Admin_DeleteRetainedMessage_FullMethodName = "/tallymq.v1.Admin/DeleteRetainedMessage"
-	Admin_CreateMirror_FullMethodName          = "/tallymq.v1.Admin/CreateMirror"
-	Admin_ListMirrors_FullMethodName           = "/tallymq.v1.Admin/ListMirrors"
-	Admin_GetMirror_FullMethodName             = "/tallymq.v1.Admin/GetMirror"
-	Admin_DeleteMirror_FullMethodName          = "/tallymq.v1.Admin/DeleteMirror"
-	Admin_GetMirrorSource_FullMethodName       = "/tallymq.v1.Admin/GetMirrorSource"
-	Admin_BrowseForMirror_FullMethodName       = "/tallymq.v1.Admin/BrowseForMirror"
-	Admin_CreateWebhook_FullMethodName         = "/tallymq.v1.Admin/CreateWebhook"
-	Admin_UpdateWebhook_FullMethodName         = "/tallymq.v1.Admin/UpdateWebhook"
-	Admin_DeleteWebhook_FullMethodName         = "/tallymq.v1.Admin/DeleteWebhook"
-	Admin_GetWebhook_FullMethodName            = "/tallymq.v1.Admin/GetWebhook"
-	Admin_ListWebhooks_FullMethodName          = "/tallymq.v1.Admin/ListWebhooks"
-	Admin_CreateTenant_FullMethodName          = "/tallymq.v1.Admin/CreateTenant"
-	Admin_UpdateTenant_FullMethodName          = "/tallymq.v1.Admin/UpdateTenant"
-	Admin_DeleteTenant_FullMethodName          = "/tallymq.v1.Admin/DeleteTenant"
-	Admin_ListTenants_FullMethodName           = "/tallymq.v1.Admin/ListTenants"
-	Admin_GetTenant_FullMethodName             = "/tallymq.v1.Admin/GetTenant"
-	Admin_UpdateUserQuotas_FullMethodName      = "/tallymq.v1.Admin/UpdateUserQuotas"
-	Admin_GetUserQuotas_FullMethodName         = "/tallymq.v1.Admin/GetUserQuotas"
-	Admin_UpdateDefaultQuotas_FullMethodName   = "/tallymq.v1.Admin/UpdateDefaultQuotas"
-	Admin_GetDefaultQuotas_FullMethodName      = "/tallymq.v1.Admin/GetDefaultQuotas"
-	Admin_CreateUser_FullMethodName            = "/tallymq.v1.Admin/CreateUser"
-	Admin_ListUsers_FullMethodName             = "/tallymq.v1.Admin/ListUsers"
-	Admin_GetUser_FullMethodName               = "/tallymq.v1.Admin/GetUser"
-	Admin_DeleteUser_FullMethodName            = "/tallymq.v1.Admin/DeleteUser"
-	Admin_SuspendUser_FullMethodName           = "/tallymq.v1.Admin/SuspendUser"
-	Admin_ResumeUser_FullMethodName            = "/tallymq.v1.Admin/ResumeUser"
-	Admin_AddUserKey_FullMethodName            = "/tallymq.v1.Admin/AddUserKey"
-	Admin_DeleteUserKey_FullMethodName         = "/tallymq.v1.Admin/DeleteUserKey"
-	Admin_AddGrants_FullMethodName             = "/tallymq.v1.Admin/AddGrants"
-	Admin_RemoveGrants_FullMethodName          = "/tallymq.v1.Admin/RemoveGrants"
-	Admin_SetAuthMode_FullMethodName           = "/tallymq.v1.Admin/SetAuthMode"
-	Admin_GetAuthStatus_FullMethodName         = "/tallymq.v1.Admin/GetAuthStatus"
-	Admin_GetPermission_FullMethodName         = "/tallymq.v1.Admin/GetPermission"
-	Admin_GetClusterStatus_FullMethodName      = "/tallymq.v1.Admin/GetClusterStatus"
-	Admin_ListNodes_FullMethodName             = "/tallymq.v1.Admin/ListNodes"
-	Admin_GetNode_FullMethodName               = "/tallymq.v1.Admin/GetNode"
-	Admin_GetHistory_FullMethodName            = "/tallymq.v1.Admin/GetHistory"
-	Admin_GetFlows_FullMethodName              = "/tallymq.v1.Admin/GetFlows"
-	Admin_BeginBackup_FullMethodName           = "/tallymq.v1.Admin/BeginBackup"
-	Admin_ConfirmBackup_FullMethodName         = "/tallymq.v1.Admin/ConfirmBackup"
-	Admin_GetBackupPage_FullMethodName         = "/tallymq.v1.Admin/GetBackupPage"
-	Admin_EndBackup_FullMethodName             = "/tallymq.v1.Admin/EndBackup"
-	Admin_ListShards_FullMethodName            = "/tallymq.v1.Admin/ListShards"
-	Admin_GetShard_FullMethodName              = "/tallymq.v1.Admin/GetShard"
-	Admin_AddNode_FullMethodName               = "/tallymq.v1.Admin/AddNode"
-	Admin_RemoveNode_FullMethodName            = "/tallymq.v1.Admin/RemoveNode"
-	Admin_ReplaceNode_FullMethodName           = "/tallymq.v1.Admin/ReplaceNode"
-	Admin_TransferShard_FullMethodName         = "/tallymq.v1.Admin/TransferShard"
-	Admin_SyncShardTime_FullMethodName         = "/tallymq.v1.Admin/SyncShardTime"
-	Admin_ResizeCluster_FullMethodName         = "/tallymq.v1.Admin/ResizeCluster"
-	Admin_DrainNode_FullMethodName             = "/tallymq.v1.Admin/DrainNode"
-	Admin_UndrainNode_FullMethodName           = "/tallymq.v1.Admin/UndrainNode"
-	Admin_ListOperations_FullMethodName        = "/tallymq.v1.Admin/ListOperations"
-	Admin_ListAuditRecords_FullMethodName      = "/tallymq.v1.Admin/ListAuditRecords"
-	Admin_ListConnections_FullMethodName       = "/tallymq.v1.Admin/ListConnections"
-	Admin_CloseConnections_FullMethodName      = "/tallymq.v1.Admin/CloseConnections"
-	Admin_GetOperation_FullMethodName          = "/tallymq.v1.Admin/GetOperation"
-	Admin_CancelOperation_FullMethodName       = "/tallymq.v1.Admin/CancelOperation"
-	Admin_GetAuthority_FullMethodName          = "/tallymq.v1.Admin/GetAuthority"
-	Admin_Join_FullMethodName                  = "/tallymq.v1.Admin/Join"
+	Admin_CreateTopic_FullMethodName            = "/tallymq.v1.Admin/CreateTopic"
+	Admin_UpdateTopic_FullMethodName            = "/tallymq.v1.Admin/UpdateTopic"
+	Admin_DeleteTopic_FullMethodName            = "/tallymq.v1.Admin/DeleteTopic"
+	Admin_ListTopics_FullMethodName             = "/tallymq.v1.Admin/ListTopics"
+	Admin_GetTopic_FullMethodName               = "/tallymq.v1.Admin/GetTopic"
+	Admin_PutGroup_FullMethodName               = "/tallymq.v1.Admin/PutGroup"
+	Admin_UpdateGroup_FullMethodName            = "/tallymq.v1.Admin/UpdateGroup"
+	Admin_ResetGroup_FullMethodName             = "/tallymq.v1.Admin/ResetGroup"
+	Admin_ListGroups_FullMethodName             = "/tallymq.v1.Admin/ListGroups"
+	Admin_GetGroup_FullMethodName               = "/tallymq.v1.Admin/GetGroup"
+	Admin_DeleteGroup_FullMethodName            = "/tallymq.v1.Admin/DeleteGroup"
+	Admin_ListDeadLetters_FullMethodName        = "/tallymq.v1.Admin/ListDeadLetters"
+	Admin_DeleteDeadLetters_FullMethodName      = "/tallymq.v1.Admin/DeleteDeadLetters"
+	Admin_BrowseDeadLetters_FullMethodName      = "/tallymq.v1.Admin/BrowseDeadLetters"
+	Admin_RedriveDeadLetters_FullMethodName     = "/tallymq.v1.Admin/RedriveDeadLetters"
+	Admin_RedriveUnlessOvertaken_FullMethodName = "/tallymq.v1.Admin/RedriveUnlessOvertaken"
+	Admin_DiscardDeadLetters_FullMethodName     = "/tallymq.v1.Admin/DiscardDeadLetters"
+	Admin_TraceTransactions_FullMethodName      = "/tallymq.v1.Admin/TraceTransactions"
+	Admin_TraceQueue_FullMethodName             = "/tallymq.v1.Admin/TraceQueue"
+	Admin_ScanGroup_FullMethodName              = "/tallymq.v1.Admin/ScanGroup"
+	Admin_RedeliverMessages_FullMethodName      = "/tallymq.v1.Admin/RedeliverMessages"
+	Admin_Browse_FullMethodName                 = "/tallymq.v1.Admin/Browse"
+	Admin_ListDelayedMessages_FullMethodName    = "/tallymq.v1.Admin/ListDelayedMessages"
+	Admin_CancelMessage_FullMethodName          = "/tallymq.v1.Admin/CancelMessage"
+	Admin_FindMessages_FullMethodName           = "/tallymq.v1.Admin/FindMessages"
+	Admin_GetMessage_FullMethodName             = "/tallymq.v1.Admin/GetMessage"
+	Admin_ListTransactions_FullMethodName       = "/tallymq.v1.Admin/ListTransactions"
+	Admin_GetTransaction_FullMethodName         = "/tallymq.v1.Admin/GetTransaction"
+	Admin_CheckTransaction_FullMethodName       = "/tallymq.v1.Admin/CheckTransaction"
+	Admin_DecideTransaction_FullMethodName      = "/tallymq.v1.Admin/DecideTransaction"
+	Admin_ListMqttSessions_FullMethodName       = "/tallymq.v1.Admin/ListMqttSessions"
+	Admin_DeleteMqttSession_FullMethodName      = "/tallymq.v1.Admin/DeleteMqttSession"
+	Admin_ListRetainedMessages_FullMethodName   = "/tallymq.v1.Admin/ListRetainedMessages"
+	Admin_DeleteRetainedMessage_FullMethodName  = "/tallymq.v1.Admin/DeleteRetainedMessage"
+	Admin_CreateMirror_FullMethodName           = "/tallymq.v1.Admin/CreateMirror"
+	Admin_ListMirrors_FullMethodName            = "/tallymq.v1.Admin/ListMirrors"
+	Admin_GetMirror_FullMethodName              = "/tallymq.v1.Admin/GetMirror"
+	Admin_DeleteMirror_FullMethodName           = "/tallymq.v1.Admin/DeleteMirror"
+	Admin_GetMirrorSource_FullMethodName        = "/tallymq.v1.Admin/GetMirrorSource"
+	Admin_BrowseForMirror_FullMethodName        = "/tallymq.v1.Admin/BrowseForMirror"
+	Admin_CreateWebhook_FullMethodName          = "/tallymq.v1.Admin/CreateWebhook"
+	Admin_UpdateWebhook_FullMethodName          = "/tallymq.v1.Admin/UpdateWebhook"
+	Admin_DeleteWebhook_FullMethodName          = "/tallymq.v1.Admin/DeleteWebhook"
+	Admin_GetWebhook_FullMethodName             = "/tallymq.v1.Admin/GetWebhook"
+	Admin_ListWebhooks_FullMethodName           = "/tallymq.v1.Admin/ListWebhooks"
+	Admin_CreateTenant_FullMethodName           = "/tallymq.v1.Admin/CreateTenant"
+	Admin_UpdateTenant_FullMethodName           = "/tallymq.v1.Admin/UpdateTenant"
+	Admin_DeleteTenant_FullMethodName           = "/tallymq.v1.Admin/DeleteTenant"
+	Admin_ListTenants_FullMethodName            = "/tallymq.v1.Admin/ListTenants"
+	Admin_GetTenant_FullMethodName              = "/tallymq.v1.Admin/GetTenant"
+	Admin_UpdateUserQuotas_FullMethodName       = "/tallymq.v1.Admin/UpdateUserQuotas"
+	Admin_GetUserQuotas_FullMethodName          = "/tallymq.v1.Admin/GetUserQuotas"
+	Admin_UpdateDefaultQuotas_FullMethodName    = "/tallymq.v1.Admin/UpdateDefaultQuotas"
+	Admin_GetDefaultQuotas_FullMethodName       = "/tallymq.v1.Admin/GetDefaultQuotas"
+	Admin_CreateUser_FullMethodName             = "/tallymq.v1.Admin/CreateUser"
+	Admin_ListUsers_FullMethodName              = "/tallymq.v1.Admin/ListUsers"
+	Admin_GetUser_FullMethodName                = "/tallymq.v1.Admin/GetUser"
+	Admin_DeleteUser_FullMethodName             = "/tallymq.v1.Admin/DeleteUser"
+	Admin_SuspendUser_FullMethodName            = "/tallymq.v1.Admin/SuspendUser"
+	Admin_ResumeUser_FullMethodName             = "/tallymq.v1.Admin/ResumeUser"
+	Admin_AddUserKey_FullMethodName             = "/tallymq.v1.Admin/AddUserKey"
+	Admin_DeleteUserKey_FullMethodName          = "/tallymq.v1.Admin/DeleteUserKey"
+	Admin_AddGrants_FullMethodName              = "/tallymq.v1.Admin/AddGrants"
+	Admin_RemoveGrants_FullMethodName           = "/tallymq.v1.Admin/RemoveGrants"
+	Admin_SetAuthMode_FullMethodName            = "/tallymq.v1.Admin/SetAuthMode"
+	Admin_GetAuthStatus_FullMethodName          = "/tallymq.v1.Admin/GetAuthStatus"
+	Admin_GetPermission_FullMethodName          = "/tallymq.v1.Admin/GetPermission"
+	Admin_GetClusterStatus_FullMethodName       = "/tallymq.v1.Admin/GetClusterStatus"
+	Admin_ListNodes_FullMethodName              = "/tallymq.v1.Admin/ListNodes"
+	Admin_GetNode_FullMethodName                = "/tallymq.v1.Admin/GetNode"
+	Admin_GetHistory_FullMethodName             = "/tallymq.v1.Admin/GetHistory"
+	Admin_GetFlows_FullMethodName               = "/tallymq.v1.Admin/GetFlows"
+	Admin_BeginBackup_FullMethodName            = "/tallymq.v1.Admin/BeginBackup"
+	Admin_ConfirmBackup_FullMethodName          = "/tallymq.v1.Admin/ConfirmBackup"
+	Admin_GetBackupPage_FullMethodName          = "/tallymq.v1.Admin/GetBackupPage"
+	Admin_EndBackup_FullMethodName              = "/tallymq.v1.Admin/EndBackup"
+	Admin_ListShards_FullMethodName             = "/tallymq.v1.Admin/ListShards"
+	Admin_GetShard_FullMethodName               = "/tallymq.v1.Admin/GetShard"
+	Admin_AddNode_FullMethodName                = "/tallymq.v1.Admin/AddNode"
+	Admin_RemoveNode_FullMethodName             = "/tallymq.v1.Admin/RemoveNode"
+	Admin_ReplaceNode_FullMethodName            = "/tallymq.v1.Admin/ReplaceNode"
+	Admin_TransferShard_FullMethodName          = "/tallymq.v1.Admin/TransferShard"
+	Admin_SyncShardTime_FullMethodName          = "/tallymq.v1.Admin/SyncShardTime"
+	Admin_ResizeCluster_FullMethodName          = "/tallymq.v1.Admin/ResizeCluster"
+	Admin_DrainNode_FullMethodName              = "/tallymq.v1.Admin/DrainNode"
+	Admin_UndrainNode_FullMethodName            = "/tallymq.v1.Admin/UndrainNode"
+	Admin_ListOperations_FullMethodName         = "/tallymq.v1.Admin/ListOperations"
+	Admin_ListAuditRecords_FullMethodName       = "/tallymq.v1.Admin/ListAuditRecords"
+	Admin_ListConnections_FullMethodName        = "/tallymq.v1.Admin/ListConnections"
+	Admin_CloseConnections_FullMethodName       = "/tallymq.v1.Admin/CloseConnections"
+	Admin_GetOperation_FullMethodName           = "/tallymq.v1.Admin/GetOperation"
+	Admin_CancelOperation_FullMethodName        = "/tallymq.v1.Admin/CancelOperation"
+	Admin_GetAuthority_FullMethodName           = "/tallymq.v1.Admin/GetAuthority"
+	Admin_Join_FullMethodName                   = "/tallymq.v1.Admin/Join"
 )
 
 // AdminClient is the client API for Admin service.
@@ -166,6 +167,8 @@ type AdminClient interface {
 	BrowseDeadLetters(ctx context.Context, in *BrowseDeadLettersRequest, opts ...grpc.CallOption) (*BrowseDeadLettersReply, error)
 	// Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER.
 	RedriveDeadLetters(ctx context.Context, in *RedriveDeadLettersRequest, opts ...grpc.CallOption) (*HandledDeadLetters, error)
+	// Like RedriveDeadLetters, but leaves out those that a later message of their key has overtaken, or may have.
+	RedriveUnlessOvertaken(ctx context.Context, in *RedriveUnlessOvertakenRequest, opts ...grpc.CallOption) (*HandledDeadLetters, error)
 	// Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER.
 	DiscardDeadLetters(ctx context.Context, in *DiscardDeadLettersRequest, opts ...grpc.CallOption) (*HandledDeadLetters, error)
 	// Searches a shard's transactions for a key or an id. Nodes other than its leader return NOT_LEADER.
@@ -476,6 +479,16 @@ func (c *adminClient) RedriveDeadLetters(ctx context.Context, in *RedriveDeadLet
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HandledDeadLetters)
 	err := c.cc.Invoke(ctx, Admin_RedriveDeadLetters_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) RedriveUnlessOvertaken(ctx context.Context, in *RedriveUnlessOvertakenRequest, opts ...grpc.CallOption) (*HandledDeadLetters, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HandledDeadLetters)
+	err := c.cc.Invoke(ctx, Admin_RedriveUnlessOvertaken_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1312,6 +1325,8 @@ type AdminServer interface {
 	BrowseDeadLetters(context.Context, *BrowseDeadLettersRequest) (*BrowseDeadLettersReply, error)
 	// Requeues selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER.
 	RedriveDeadLetters(context.Context, *RedriveDeadLettersRequest) (*HandledDeadLetters, error)
+	// Like RedriveDeadLetters, but leaves out those that a later message of their key has overtaken, or may have.
+	RedriveUnlessOvertaken(context.Context, *RedriveUnlessOvertakenRequest) (*HandledDeadLetters, error)
 	// Deletes selected dead letters. A call covers one queue; nodes other than its leader return NOT_LEADER.
 	DiscardDeadLetters(context.Context, *DiscardDeadLettersRequest) (*HandledDeadLetters, error)
 	// Searches a shard's transactions for a key or an id. Nodes other than its leader return NOT_LEADER.
@@ -1522,6 +1537,9 @@ func (UnimplementedAdminServer) BrowseDeadLetters(context.Context, *BrowseDeadLe
 }
 func (UnimplementedAdminServer) RedriveDeadLetters(context.Context, *RedriveDeadLettersRequest) (*HandledDeadLetters, error) {
 	return nil, status.Error(codes.Unimplemented, "method RedriveDeadLetters not implemented")
+}
+func (UnimplementedAdminServer) RedriveUnlessOvertaken(context.Context, *RedriveUnlessOvertakenRequest) (*HandledDeadLetters, error) {
+	return nil, status.Error(codes.Unimplemented, "method RedriveUnlessOvertaken not implemented")
 }
 func (UnimplementedAdminServer) DiscardDeadLetters(context.Context, *DiscardDeadLettersRequest) (*HandledDeadLetters, error) {
 	return nil, status.Error(codes.Unimplemented, "method DiscardDeadLetters not implemented")
@@ -2044,6 +2062,24 @@ func _Admin_RedriveDeadLetters_Handler(srv interface{}, ctx context.Context, dec
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).RedriveDeadLetters(ctx, req.(*RedriveDeadLettersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_RedriveUnlessOvertaken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RedriveUnlessOvertakenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RedriveUnlessOvertaken(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RedriveUnlessOvertaken_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RedriveUnlessOvertaken(ctx, req.(*RedriveUnlessOvertakenRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -3518,6 +3554,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RedriveDeadLetters",
 			Handler:    _Admin_RedriveDeadLetters_Handler,
+		},
+		{
+			MethodName: "RedriveUnlessOvertaken",
+			Handler:    _Admin_RedriveUnlessOvertaken_Handler,
 		},
 		{
 			MethodName: "DiscardDeadLetters",
