@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from contextvars import Context
 
 from tallymq.service.core.errors import Error, Refused
 
@@ -73,7 +74,9 @@ class OpenCalls:
         for call in list(self._expiring if expiring_only else self._open):
             authorize, end = self._open[call]
             try:
-                authorize()
+                # The current context may be that of the change which revokes the call. The audit log would then record
+                # the denial under the name of that change.
+                Context().run(authorize)
             except Refused as refused:
                 del self._open[call]
                 self._expiring.discard(call)

@@ -24,6 +24,11 @@ def test_rates_are_added_up_and_latencies_are_the_slowest_nodes():
     assert (window.gaps, window.lacking) == ([], [])
 
 
+def test_the_disk_chart_shows_the_free_space_of_the_fullest_node_like_its_card():
+    history = {"a": samples(990, free_bytes=5 << 30, log_bytes=1), "b": samples(990, free_bytes=2 << 30, log_bytes=2)}
+    assert window_of(history, NEWEST).charts["disk"].columns[-1].text == f"Now: {charts.SIZE.text(2 << 30)}"
+
+
 @pytest.mark.parametrize(("first", "minutes"), [(NEWEST + 1, 5), (970, 5), (969, 15), (909, 60), (600, 60)])
 def test_the_span_is_the_shortest_that_shows_all_samples(first, minutes):
     assert window_of({"a": samples(first)}, NEWEST).minutes == minutes

@@ -1,9 +1,11 @@
 """No caller can guess the ids of another, and a user or tenant inherits nothing from an earlier one of its name."""
 
+from functools import partial
+
 import pytest
 
 from tallymq.proto.broker_logic.model import Frame
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access import Action, Principal, Resource
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
@@ -17,6 +19,7 @@ from tallymq.txn.queries.cross_shard import recorded_version
 from tests.service.core.audit.test_recording import flushed
 from tests.service.core.test_access import ROOT, grants, open_node, secured  # noqa: F401
 from tests.service.core.test_broker import batches
+from tests.support.waiting import until
 
 # ruff: noqa: F811 - the imported fixtures
 
@@ -27,6 +30,16 @@ async def test_a_caller_cannot_claim_the_identities_that_others_will_get(secured
         seen = (await broker.publish(ann, Frame(batches(b"own")))).identity
         await broker.publish(ann, Frame(batches(b"claim"), identity=Identity(seen.instance, seen.sequence + 1, 0)))
         assert (await broker.publish(bob, Frame(batches(b"order")))).identity.instance != seen.instance
+
+
+async def test_a_call_that_a_deletion_ends_is_audited_under_its_own_action(secured):
+    ann, ended = await secured.user("ann", "publish topic orders"), []
+    authorizer = secured.parts.access.authorizer
+    authorize = partial(authorizer.authorize, ann, Action.PUBLISH, Resource("topic", "orders"))
+    with authorizer.open_calls.stream(authorize, ended.append, expires=False):
+        await secured.access.delete_user(ROOT, "ann")
+        await until(lambda: ended)
+    assert [each.action for each in await flushed(secured.node) if each.denied] == ["publish"]
 
 
 @pytest.mark.parametrize("name", ["ann", "jwt:ann"])

@@ -46,7 +46,7 @@ _CHARTS: dict[str, tuple[charts.Unit, *tuple[_Measure, ...]]] = {
     "lag": (charts.DURATION, _Measure("", "info", lambda each: each.lag_ms, max)),
     "in_doubt": (charts.COUNT, _Measure("", "info", lambda each: each.in_doubt)),
     "dead_letters": (charts.COUNT, _Measure("", "info", lambda each: each.dead_letters)),
-    "disk": (charts.SIZE, _Measure("largest log", "info", lambda each: each.log_bytes, max)),
+    "disk": (charts.SIZE, _Measure("", "info", lambda each: each.free_bytes, min)),
 }
 
 
