@@ -26,7 +26,7 @@ MODULE_PAGE = """{module}
 
 .. automodule:: {module}
    :members:
-   :inherited-members: BaseException, BaseTaskBackend, Enum, Task, dict, object
+   :inherited-members: BaseException, BaseTaskBackend, Enum, Task, dict, int, object
    :exclude-members: AsyncAdmin
 """
 SOURCES = {".go", ".java", ".js", ".proto", ".py", ".service", ".sql", ".xml", ".yaml"}
