@@ -10,6 +10,8 @@ Design rules:
 
 from __future__ import annotations
 
+from tallymq._extensions import register as _register
+
 # Defined here because importing `typing` would take longer than the rest of this file.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -53,6 +55,11 @@ if TYPE_CHECKING:
         Tls,
         Way,
     )
+
+_register("memory transport", "tallymq.memory.broker")
+_register("sqlalchemy sources", "tallymq._sqlalchemy.sources")
+_register("sqlalchemy adapter", "tallymq._sqlalchemy.adapter")
+_register("django adapter", "tallymq.django.adapter")
 
 _HOMES = {
     "aio": ("AsyncHalf", "AsyncTally", "AsyncTransaction"),

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from importlib import import_module
 from typing import Any
 
+from tallymq._extensions import load_extension
 from tallymq._optional import load
 
 MEMORY = "memory://"
@@ -45,5 +45,5 @@ def transport_of(url: str) -> Transport:
     if not url.startswith(MEMORY):
         return NETWORK
     load("msgspec", "Struct", purpose="A broker in memory", install="msgspec")
-    transport: Transport = import_module("tallymq.memory.broker").transport_at(url)
+    transport: Transport = load_extension("memory transport").transport_at(url)
     return transport

@@ -15,6 +15,7 @@ from tallymq._base.flows import Flow
 from tallymq._db import errors, undone
 from tallymq._db.guard import Hooks
 from tallymq._db.steps import Rows, Statement
+from tallymq._extensions import load_extension
 from tallymq.exceptions import ConfigurationError
 
 Result = TypeVar("Result")
@@ -31,11 +32,10 @@ _MODULES = {
     "MySQLdb": "_db.drivers.mysqlclient",
     "aiomysql": "_db.drivers.aiomysql",
     "asyncpg": "_db.drivers.asyncpg",
-    "sqlalchemy": "_sqlalchemy.adapter",
-    "django": "django.adapter",
 }
-
-DRIVERS = _MODULES.keys() - {"sqlalchemy", "django"}
+DRIVERS = _MODULES.keys()
+_PACKAGES = DRIVERS | {"sqlalchemy", "django"}
+"""The packages that have an adapter. The adapters of the ORMs are extensions."""
 
 _OF_CONNECTIONS = {"asyncpg": "is_in_transaction", "sqlalchemy": "in_transaction"}
 """An attribute that connections and sessions have, but engines, pools, session makers and cursors lack. For other
@@ -143,7 +143,7 @@ def adapter_of(connection: object) -> Adapter:
     # Not type(): the proxies of instrumentation libraries forward only this.
     for each in connection.__class__.__mro__:
         package = each.__module__.partition(".")[0]
-        if package in _MODULES and hasattr(connection, _OF_CONNECTIONS.get(package, "commit")):
+        if package in _PACKAGES and hasattr(connection, _OF_CONNECTIONS.get(package, "commit")):
             return cast("Adapter", _module_of(package).adapter_for(connection))
     kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
     raise ConfigurationError(
@@ -155,7 +155,9 @@ def adapter_of(connection: object) -> Adapter:
 
 @functools.cache
 def _module_of(package: str) -> Any:
-    return importlib.import_module(f"tallymq.{_MODULES[package]}")
+    if package in DRIVERS:
+        return importlib.import_module(f"tallymq.{_MODULES[package]}")
+    return load_extension(f"{package} adapter")
 
 
 def execute(adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Flow[Result]:

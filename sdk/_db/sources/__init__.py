@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import importlib
 from typing import cast
 
 from tallymq._db.adapter import packages_of
 from tallymq._db.sources import pools
 from tallymq._db.sources.by_url import from_url
 from tallymq._db.sources.source import Source
+from tallymq._extensions import load_extension
 from tallymq.exceptions import ConfigurationError
 
 __all__ = ["Source", "source_of", "without_sessions"]
@@ -22,7 +22,7 @@ def source_of(where: object) -> Source:
         return from_url(where)
     packages = packages_of(where)
     if "sqlalchemy" in packages:
-        return cast("Source", importlib.import_module("tallymq._sqlalchemy.sources").from_object(where))
+        return cast("Source", load_extension("sqlalchemy sources").from_object(where))
     if "asyncpg" in packages and hasattr(where, "acquire"):
         return pools.from_asyncpg_pool(where)
     if "aiomysql" in packages and hasattr(where, "acquire"):

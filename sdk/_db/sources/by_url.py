@@ -13,6 +13,7 @@ from urllib.parse import unquote, urlsplit
 from tallymq._db import preparing, url_options, urls
 from tallymq._db.sources import mysql_tls
 from tallymq._db.sources.source import Source
+from tallymq._extensions import load_extension
 from tallymq.exceptions import ConfigurationError
 
 CONNECT_TIMEOUT_S = 5
@@ -58,7 +59,7 @@ def in_memory() -> ConfigurationError:
 
 def _sqlalchemy_url(url: urls.DatabaseUrl) -> Source:
     require_installed("sqlalchemy", "SQLAlchemy is not installed.")
-    return cast("Source", importlib.import_module("tallymq._sqlalchemy.sources").from_url(url))
+    return cast("Source", load_extension("sqlalchemy sources").from_url(url))
 
 
 def _sqlite_url(url: urls.DatabaseUrl) -> Source:
