@@ -54,12 +54,13 @@ class FrameMaker:
         bodies: Sequence[bytes],
         group: str,
         wall_ms: Callable[[], int] = unix_ms,
+        key: bytes = b"",
     ) -> None:
         self._group = group
         self._wall_ms = wall_ms
         self._instance = int.from_bytes(os.urandom(8), "little") | 1
         self._sequence = 0
-        batch = messaging_pb2.RecordBatch(records=[messaging_pb2.Record(body=body) for body in bodies])
+        batch = messaging_pb2.RecordBatch(records=[messaging_pb2.Record(key=key, body=body) for body in bodies])
         header = messaging_pb2.BatchHeader(
             topic=topic,
             queue=queue,

@@ -1,4 +1,4 @@
-"""`make hot-path`: what a frame costs on the hot path, beside what is saved."""
+"""`make hot-path`: what a frame and a transfer cost the nodes, beside what is saved."""
 
 import argparse
 import cProfile
@@ -9,8 +9,9 @@ from collections.abc import Sequence
 
 from structlog.testing import capture_logs
 
+from tests.hotpath import transfers
 from tests.hotpath.instructions import count_instructions
-from tests.hotpath.saved import CALLS, INSTRUCTIONS
+from tests.hotpath.saved import CALLS, INSTRUCTIONS, STEPS
 from tests.hotpath.work import WORKS, Work, run
 
 
@@ -38,7 +39,24 @@ def main() -> int:
         saved.save(found)
     lines, worse = saved.compare(found)
     print("\n".join(lines))
+    if not options.instructions and not options.profile:
+        with capture_logs():
+            worse += count_steps(options)
     return 1 if worse else 0
+
+
+def count_steps(options: argparse.Namespace) -> list[str]:
+    """Print the steps of a transfer under each load, and return those that exceed their baselines."""
+    worse: list[str] = []
+    for load in transfers.LOADS:
+        if options.only in load.name:
+            steps = transfers.run(load)
+            if options.save:
+                STEPS.save(load.name, steps)
+            line, exceeded = STEPS.compare(load.name, steps)
+            print(line)
+            worse += exceeded
+    return worse
 
 
 def count_calls(works: Sequence[Work], options: argparse.Namespace) -> dict[str, float]:

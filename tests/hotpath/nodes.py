@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from tallymq.proto.broker_logic.model import NodeAddress
-from tallymq.raftlog.node import group_commit, shard_builder, snapshots
+from tallymq.raftlog.node import group_commit, mark_syncer, shard_builder, snapshots
 from tallymq.raftlog.node import host as host_module
 from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.node.opening import close, open_node
@@ -58,6 +58,8 @@ class VirtualLinks:
         self._loop = asyncio.get_running_loop()
         self._due: set[str] = set()
         self.context = copy_context()
+        self.raft_messages = 0
+        """How many Raft messages this node has sent. The merged heartbeats of idle shards are not among them."""
 
     def join(self, others: "Sequence[VirtualLinks]") -> None:
         """Connect to each of these nodes."""
@@ -76,7 +78,7 @@ class VirtualLinks:
         """Do nothing: these links have no certificates."""
 
     def greeting(self, peer: str) -> Greeting | None:
-        return Greeting(peer) if peer in self._others else None
+        return Greeting(peer, takes_heartbeats=True) if peer in self._others else None
 
     def set_peers(self, peers: Addresses) -> None:
         """Do nothing: all nodes stay connected."""
@@ -90,6 +92,7 @@ class VirtualLinks:
     def send(self, peer: str, shard: int, payload: Sequence[Bytes], urgent: bool, kind: int = KIND_MESSAGE) -> bool:
         if peer not in self._others:
             return False
+        self.raft_messages += kind == KIND_MESSAGE
         taken = self._queues[peer].put(kind, shard, payload, urgent)
         if peer not in self._due:
             self._due.add(peer)
@@ -131,6 +134,7 @@ class HotNode:
         self.host = Host(settings, self._events, self._opened, "")
         self.links = cast("VirtualLinks", self.host._links)
         self.syncer = cast("VirtualWorker", self.host._syncer)
+        self.mark_syncer = cast("VirtualWorker", self.host._mark_syncer._worker)
         self.processor = cast("VirtualCpuMonitor", self.host._committer._cpu)
 
     def start(self) -> None:
@@ -166,6 +170,7 @@ def _virtual() -> Iterator[None]:
     chance = random.Random(SEED)
     wanted: list[tuple[Any, str, Any]] = [
         (host_module, "Worker", VirtualWorker),
+        (mark_syncer, "Worker", VirtualWorker),
         (host_module, "Links", VirtualLinks),
         (host_module, "now_ms", now_ms),
         (shard_builder, "now_ms", now_ms),

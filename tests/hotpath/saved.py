@@ -1,4 +1,4 @@
-"""The saved baselines: the cost per frame of each workload."""
+"""The saved baselines: the cost per frame of each workload, and the steps per transfer of each load."""
 
 import json
 from collections.abc import Mapping
@@ -7,6 +7,8 @@ from pathlib import Path
 
 WORSE_MAX = 1.30
 """The allowed ratio to the baseline. A larger increase is a regression, or must be saved deliberately."""
+STEPS_WORSE_MAX = 1.10
+"""The same for steps. It is tighter because, unlike calls, steps do not depend on the version of Python."""
 
 
 @dataclass(frozen=True)
@@ -38,5 +40,32 @@ class Saved:
         return lines, worse
 
 
+@dataclass(frozen=True)
+class SavedSteps:
+    """The baselines of a transfer: for each load, a count of each kind of step."""
+
+    path: Path
+
+    def read(self) -> dict[str, dict[str, float]]:
+        """Read the baselines."""
+        return dict(json.loads(self.path.read_text(encoding="utf-8")))
+
+    def save(self, load: str, found: Mapping[str, float]) -> None:
+        """Replace the baseline of one load."""
+        known = self.read() | {load: {step: round(count, 2) for step, count in found.items()}}
+        self.path.write_text(json.dumps(known, indent=2) + "\n", encoding="utf-8")
+
+    def compare(self, load: str, found: Mapping[str, float]) -> tuple[str, list[str]]:
+        """Return a line for the load, and the steps that have no baseline or exceed it by too much."""
+        saved, parts, worse = self.read().get(load, {}), [], []
+        for step, count in found.items():
+            before = saved.get(step, 0.0)
+            parts.append(f"{before:g} -> {round(count, 2):g} {step}")
+            if round(count, 2) > before * STEPS_WORSE_MAX:
+                worse.append(step)
+        return f"{load}: {', '.join(parts)}", worse
+
+
+STEPS = SavedSteps(Path(__file__).with_name("saved_steps.json"))
 CALLS = Saved(Path(__file__).with_name("saved_calls.json"), "calls")
 INSTRUCTIONS = Saved(Path(__file__).with_name("saved_instructions.json"), "yardsticks of instructions")

@@ -1,11 +1,12 @@
-"""Compare the hot path's calls and instructions with the baselines that `make hot-path` saved."""
+"""Compare the hot path's calls, instructions and steps with the baselines that `make hot-path` saved."""
 
 from pathlib import Path
 
 import pytest
 
+from tests.hotpath import transfers
 from tests.hotpath.instructions import count_instructions
-from tests.hotpath.saved import CALLS, INSTRUCTIONS, WORSE_MAX, Saved
+from tests.hotpath.saved import CALLS, INSTRUCTIONS, STEPS, WORSE_MAX, Saved
 from tests.hotpath.work import WORKS, Work, run
 
 
@@ -15,6 +16,14 @@ def test_the_hot_path_stays_close_to_its_baseline_of_calls(work: Work) -> None:
     lines, worse = CALLS.compare({work.name: run(work, count=True).calls})
     print("\n".join(lines))
     assert not worse, lines
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("load", [pytest.param(load, id=load.name) for load in transfers.LOADS])
+def test_a_transfer_stays_close_to_its_baseline_of_steps(load: transfers.Load) -> None:
+    line, worse = STEPS.compare(load.name, transfers.run(load))
+    print(line)
+    assert not worse, line
 
 
 @pytest.mark.soak

@@ -137,21 +137,23 @@ async def _run(work: Work, folder: Path, count: bool, around: Around) -> Cost:
     return Cost(calls.total() / work.frames, spent / work.frames * 1e6, calls)
 
 
-async def prepared(nodes: list[HotNode], work: Work) -> list[Stream]:
-    """Create the topic and return a stream to each queue's leader."""
+async def create_topic(nodes: list[HotNode], request: admin_pb2.CreateTopicRequest) -> admin_pb2.Topic:
+    """Wait until every shard has a leader, then create a topic."""
     until = asyncio.get_running_loop().time() + LEAD_S
     while not all(any(node.host.shards[shard].is_leader for node in nodes) for shard in nodes[0].host.shards):
         assert asyncio.get_running_loop().time() < until, "no leaders"
         await asyncio.sleep(0.1)
     metadata = next(node for node in nodes if node.host.shards[0].is_leader)
     assert metadata.parts is not None
-    request = admin_pb2.CreateTopicRequest(name=TOPIC, queue_count=QUEUES, spread=True)
-    made = cast(
-        "admin_pb2.CreateTopicReply",
-        await Admin(metadata.parts.core, metadata.parts.broker.call).create_topic(request, Principal()),
-    )
+    made = await Admin(metadata.parts.core, metadata.parts.broker.call).create_topic(request, Principal())
+    return cast("admin_pb2.CreateTopicReply", made).topic
+
+
+async def prepared(nodes: list[HotNode], work: Work) -> list[Stream]:
+    """Create the topic and return a stream to each queue's leader."""
+    topic = await create_topic(nodes, admin_pb2.CreateTopicRequest(name=TOPIC, queue_count=QUEUES, spread=True))
     bodies = [bytes([number % 251]) * work.body_bytes for number in range(work.records)]
-    leaders = [next(node for node in nodes if node.host.shards[shard].is_leader) for shard in made.topic.queue_shards]
+    leaders = [next(node for node in nodes if node.host.shards[shard].is_leader) for shard in topic.queue_shards]
     streams: dict[HotNode, Stream] = {}
     for queue, leader in enumerate(leaders):
         stream = streams.setdefault(leader, Stream(leader, {}))
