@@ -1,5 +1,7 @@
 """Proposes Expire when the earliest timer of a led shard is due. A notification of an earlier timer ends the sleep.
 
+Cleanup timers wait briefly for each other (see `txn.queries.timers`).
+
 Due times are compared with the shard's clock, not the system clock, which may have jumped.
 """
 
@@ -14,6 +16,7 @@ from tallymq.txn.model.commands import Expire
 from tallymq.txn.model.outcomes import Expired
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import expiry_limit
+from tallymq.txn.queries.timers import next_expire_ms
 
 TIMERS_AT_ONCE = 1_000
 RETRY_MS = 50
@@ -34,6 +37,8 @@ class ShardTimers:
         if not self._shard.is_leader:
             return
         due_ms = lookup.next_timer_ms(self._shard.view)
+        if 0 < due_ms <= self._shard.clock_ms:
+            due_ms = next_expire_ms(self._shard.view, due_ms)
         if due_ms == 0 or due_ms > self._shard.clock_ms:
             self.alarm.set_due(due_ms)
             return
