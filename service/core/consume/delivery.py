@@ -44,6 +44,9 @@ that free space.
 DISPATCHERS_AT_ONCE = 32
 """Dispatchers woken per loop iteration. Thousands may wait for one queue, or for a shard whose leader has changed. Each
 one that finds messages leases them in the next iteration."""
+ORDERED_PIGGYBACK_MAX = 16
+"""The most new messages of a key-ordered queue for which a lease is piggybacked. Such a lease visits each message, and
+the estimate of its apply cost covers only those that are already stored."""
 READ_S_MAX = 0.005
 """Time slice for reading deliveries. Each individually published or decided message needs its own read."""
 
@@ -114,14 +117,13 @@ class Dispatcher:
     def expect(self, count: int) -> None:
         """Lease the `count` messages that are being proposed for the queue, in the same entry.
 
-        Not on a topic that is ordered by key: there a lease also visits messages that it skips, and their number is
-        known in advance only for stored messages. Nor with a filter, which is evaluated on stored messages, or on a
-        priority topic, where it may not be this queue's turn.
+        Not with a filter, which is evaluated on stored messages, or on a priority topic, where it may not be this
+        queue's turn.
         """
         if (
             self._task is not None
             or self._retry is not None
-            or self._is_ordered
+            or (self._is_ordered and count > ORDERED_PIGGYBACK_MAX)
             or self._filtered.scan is not None
             or self._gate
         ):

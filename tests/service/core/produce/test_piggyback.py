@@ -6,9 +6,10 @@ import grpc
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
-from tallymq.service.core.consume.delivery import Dispatcher
+from tallymq.service.core.consume.delivery import ORDERED_PIGGYBACK_MAX, Dispatcher
 from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.txn.model.types import Batch
+from tallymq.txn.queries import lookup
 from tests.service.core.consume.test_consuming import Subscriber
 from tests.service.running import SECONDS, Running, batch
 from tests.support.waiting import until
@@ -47,10 +48,22 @@ async def test_a_waiting_consumer_gets_a_piggybacked_lease(instant: Running) -> 
     assert dispatcher._task is not None
 
 
-async def test_an_ordered_topic_leases_only_after_the_message_is_stored(instant: Running) -> None:
+async def test_an_ordered_topic_piggybacks_a_lease_only_for_a_few_messages(instant: Running) -> None:
     dispatcher = await an_idle_dispatcher(instant, admin_pb2.TOPIC_ORDER_KEY)
-    expected(instant).published(STORED)
+    dispatcher.expect(ORDERED_PIGGYBACK_MAX + 1)
     assert dispatcher._task is None
+    expected(instant).published(STORED)
+    assert dispatcher._task is not None
+
+
+async def test_a_piggybacked_lease_does_not_take_a_key_that_is_leased(instant: Running) -> None:
+    dispatcher = await an_idle_dispatcher(instant, admin_pb2.TOPIC_ORDER_KEY)
+    records = [M.Record(key=key, body=b"second") for key in (b"k", b"other")]
+    await instant.messaging.Publish(M.PublishRequest(batches=[batch(TOPIC, records, 0, 1)]), timeout=SECONDS)
+    await until(lambda: dispatcher._task is None)
+    progress = lookup.group_queue(dispatcher.shard.view, "bank-b", TOPIC, 0)
+    assert progress is not None
+    assert progress.leased == 2, "the first message of each key"
 
 
 async def test_where_messages_are_refused_nothing_is_leased_for_them(instant: Running) -> None:
