@@ -59,7 +59,8 @@ class Progress:
         self.probing = True
         self.sequence = 0
         self.sent_commit = 0
-        # When `sent_commit` last advanced, and when a message last advanced or withheld it.
+        # When `sent_commit` last advanced, and when a message last advanced or withheld it. The first entry of a batch
+        # restarts both.
         self.commit_step_ms = self.sent_commit_ms = LONG_AGO_MS
         self.last_contact_ms = now_ms
         # Until the follower replies in this leadership, `last_contact_ms` is a grace period and no sign of life.

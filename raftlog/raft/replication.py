@@ -10,7 +10,8 @@
 - No acknowledgement to a client waits for a follower to apply, so the commit index travels with messages that are sent
   anyway. The leader sends a separate commit update at once if it sent none recently, and otherwise after a short delay.
 - With small entries that may wait, the commit index advances in steps, so that the follower applies them in batches.
-  Every empty message carries the current one.
+  The first such entry after a pause starts a step, since more usually follow. Every empty message carries the current
+  commit index.
 
 `Raft` implements the follower's side.
 """
@@ -125,9 +126,17 @@ class Replicator:
             index += 1
         if peer not in self._tracker.voters and progress.next_index < incarnation_of(peer):
             self._callbacks.on_copied(size_bytes)
-        withholds_commit = size_bytes <= SMALL_APPEND_BYTES_MAX and self._may_withhold_commit(progress)
+        is_small = size_bytes <= SMALL_APPEND_BYTES_MAX
+        if is_small and self._starts_batch(progress):
+            progress.commit_step_ms = progress.sent_commit_ms = self._now_ms()
+        withholds_commit = is_small and self._may_withhold_commit(progress)
         self._send_append(peer, progress, progress.next_index - 1, tuple(entries), withholds_commit=withholds_commit)
         progress.sent(index - 1, size_bytes, self._now_ms())
+
+    def _starts_batch(self, progress: Progress) -> bool:
+        """Return whether the follower may apply all that it was sent so far, and may wait for the next entries."""
+        is_level = progress.sent_commit == progress.next_index - 1
+        return is_level and self._settings.commit_step_ms > 0 and not self.deferral.is_urgent(progress)
 
     def _may_withhold_commit(self, progress: Progress) -> bool:
         """Return whether the follower may wait for a larger batch. A lone entry finds the CPU caches cold."""

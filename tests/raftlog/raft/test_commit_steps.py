@@ -47,6 +47,17 @@ def test_followers_apply_the_rest_when_no_entry_follows() -> None:
     assert lag(world, leader) == 0
 
 
+def test_the_entries_after_a_pause_share_one_commit_update() -> None:
+    world, leader = withholding()
+    world.run(2 * STEPPING.commit_step_ms)
+    for count in (1, 2, 3):
+        store(world, leader)
+        world.run(ROUND_MS)
+        assert lag(world, leader) == count
+    world.run(STEPPING.commit_update_late_ms)
+    assert lag(world, leader) == 0
+
+
 def test_a_large_entry_carries_the_commit_index() -> None:
     world, leader = withholding()
     store(world, leader, SMALL_APPEND_BYTES_MAX + 1)
