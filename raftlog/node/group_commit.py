@@ -202,7 +202,7 @@ class GroupCommitter:
     def _should_linger(self) -> bool:
         """Return whether to delay the batch for more proposals. Entries received as a follower are delayed with it."""
         now_s = self._loop.time()
-        if self._cpu.share(now_s) < BUSY:
+        if self._cpu.share(now_s) < BUSY or not self._proposing:
             return False
         callers = [shard.callers for shard in self._proposing.values()]
         size_bytes = self._log.open_bytes + sum([size for _, size in callers])

@@ -58,8 +58,8 @@ def used_bytes() -> int:
     pids = {os.getpid()}
     if SUPERVISOR_SECRET in os.environ:
         pids.add(parent := os.getppid())
-        with suppress(OSError):
-            pids.update(map(int, Path(f"/proc/{parent}/task/{parent}/children").read_text().split()))
+        with suppress(OSError), FileIO(f"/proc/{parent}/task/{parent}/children") as file:
+            pids.update(map(int, file.readall().split()))
     return sum(map(_resident_bytes, pids))
 
 
