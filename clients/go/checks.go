@@ -8,8 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"tallymq.example/tallymq/internal/tables"
 	pb "tallymq.example/tallymq/tallymqv1"
 )
@@ -112,8 +110,7 @@ func (c *Client) serveSession(ctx context.Context, at target, slots chan struct{
 //
 //  1. If it is still open in this process, or depends on Python's pg_xact_status mode, it stays in doubt.
 //  2. If it is stamped as having no database, only Config.Check can decide it.
-//  3. The store decides by the marker row.
-//  4. Without a store, Config.Check decides a message that names no database and comes from no outbox.
+//  3. The store decides by the marker row, if the client has a store.
 func (c *Client) answer(ctx context.Context, check *pb.Check, answer *pb.CheckAnswer) {
 	set := func(half *Half, decision Decision) {
 		switch decision {
@@ -124,7 +121,7 @@ func (c *Client) answer(ctx context.Context, check *pb.Check, answer *pb.CheckAn
 		}
 	}
 	db, records, batch := c.database.Load(), check.GetRecords().GetRecords(), check.GetHalf()
-	byOrigin := map[origin][]*Half{}
+	byStamp := map[tables.Stamp][]*Half{}
 	for bit := uint32(0); int(bit) < 8*len(check.InDoubtBits) && len(records) > 0; bit++ {
 		if !hasBit(check.InDoubtBits, bit) {
 			continue
@@ -141,15 +138,11 @@ func (c *Client) answer(ctx context.Context, check *pb.Check, answer *pb.CheckAn
 		case stamp == tables.NoDatabase:
 			set(half, c.askApplication(ctx, check, half.id, record))
 		case db != nil:
-			// A message that may have had no space for its stamp matches no database.
-			named := origin{stamp, stamp.Database != 0 || proto.Size(record)+stampBytes > recordBytesMax}
-			byOrigin[named] = append(byOrigin[named], half)
-		case stamp.Database == 0 && headerOf(record, outboxHeader) == "":
-			set(half, c.askApplication(ctx, check, half.id, record))
+			byStamp[stamp] = append(byStamp[stamp], half)
 		}
 	}
-	for named, halves := range byOrigin {
-		decisions := db.resolve(ctx, named, check.PreparedTimeMs, halves)
+	for stamp, halves := range byStamp {
+		decisions := db.resolve(ctx, stamp, check.PreparedTimeMs, halves)
 		for _, half := range halves {
 			decision := decisions[half.id.String()]
 			if set(half, decision); decision == Commit {

@@ -49,12 +49,6 @@ type database struct {
 	deletable []string
 }
 
-// origin is the database that a half message names. One of an old client or of the simple API names none.
-type origin struct {
-	stamp   tables.Stamp
-	isNamed bool
-}
-
 // own runs work in a transaction of the client's own, and commits it.
 func (db *database) own(ctx context.Context, work func(context.Context, tables.Conn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, db.client.config.Timeout)
@@ -185,10 +179,10 @@ func (db *database) stampOf(ctx context.Context, conn tables.Conn, key string) (
 	return found.Stamp(), nil
 }
 
-// resolve returns the decisions that the marker table gives for half messages of one origin, by their ids. A marker
+// resolve returns the decisions that the marker table gives for half messages with one stamp, by their ids. A marker
 // proves a commit in any database. A missing marker proves a rollback only in the database that the messages name,
 // and only once a fence has taken its place.
-func (db *database) resolve(ctx context.Context, named origin, preparedMs int64, halves []*Half) map[string]Decision {
+func (db *database) resolve(ctx context.Context, named tables.Stamp, preparedMs int64, halves []*Half) map[string]Decision {
 	decisions := map[string]Decision{}
 	failed := func(err error) map[string]Decision {
 		db.client.logRarely(slog.LevelWarn, "", "tallymq: a check failed in the database, and will be repeated",
@@ -209,6 +203,13 @@ func (db *database) resolve(ctx context.Context, named origin, preparedMs int64,
 		}
 	}
 	ids = slices.DeleteFunc(ids, func(id string) bool { return decisions[id] == Commit })
+	if named.Database == 0 && len(ids) > 0 {
+		// It comes from the simple API, an old client, or a Python transaction that has a check function. Its marker
+		// may be in any database.
+		db.client.logRarely(slog.LevelWarn, "", "tallymq: a half message names no database and has no marker here, so "+
+			"it waits for a client of the kind that prepared it", "id", ids[0])
+		return decisions
+	}
 	chunks := slices.Collect(slices.Chunk(ids, fenceIDsMax))
 	for locked := 0; len(chunks) > 0 && locked < lockedMax; {
 		chunk := chunks[0]
@@ -216,10 +217,10 @@ func (db *database) resolve(ctx context.Context, named origin, preparedMs int64,
 		states, isForeign, err := db.fence(ctx, named, preparedMs, chunk)
 		switch {
 		case isForeign:
-			db.client.logRarely(slog.LevelError, named.stamp.String(), "tallymq: a transaction ran in another database, "+
+			db.client.logRarely(slog.LevelError, named.String(), "tallymq: a transaction ran in another database, "+
 				"and waits for a client of that one; give each database and each copy its own service name",
 				"id", chunk[0], "service", db.client.config.Service,
-				"if_this_database_replaced_it", "tallymq transaction adopt "+named.stamp.String()+" DATABASE_URL")
+				"if_this_database_replaced_it", "tallymq transaction adopt "+named.String()+" DATABASE_URL")
 			return decisions
 		case tables.IsLocked(err) && len(chunk) > 1:
 			chunks = slices.AppendSeq(chunks, slices.Chunk(chunk, 1))
@@ -247,22 +248,22 @@ func (db *database) markers(ctx context.Context, ids []string) (marked []string,
 
 // fence fences transactions unless they ran in another database. One transaction does both, so that the fence is
 // written to the server that was examined.
-func (db *database) fence(ctx context.Context, named origin, preparedMs int64, ids []string) (states map[string]tables.State, isForeign bool, err error) {
+func (db *database) fence(ctx context.Context, named tables.Stamp, preparedMs int64, ids []string) (states map[string]tables.State, isForeign bool, err error) {
 	db.mu.Lock()
-	isFormer := slices.Contains(db.former, named.stamp)
+	isFormer := slices.Contains(db.former, named)
 	db.mu.Unlock()
 	err = db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
-		if named.isNamed && !isFormer {
+		if !isFormer {
 			own, err := conn.Identify(ctx)
 			if err != nil {
 				return err
 			}
-			holds, err := conn.Holds(ctx, own.Stamp(), named.stamp, preparedMs)
+			holds, err := conn.Holds(ctx, own.Stamp(), named, preparedMs)
 			if err != nil {
 				return err
 			}
 			if isForeign = !holds; isForeign {
-				return conn.NoteForeign(ctx, db.client.config.Service, named.stamp)
+				return conn.NoteForeign(ctx, db.client.config.Service, named)
 			}
 		}
 		states, err = conn.Fence(ctx, ids)

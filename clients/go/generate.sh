@@ -2,7 +2,7 @@
 # Writes the library's generated files into the folder $1 (default: this one): the package tallymqv1 from the public
 # .proto files, and the SQL of the client's tables from the Python SDK. `make stubs` runs it.
 #
-# PYTHON names an interpreter that has TallyMQ and grpcio-tools. integration/go.mod pins the two protoc plug-ins.
+# PYTHON names an interpreter that has TallyMQ and grpcio-tools. tools/go.mod pins the two protoc plug-ins.
 set -eu
 cd "$(dirname "$0")"
 out=${1:-.}
@@ -19,8 +19,8 @@ for name in messaging broker admin; do
         >"$source/tallymq/proto/$name.proto"
 done
 "$python" -m grpc_tools.protoc -I"$source" \
-    --plugin="protoc-gen-go=$(go -C integration tool -n protoc-gen-go)" --go_out="$module:$out" \
-    --plugin="protoc-gen-go-grpc=$(go -C integration tool -n protoc-gen-go-grpc)" --go-grpc_out="$module:$out" \
+    --plugin="protoc-gen-go=$(go -C tools tool -n protoc-gen-go)" --go_out="$module:$out" \
+    --plugin="protoc-gen-go-grpc=$(go -C tools tool -n protoc-gen-go-grpc)" --go-grpc_out="$module:$out" \
     "$source"/tallymq/proto/*.proto
 "$python" - "$out/internal/tables/schema" <<'END'
 import pathlib, sys

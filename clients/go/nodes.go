@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -156,7 +157,7 @@ func (c *cluster) dial(ctx context.Context, at target) (context.Context, *grpc.C
 		if err != nil {
 			return nil, nil, notSent("Config.Token failed: %v", err)
 		}
-		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+strings.TrimSpace(token))
 	}
 	return ctx, conn, nil
 }

@@ -61,11 +61,11 @@ func (d *database) stamp(s *store) (database, server uint64) {
 	var record *pb.Record
 	eventually(d.T, "the stamped message", func() bool {
 		queue := uint32(xxhash.Sum64String("k") % 4)
-		reply, _ := d.admin.Browse(d.ctx, &pb.BrowseRequest{Topic: d.name, Queue: queue})
+		reply, _ := d.admin.Browse(d.ctx, &pb.BrowseRequest{Topic: d.name, Queue: queue, FromEnd: 1})
 		for _, delivery := range reply.GetDeliveries() {
 			record = delivery.Records.Records[0]
 		}
-		return record != nil
+		return record.GetDatabase() != 0
 	})
 	return record.Database, record.DatabaseServer
 }
@@ -94,7 +94,8 @@ func TestChecksDecideOnlyWhatTheDatabaseProves(t *testing.T) {
 		}{
 			{"committed here", &pb.Record{Database: own, DatabaseServer: server}, true, committed},
 			{"aborted here", &pb.Record{Database: own, DatabaseServer: server}, false, rolledBack},
-			{"names no database", &pb.Record{}, false, rolledBack},
+			{"names no database", &pb.Record{}, false, inDoubt},
+			{"names no database, but has a marker", &pb.Record{}, true, committed},
 			{"a marker counts in any database", &pb.Record{Database: 9, DatabaseServer: 9}, true, committed},
 			{"another database", &pb.Record{Database: 9, DatabaseServer: 9}, false, inDoubt},
 			{"a copy without heartbeats", &pb.Record{Database: own, DatabaseServer: 9}, false, inDoubt},
@@ -120,15 +121,30 @@ func TestChecksDecideOnlyWhatTheDatabaseProves(t *testing.T) {
 	})
 }
 
+func TestCheckAfterFailback(t *testing.T) {
+	forDrivers(t, []string{"mysql"}, func(d *database) {
+		sender := d.store(1, tallymq.Config{})
+		own, _ := d.stamp(sender)
+		must(d.T, sender.client.Close(d.ctx))
+		// Another server was the primary from after this one's last heartbeat until the transaction.
+		const interim = 5
+		d.exec("UPDATE tallymq_relay SET token = 1, until_ms = 2")
+		d.exec("INSERT INTO tallymq_relay VALUES ('server %016x %016x', 'server', 3, %d)", own, interim, time.Now().UnixMilli())
+		id := d.orphan(&pb.Record{Database: own, DatabaseServer: interim})
+		d.start(d.store(1, tallymq.Config{}).run)
+		d.outcome(id, rolledBack)
+	})
+}
+
 func TestCheckWaitsForOpenTransaction(t *testing.T) {
 	forDrivers(t, allDrivers, func(d *database) {
 		s := d.store(1, tallymq.Config{})
-		must(d.T, d.send(s, "first"))
+		own, server := d.stamp(s)
 		tx, err := d.direct.Begin()
 		must(d.T, err)
 		_, err = tx.Exec(insert("slow"))
 		must(d.T, err)
-		id := d.orphan(&pb.Record{})
+		id := d.orphan(&pb.Record{Database: own, DatabaseServer: server})
 		_, err = tx.Exec("INSERT INTO tallymq_txn VALUES ('" + id.String() + "', 1, 1)")
 		must(d.T, err)
 		if d.driver != "sqlite" { // There the check waits for the write lock, and is not repeated.
@@ -181,10 +197,10 @@ func TestPrepareAndCheckFunction(t *testing.T) {
 func TestAloneReadOnlyServer(t *testing.T) {
 	forDrivers(t, []string{"mysql"}, func(d *database) {
 		s := d.store(1, tallymq.Config{})
-		must(d.T, d.send(s, "first"))
+		own, server := d.stamp(s)
 		d.exec("SET GLOBAL read_only = ON")
 		defer d.exec("SET GLOBAL read_only = OFF")
-		id := d.orphan(&pb.Record{})
+		id := d.orphan(&pb.Record{Database: own, DatabaseServer: server})
 		d.outcome(id, inDoubt)
 		d.waitForLog("read_only")
 		d.exec("SET GLOBAL read_only = OFF")

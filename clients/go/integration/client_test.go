@@ -265,9 +265,9 @@ func TestAloneForwarding(t *testing.T) {
 			}
 			eventually(d.T, "the last cut", func() bool { return entry.trigger.Load() == nil })
 		})
-		must(d.T, d.send(s, "a"))
+		own, server := d.stamp(s)
 		for range 4 {
-			defer d.outcome(d.orphan(&pb.Record{}), rolledBack)
+			defer d.outcome(d.orphan(&pb.Record{Database: own, DatabaseServer: server}), rolledBack)
 		}
 		d.waitForLog("forwarding")
 	})
@@ -287,7 +287,7 @@ func TestAloneSecure(t *testing.T) {
 		return func(context.Context) (string, error) { return value, nil }
 	}
 
-	client := w.client(tallymq.Config{TLS: security, Token: token(env(t, "TEST_TOKEN"))})
+	client := w.client(tallymq.Config{TLS: security, Token: token(env(t, "TEST_TOKEN") + "\n")})
 	must(t, client.Ping(w.ctx))
 	w.publish(client, "k", "a")
 	equal(t, w.delivered(client), []string{"a"})
@@ -296,7 +296,7 @@ func TestAloneSecure(t *testing.T) {
 	_, err = stranger.Publish(w.ctx, w.message("k", "lost"))
 	wantError(t, err, denied)
 	wantError(t, stranger.Consume(w.ctx, w.name, tallymq.HandlerOptions{}, ignore), denied)
-	_, err = w.client(tallymq.Config{TLS: security, Token: token("wrong")}).Publish(w.ctx, w.message("k", "lost"))
+	_, err = w.client(tallymq.Config{TLS: security, Token: token(env(t, "TEST_UNKNOWN_TOKEN"))}).Publish(w.ctx, w.message("k", "lost"))
 	wantError(t, err, &tallymq.Error{Name: "UNAUTHENTICATED"})
 	wantError(t, w.client(tallymq.Config{Timeout: time.Second}).Ping(w.ctx), tallymq.ErrUnavailable)
 	other := w.client(tallymq.Config{TLS: security, Cluster: "other", Timeout: 3 * time.Second})

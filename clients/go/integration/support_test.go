@@ -236,14 +236,19 @@ func (w *world) waitUntilDrained() {
 	})
 }
 
-func (w *world) deadLetters(count int) []*pb.DeadLetter {
+func (w *world) deadLetters(count int) (letters []*pb.DeadLetter) {
 	w.Helper()
-	var reply *pb.BrowseDeadLettersReply
 	eventually(w.T, "dead letters", func() bool {
-		reply, _ = w.admin.BrowseDeadLetters(w.ctx, &pb.BrowseDeadLettersRequest{Group: w.name, Topic: w.name, Limit: 100})
-		return reply != nil && len(reply.DeadLetters) >= count
+		letters = nil
+		for request := (&pb.BrowseDeadLettersRequest{Group: w.name, Topic: w.name}); ; {
+			page, err := w.admin.BrowseDeadLetters(w.ctx, request)
+			letters = append(letters, page.GetDeadLetters()...)
+			if request.After = page.GetNext(); len(request.After) == 0 {
+				return err == nil && len(letters) >= count
+			}
+		}
 	})
-	return reply.DeadLetters
+	return letters
 }
 
 // proxy passes TCP connections on, until a test makes it fail.

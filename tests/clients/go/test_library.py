@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tallymq.admin import AccessKey
 from tallymq.cli.authority import Authority
 from tests.support import toolchains
 from tests.support.credentials import enable_authorization
@@ -77,5 +78,9 @@ def test_tls_and_tokens(go_test, tmp_path):
         own.create_topic("secure", order="key")
         token = enable_authorization(own)
         go_test(
-            "-test.run=^TestAloneSecure$", own.addresses, TEST_TOKEN=token, TEST_CERTIFICATES=str(tmp_path / "certs")
+            "-test.run=^TestAloneSecure$",
+            own.addresses,
+            TEST_TOKEN=token,
+            TEST_UNKNOWN_TOKEN=AccessKey.generate().credential,
+            TEST_CERTIFICATES=str(tmp_path / "certs"),
         )
