@@ -173,7 +173,7 @@ func (p *pruner) holdBackByUnfinished(ctx context.Context, count int) (queues []
 // holdBackByDeadLetters keeps the rows of dead letters, which have one if only their acknowledgements were lost. It
 // also limits the horizon to the oldest dead letter that a reset could deliver again, since that would seem applied.
 func (p *pruner) holdBackByDeadLetters(ctx context.Context, queues []*pb.ScanGroupReply) error {
-	request := &pb.BrowseDeadLettersRequest{Group: p.inbox.Group, Topic: p.inbox.Topic, Limit: 1000}
+	request := &pb.BrowseDeadLettersRequest{Group: p.inbox.Group, Topic: p.inbox.Topic, Limit: 1000, Unchecked: true}
 	first := map[int]uint64{}
 	for isFirstPage := true; isFirstPage || len(request.After) > 0; isFirstPage = false {
 		var page pb.BrowseDeadLettersReply

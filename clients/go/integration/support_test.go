@@ -379,10 +379,11 @@ func newDatabase(w *world, driver string) *database {
 		path := w.TempDir() + "/test.db"
 		d.direct, d.source = w.open(driver, path+"?_journal_mode=WAL"), path+"?_busy_timeout=0&_journal_mode=WAL"
 	} else {
-		address, format, create := env(w.T, "TEST_POSTGRES"), "postgresql://bank@%s/postgres?sslmode=disable&search_path=%s", "SCHEMA"
+		variable, format, create := "TEST_POSTGRES", "postgresql://bank@%s/postgres?sslmode=disable&search_path=%s", "SCHEMA"
 		if driver == "mysql" {
-			address, format, create = env(w.T, "TEST_MARIADB"), "root@tcp(%s)/%s", "DATABASE"
+			variable, format, create = "TEST_MARIADB", "root@tcp(%s)/%s", "DATABASE"
 		}
+		address := env(w.T, variable)
 		first := w.open(driver, fmt.Sprintf(format, address, "bank"))
 		_, err := first.Exec("CREATE " + create + " " + name)
 		must(w.T, errors.Join(err, first.Close()))

@@ -31,7 +31,7 @@ with tallymq.Tally(f"tally://{nodes}", service=service, database=url) as tally, 
 # While a test holds advisory lock 1, a sender waits before its marker. With lock 2, it waits inside its COMMIT.
 GATES = """
 CREATE OR REPLACE FUNCTION gate() RETURNS trigger LANGUAGE plpgsql
-    AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(TG_ARGV[0]::int); RETURN NEW; END';
+    AS 'BEGIN PERFORM pg_advisory_lock(TG_ARGV[0]::int), pg_advisory_unlock(TG_ARGV[0]::int); RETURN NEW; END';
 CREATE TRIGGER marker BEFORE INSERT ON tallymq_txn FOR EACH ROW WHEN (NEW.state = 1) EXECUTE FUNCTION gate(1);
 CREATE CONSTRAINT TRIGGER commit AFTER INSERT ON tallymq_txn INITIALLY DEFERRED FOR EACH ROW WHEN (NEW.state = 1)
     EXECUTE FUNCTION gate(2);

@@ -22,7 +22,7 @@ def test_gofmt_and_go_vet_find_nothing():
     assert run(ROOT, "gofmt", "-l", *map(str, (GO_LIBRARY, *OTHERS))) == ""
     for folder in (GO_LIBRARY, *OTHERS):
         go(folder, "vet", "./...")
-    go(INTEGRATION, "vet", "-race", "-tags=libsqlite3", "./...")
+    go(INTEGRATION, "vet", "-tags=libsqlite3", "./...")
 
 
 def test_staticcheck_finds_nothing():
@@ -53,7 +53,7 @@ def by_path(_folder):
 
 def by_git_url(folder):
     """Publish the module as a repository, which git finds under a made-up host name."""
-    repository = shutil.copytree(GO_LIBRARY, folder / "tallymq-go")
+    repository = shutil.copytree(GO_LIBRARY, folder / "tallymq-go.git")
     # With a fixed author and time, the same files have the same version, which Go has then cached.
     author = {"NAME": "Test", "EMAIL": "test@example.com", "DATE": "2020-01-01T00:00:00Z"}
     fixed = {f"GIT_{role}_{key}": value for role in ("AUTHOR", "COMMITTER") for key, value in author.items()}
@@ -61,9 +61,9 @@ def by_git_url(folder):
         run(repository, "git", *words, **fixed)
     return f"git.example.com/acme/tallymq-go.git@{run(repository, 'git', 'rev-parse', 'HEAD').strip()}", {
         "GOPRIVATE": "git.example.com",
-        "GIT_ALLOW_PROTOCOL": "file",
+        "GIT_ALLOW_PROTOCOL": "file:https",
         "GIT_CONFIG_COUNT": "1",
-        "GIT_CONFIG_KEY_0": f"url.{repository.as_uri()}.insteadOf",
+        "GIT_CONFIG_KEY_0": f"url.{repository.with_suffix('').as_uri()}.insteadOf",
         "GIT_CONFIG_VALUE_0": "https://git.example.com/acme/tallymq-go",
     }
 
