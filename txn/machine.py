@@ -138,6 +138,8 @@ def _refuse(draft: Draft, command: Any) -> Rejection:  # noqa: ANN401 - any comm
     return Rejection.NOT_METADATA_SHARD
 
 
+# The handlers of commands that carry record batches. The third argument is the number, within the entry, of the
+# command's first batch.
 _FRAMES: dict[type[Any], Callable[[Draft, Any, int], Result]] = {
     Publish: publication.publish,
     StoreCopies: copies.store,
@@ -245,8 +247,12 @@ class UnknownCommandError(Exception):
 def apply(view: View, entry: Entry, *, metadata_shard: bool = True) -> tuple[tuple[Result, ...], tuple[Effect, ...]]:
     """Apply the commands of `entry` in order, and return one result per command and the effects.
 
-    If several effects touch one key, the last wins. `metadata_shard` is false for shards that must not hold topics or
-    nodes.
+    Every replica must compute the same writes from the same view and entry. A command therefore reads only the view,
+    its own fields, and the entry's index and timestamp. Each command sees the writes of the earlier commands in the
+    entry. The caller must store the effects atomically, together with the entry's index.
+
+    If several effects touch one key, the last effect wins. `metadata_shard` is false for shards that must not hold
+    topics or nodes.
 
     Raises UnknownCommandError. Any other exception is a bug in the state machine, and no part of the entry takes
     effect.

@@ -1,7 +1,10 @@
 """Consumer commands on leases: acknowledge, negative-acknowledge, extend and release.
 
-Only the token that holds a message can act on it, and repeating an acknowledgement succeeds. A range is accepted or
-rejected as a whole, except that a release returns whatever part of the range the token still holds.
+A command names the token of its lease, and can act only on messages that are still leased under that token. So a
+consumer whose lease has ended cannot disturb the message's next delivery. Repeating an acknowledgement succeeds.
+
+A range is accepted or rejected as a whole, except that a release gives back whatever part of the range the token still
+holds.
 """
 
 from __future__ import annotations
@@ -83,10 +86,10 @@ def extend(draft: Draft, command: Extend) -> RangesDone | Rejection:
 
 
 def release(draft: Draft, command: Release) -> RangesDone | Rejection:
-    """Return unhandled messages: refund the attempt and make them due at once.
+    """Give unhandled messages back to the queue: refund the attempt and make them due at once.
 
-    An earlier range or failure may already have revoked some of them, because they follow another message of the same
-    key. The rest of the range is still released.
+    The release or failure of an earlier message may already have revoked later messages of the same key from the lease.
+    The rest of the range is still released.
     """
 
     def change(group: GroupState, cursor_id: bytes, cursor: CursorState, held: _Held) -> CursorState:
@@ -125,6 +128,7 @@ def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, 
 
 
 def _was_leased(cursor: CursorState, leased: LeasedRange) -> bool:
+    """Return whether the token was issued since the group's last reset, and the range lies below the cursor."""
     return (
         cursor.lease_at_reset < leased.lease <= cursor.lease_last
         and leased.count >= 1
@@ -133,9 +137,11 @@ def _was_leased(cursor: CursorState, leased: LeasedRange) -> bool:
 
 
 def _held(draft: Draft, cursor_id: bytes, cursor: CursorState, leased: LeasedRange, partly: bool) -> list[_Held] | None:
-    """Return the parts of the range that the token holds, or None if any part is waiting, dead or in another lease.
+    """Return the parts of the range that the token holds, or None if the lease is lost.
 
-    With `partly`, return None only if the token also holds no part of the range.
+    The lease is lost if any offset of the range is waiting, is a dead letter, or belongs to another lease. Offsets that
+    are already acknowledged are ignored. With `partly`, the lease is lost only if the token also holds no part of the
+    range.
     """
     start, end = leased.first_offset, leased.first_offset + leased.count
     held: list[_Held] = []

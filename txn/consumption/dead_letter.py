@@ -1,7 +1,9 @@
-"""Deleting and compacting dead letters. A deleted one counts as acknowledged, even under one of its old leases.
+"""Deleting and compacting dead letters.
 
-A dead letter pins all the bodies of its Raft entry. Compaction points it to a copy of its own record instead, so that
-the rest can be reclaimed.
+A deleted dead letter counts as acknowledged, so a late acknowledgement under one of its old leases succeeds.
+
+A dead letter keeps all the bodies of its Raft entry in the log. Compaction stores a copy of the dead letter's own
+record and refers to the copy instead, so that the original entry can be reclaimed.
 """
 
 from __future__ import annotations
@@ -71,7 +73,7 @@ def compact(draft: Draft, command: CompactDeadLetters, batch_first: int) -> Done
 
 
 def runs_of(dead: DeadState) -> Iterator[tuple[int, int, int]]:
-    """Yield the first offset, first record and length of each run in which both are consecutive."""
+    """Yield (first offset, first record, length) for each run of dead letters with consecutive offsets and records."""
     entry = dead.entry
     for start, length in bits.runs(bits.unpack(dead.outstanding)):
         offset = dead.first_offset + start
@@ -89,7 +91,7 @@ def record_at(entry: QueueEntry, offset: int) -> int:
 
 
 def reduce(draft: Draft, key: bytes, dead: DeadState, kept: int) -> None:
-    """Reduce the dead letters at a key to the bits `kept`."""
+    """Keep only the dead letters with the bits `kept` in the value at `key`, and delete the others."""
     if not kept:
         DEAD_LETTERS.remove(draft, key, dead)
         return

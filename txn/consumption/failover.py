@@ -1,4 +1,8 @@
-"""What lets a group move between sites: a position that follows the other site's, and comparable fencing tokens."""
+"""Moving a consumer group between mirrored sites.
+
+The group's position at this site follows its progress at the other site, and fencing tokens keep increasing when the
+group fails over.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,10 @@ from tallymq.txn.model.state import CursorState, QueueState
 
 
 def advance(draft: Draft, command: AdvanceGroup) -> Done | Rejection:
-    """Skip messages that were never leased, unless the cursor has moved or was reset since they were chosen."""
+    """Move a group's cursor forward, past messages that were never leased here.
+
+    Nothing changes if the cursor has moved or was reset since the proposer read it.
+    """
     found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
     if isinstance(found, Rejection):
         return found
@@ -30,8 +37,9 @@ def advance(draft: Draft, command: AdvanceGroup) -> Done | Rejection:
 def next_token(draft: Draft, cursor: CursorState, queue: QueueState, number: int) -> int:
     """Return the token of the next lease on a key-ordered queue.
 
-    The consumer's database may hold tokens from another site, which never exceed `first_token` of the time when they
-    were issued. On a mirror's target, every token therefore starts from the present time.
+    The consumer's database may hold tokens from another site, and the next token must be higher. Such a token never
+    exceeds `first_token` of the time at which it was issued. On a mirror's target, every token is therefore above
+    `first_token` of the present time.
     """
     root = draft.get(keys.queue_key(cursor.topic, number % queue.queue_count), QueueState)
     is_mirrored = root is not None and root.mirrored

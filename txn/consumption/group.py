@@ -34,12 +34,18 @@ def default_group(name: str) -> PutGroup:
 
 
 def forgotten(draft: Draft) -> int:
-    """Return the index up to which this shard has forgotten deletions. They no longer tell two groups apart."""
+    """Return the metadata index up to which this shard has forgotten the deletions of groups.
+
+    A deletion at or below this index no longer distinguishes an old group from a new group of the same name.
+    """
     return (draft.get(keys.FORGOTTEN, Forgotten) or Forgotten()).index
 
 
 def predates(draft: Draft, deletion: int, other: int) -> bool:
-    """Return whether a group that followed `deletion` was deleted by `other`, and is not the one that followed that."""
+    """Return whether a group that was created after `deletion` is older than the deletion `other` of the same name.
+
+    Both are indexes in the metadata shard. A deletion that this shard has forgotten does not count.
+    """
     return deletion < other and forgotten(draft) < other
 
 
@@ -58,7 +64,8 @@ def put_group(draft: Draft, command: PutGroup) -> Done | Rejection:
         count_group_name(draft, command.name)
     number, deletion = known.number, known.deletion
     if not number:
-        # A shard that is added later would take a forgotten deletion in the metadata for a new one.
+        # The metadata shard does not store the index of a forgotten deletion, because a shard that is added later would
+        # mistake the index for a new deletion.
         deletion = 0 if draft.metadata_shard and command.deletion <= forgotten(draft) else command.deletion
         counts = draft.counts()
         number = counts.group_number_next

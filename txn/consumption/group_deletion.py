@@ -3,7 +3,8 @@
 The metadata shard's log orders the deletion. Each shard then removes the group's state in chunks, so that no command
 runs long. Meanwhile the group cannot lease, and its name is free on a shard only once the removal is complete. A
 tombstone keeps the index of the deletion, so that a stale proposer cannot bring the group back and a new group of the
-same name is not mistaken for the old one. Later, one index per shard replaces the tombstones up to it.
+same name is not mistaken for the old one. Later, ForgetGroups removes the tombstones, and the shard keeps only the
+index up to which it has carried out every deletion.
 """
 
 from __future__ import annotations
@@ -36,7 +37,11 @@ def delete(draft: Draft, command: DeleteGroup) -> Done | Rejection:
 
 
 def expire(draft: Draft, command: ExpireGroup) -> Done | Rejection:
-    """Keep a group longer, or delete it. The check is here because a pause may overtake the proposal."""
+    """Extend a group's lifetime, or delete the group if its lifetime has ended.
+
+    The state machine checks the expiry itself, because the group may have been paused after the leader proposed this
+    command.
+    """
     group = present(draft, command.name)
     if isinstance(group, Rejection):
         return group
@@ -49,7 +54,10 @@ def expire(draft: Draft, command: ExpireGroup) -> Done | Rejection:
 
 
 def drop(draft: Draft, command: DropGroup) -> GroupDropped:
-    """Remove the state of a group that predates the deletion: at most `limit` keys, reading at most as many cursors."""
+    """Remove part of a deleted group's state.
+
+    One call removes at most `limit` keys and reads at most `limit` cursors.
+    """
     key = keys.group_key(command.name)
     known = draft.get(key, GroupState)
     if known is None or not _is_remnant(draft, known, command.deletion):
@@ -65,7 +73,10 @@ def drop(draft: Draft, command: DropGroup) -> GroupDropped:
 
 
 def forget(draft: Draft, command: ForgetGroups) -> Done | Rejection:
-    """Remove the tombstones of deletions that have all been carried out here."""
+    """Remove the tombstones of deleted groups.
+
+    This is rejected unless the shard has carried out all those deletions.
+    """
     found = [(each, known) for each in command.groups if (known := draft.get(keys.group_key(each.name), GroupState))]
     if any(_is_remnant(draft, known, each.deletion) for each, known in found):
         return Rejection.GROUP_DELETING
@@ -79,6 +90,7 @@ def forget(draft: Draft, command: ForgetGroups) -> Done | Rejection:
 
 
 def _is_remnant(draft: Draft, group: GroupState, deletion: int) -> bool:
+    """Return whether the stored group has been deleted, but its state has not been removed from this shard yet."""
     return group.number > 0 and (group.leaving or predates(draft, group.deletion, deletion))
 
 
@@ -92,7 +104,8 @@ def _leave(draft: Draft, group: GroupState, limit: int) -> bytes:
         cursor_id = key[1:]
         if keys.group_number_of(cursor_id) != group.number:
             continue
-        # Usually the group has finished everything, and skipping the scans avoids their tombstones.
+        # Usually the group has finished every message. The scans are then skipped, because they would only step over
+        # the store's tombstones.
         kinds = OF_GROUP if has_in_flight(cursor) or cursor.dead_letters or cursor.clearing_from else ()
         left_from, left = remove(draft, cursor_id, kinds, in_progress if in_progress[1:21] == cursor_id else b"", left)
         if left_from:

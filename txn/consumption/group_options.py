@@ -15,7 +15,10 @@ from tallymq.txn.model.types import GroupOptions
 
 
 def update(draft: Draft, command: UpdateGroup) -> Done | Rejection:
-    """Change some options. At the limit, the options for nonexistent topics are dropped."""
+    """Change some options of a group.
+
+    At `POLICIES_MAX` topics, the options of topics that no longer exist are dropped.
+    """
     group = present(draft, command.name)
     if isinstance(group, Rejection):
         return group
@@ -65,5 +68,5 @@ def filter_on(group: GroupState | GroupInfo, topic: str) -> tuple[str, str]:
 
 
 def dead_letters_kept_ms(group: GroupState | GroupInfo, topic: str) -> int:
-    """Return how long a group keeps its dead letters on a topic; 0 if it leaves that to the cluster."""
+    """Return how long a group keeps its dead letters on a topic, or 0 if the cluster's setting applies."""
     return options_of(group, topic).dead_letters_kept_ms or options_of(group).dead_letters_kept_ms

@@ -1,10 +1,10 @@
 """Key order across added queues.
 
 When a key-ordered topic grows, each queue is *split*: from its next offset on, some of its keys go to new queues, its
-children, on the same shard. A child delivers to a group only while the group has finished every message that its
-ancestors had when they were split. This is evaluated at each lease, so it also holds for a group that joins later or
-is moved back. A queue and its ancestors take their lease tokens from one sequence, because a key may be delivered from
-any of them.
+children, on the same shard. A child delivers to a group only if the group has finished every message that the child's
+ancestors held at the time of the split. This is evaluated at each lease, so it also holds for a group that joins later
+or is moved back. A queue and its ancestors take their lease tokens from one sequence, because a key may be delivered
+from any of them.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def family_of(queue: QueueState, number: int) -> range:
 
 
 def is_blocked(draft: Draft, topic: str, cursor_id: bytes, queue: QueueState) -> bool:
-    """Return whether a group has yet to finish messages that precede those of a queue."""
+    """Return whether a group has unfinished messages in the queue's ancestors from before the split."""
     for parent_id, parent, end in _ancestors(draft, topic, cursor_id, queue):
         if parent.first_offset < end:
             cursor = draft.get(keys.cursor_key(parent_id), CursorState)
@@ -59,27 +59,31 @@ def is_blocked(draft: Draft, topic: str, cursor_id: bytes, queue: QueueState) ->
 
 
 def preceding(draft: Draft, topic: str, number: int) -> dict[int, int]:
-    """Return the offset up to which each ancestor must be read before a queue, for a reader without a group."""
+    """Return, for each ancestor of a queue, the offset up to which a reader without a group must read that ancestor
+    first.
+    """
     queue = draft.get(keys.queue_key(topic, number), QueueState)
     ancestors = () if queue is None else _ancestors(draft, topic, keys.cursor_id_of(queue.topic_id, number, 0), queue)
     return {keys.queue_number_of(parent_id): end for parent_id, _, end in ancestors}
 
 
 def above_ancestors(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState) -> CursorState:
-    """Return the cursor with a next lease token that is above those of the queue's ancestors."""
+    """Return the cursor with `lease_last` raised to at least the group's last token on each of the queue's
+    ancestors.
+    """
     highest = max([each.lease_last for _, each in _ancestor_cursors(draft, cursor_id, cursor, queue)], default=0)
     return replace(cursor, lease_last=highest) if highest > cursor.lease_last else cursor
 
 
 def share_token(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState) -> None:
-    """Make the next lease tokens of a queue's ancestors higher than its last."""
+    """Raise `lease_last` on each of the queue's ancestors to the group's last token on this queue."""
     for key, each in _ancestor_cursors(draft, cursor_id, cursor, queue):
         if each.lease_last < cursor.lease_last:
             draft.put(key, replace(each, lease_last=cursor.lease_last))
 
 
 def wake_descendants(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, from_offset: int) -> None:
-    """Wake the group on the added queues if finishing messages from `from_offset` on took it past a split."""
+    """Wake the group on the added queues if its ack watermark may have passed a split since `from_offset`."""
     if queue.split is None or not (ends := [end for end in queue.split.offsets if from_offset < end]):
         return
     if ends[0] <= cursor.next_offset and ends[0] <= watermark_of(draft, cursor_id, cursor):
@@ -89,7 +93,10 @@ def wake_descendants(draft: Draft, cursor_id: bytes, cursor: CursorState, queue:
 
 
 def wake_after_trim(draft: Draft, topic: str, number: int, queue: QueueState, from_offset: int) -> None:
-    """Wake all groups on the added queues if a trim passed a split: those with no position here have waited for it."""
+    """Wake all groups on the added queues if a trim has passed a split.
+
+    A group without a position on this queue is blocked on the added queues until the older messages are trimmed.
+    """
     if queue.split is not None and any(from_offset < end <= queue.first_offset for end in queue.split.offsets):
         for added in range(number + queue.queue_count, queue.split.queue_count, queue.queue_count):
             draft.grew(topic, added)

@@ -1,8 +1,8 @@
 """In-flight ranges: unfinished messages of one group that share an attempt, a lease and a due time.
 
 Every offset below the cursor is in exactly one state: in flight (leased or waiting), a dead letter, or acknowledged.
-Ranges never overlap, so the only range that can hold an offset is the first one whose last offset is not below it. The
-ack watermark, the group's lowest unfinished offset, is the first offset of the first range.
+Ranges never overlap, so the only range that can hold an offset is the first range that ends at or after that offset.
+The ack watermark, the group's lowest unfinished offset, is the first offset of the first range.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SPAN_MAX = 16_384
 """The widest span of offsets in one in-flight range, or in the dead letters from one batch."""
 
 _CHUNK = 16
-"""Keys per read when the number needed is unknown."""
+"""How many keys one range read fetches when the number needed is unknown."""
 
 
 def span(first_offset: int, outstanding: int) -> tuple[int, int, int]:
@@ -42,7 +42,8 @@ def in_runs(in_flight: InFlightRange, outstanding: int) -> Iterator[tuple[InFlig
 def put_range(draft: Draft, cursor_id: bytes, outstanding: int, in_flight: InFlightRange) -> None:
     """Store a range with these bits, counted from its first offset, and its timer. An empty set stores nothing.
 
-    A waiting range that was never leased needs no timer, because its group was woken when it got the key lock.
+    A waiting range that was never leased needs no timer, because `key_lock` wakes the group when it grants the range
+    its lock.
     """
     if outstanding == 0:
         return
@@ -73,13 +74,13 @@ def overlapping(draft: Draft, cursor_id: bytes, start: int, end: int) -> Iterato
 
 
 def spanning(draft: Draft, start_key: bytes, end: int, kind: type[Spanning]) -> Iterator[tuple[int, Spanning]]:
-    """Yield (last offset, state) for each value that spans any offset from that of `start_key` up to `end`.
+    """Yield (last offset, state) for each value that spans any offset from the offset in `start_key` up to `end`.
 
     The values must be keyed by their last offset and must not overlap. They come in ascending order.
     """
     start, prefix = keys.number_at(start_key, -8), start_key[:-8]
-    # Read the last value first, because it is nearly always the only one. Bound the scan by the widest span: otherwise,
-    # if there is no such value, it could cross millions of tombstones.
+    # Read the last value first, because usually no other value overlaps the offsets. Bound the scan by the widest span:
+    # otherwise, if there is no such value, it could cross millions of tombstones.
     end_key, reach = prefix + keys.number_part(end - 1), prefix + keys.number_part(end - 1 + SPAN_MAX)
     last = draft.range(end_key, reach, 1, kind)
     if not last or last[0][1].first_offset > start:

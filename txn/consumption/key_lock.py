@@ -1,10 +1,12 @@
 """Key locks: on a key-ordered queue, a group receives the messages of each key in sequence.
 
-Of the unfinished messages of a key that the group's cursor has passed, only the first holds the key's lock and can be
-leased or wait for a retry. The lease for its first attempt may also include the messages right after it. The others are
-blocked until those ahead of them are acknowledged or dead letters, so a message that is being retried keeps the lock.
-When a message fails, later messages of its key are revoked from the lease as if they had never been delivered. Other
-keys are unaffected.
+For each group and key, the unfinished messages below the group's cursor form a *lock queue*. The first message holds
+the key's lock, and only that message can be leased or wait for a retry. As an exception, the lease for its first
+attempt may also include the next messages of the key. All other messages of the key are blocked until the messages
+ahead of them are acknowledged or become dead letters. So a message that is being retried keeps the lock.
+
+When a message fails, the later messages of its key are revoked from the lease, as if they had never been delivered.
+Other keys are unaffected.
 
 Blocked messages are stored as in-flight ranges with no lease and no due time, so the ack watermark accounts for them.
 """
@@ -30,7 +32,7 @@ from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import MARK, CursorState, InFlightRange, Mark, QueueState
 
 _CHUNK = 16
-"""Lock queue keys per read when the number needed is unknown."""
+"""How many keys of a lock queue one range read fetches when the number needed is unknown."""
 
 SCANNED_MAX = 1_024
 """The most messages that one Lease command scans. If too few can be leased, the group is woken to continue."""
@@ -55,7 +57,9 @@ def scan(
     records_max: int,
     key_records_max: int,
 ) -> tuple[int, list[tuple[int, int]]]:
-    """Scan the messages at the bits `offsets` from `start` until `records_max` can be leased. This changes nothing.
+    """Scan messages until `records_max` of them can be leased. This changes nothing.
+
+    `offsets` is the bit set of the messages to scan, in which bit 0 stands for offset `start`.
 
     Return the bits of the leasable messages (at most `key_records_max` for each unlocked key), and (offset, key hash)
     for every message scanned.
@@ -89,7 +93,9 @@ def queue_up(
     offsets: int,
     taken: int,
 ) -> CursorState:
-    """Add scanned messages to their lock queues. Of the bits `offsets`, `taken` are leased and the rest blocked.
+    """Add scanned messages to their lock queues, and move the cursor past them.
+
+    The messages in `taken` are stored as leased, and the other scanned messages in `offsets` as blocked.
 
     Each run of consecutive offsets becomes its own range, because ranges must not overlap.
     """
@@ -126,9 +132,10 @@ def following(draft: Draft, cursor_id: bytes, offset: int, count: int) -> list[t
 def reblock(
     draft: Draft, cursor_id: bytes, cursor: CursorState, in_flight: InFlightRange, outstanding: int
 ) -> tuple[CursorState, int]:
-    """Handle failed messages, already cut out of their range, and return the bits of those that hold a key lock.
+    """Return the bits of the failed messages that hold a key lock, and block the other failed messages again.
 
-    The others are blocked again, as is every leased message that follows a failed one of the same key.
+    The caller has already cut the failed messages, `outstanding`, out of their range. Every leased message that follows
+    a failed message of the same key is revoked and blocked too.
     """
     foremost: dict[int, int] = {}
     for offset, key_hash in key_hashes_at(draft, cursor_id[:12], in_flight.first_offset, outstanding):
@@ -150,7 +157,10 @@ def reblock(
 def _revoke(
     draft: Draft, cursor_id: bytes, cursor: CursorState, start: bytes, failed: InFlightRange, outstanding: int
 ) -> CursorState:
-    """Revoke a key's leased messages from lock queue key `start` on, except those that failed themselves."""
+    """Revoke a key's leased messages, from lock queue key `start` on.
+
+    The failed messages, `outstanding`, are skipped.
+    """
     for last_offset, in_flight, members in _leased_behind(draft, cursor_id, start, failed, outstanding):
         delete_range(draft, cursor_id, last_offset, in_flight)
         left, behind = bits.unpack(in_flight.outstanding), replace(_behind(in_flight), suspect=failed.suspect)
@@ -210,7 +220,7 @@ def done(draft: Draft, cursor_id: bytes, cursor: CursorState, first_offset: int,
 def _grant_lock(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int) -> CursorState:
     last_offset, in_flight = next(overlapping(draft, cursor_id, offset, offset + 1))
     if in_flight.lease:
-        # It is already leased, together with the messages ahead of it.
+        # The message is already leased, together with the earlier messages of its key.
         return cursor
     assert in_flight.due_ms == 0, "a blocked message has no due time"
     cut_out(draft, cursor_id, last_offset, in_flight, 1 << (offset - in_flight.first_offset))

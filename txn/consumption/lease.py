@@ -1,9 +1,12 @@
 """Leasing: give messages of a queue to one consumer of a group for a limited time, redeliveries first.
 
-A message is leased to one consumer at a time. Each lease of a group on a queue has a token higher than all earlier
-ones. On a key-ordered queue, a key is also leased to one consumer at a time (`key_lock`), the token serves as the key's
-fencing token, and a lease may hold several messages of one key. A lease that holds a suspect (`retry`) holds nothing
-else.
+A message is leased to one consumer of a group at a time. Each lease has a token that is higher than every earlier token
+of the group on that queue.
+
+On a key-ordered queue, each key is also leased to one consumer at a time (`key_lock`), and a lease may hold several
+messages of one key. The lease token then serves as the key's fencing token.
+
+A *suspect* is a message that may have crashed a consumer (`retry`). A lease that holds a suspect holds nothing else.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ MONOTONIC_TOKENS_VERSION = 8
 """From this state machine version on, lease tokens keep increasing when any queue is recreated."""
 
 _CHUNK = 64
-"""Waiting ranges per read. Each has at least one message, so the record limit bounds the total."""
+"""How many waiting ranges one read fetches. Each range has a message, so the lease's record limit bounds the reads."""
 
 
 class ReadBudget:
@@ -151,7 +154,8 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
     cursor = cursor if is_unfiltered else unhandled.under_filter(cursor, group)
     is_blocked = queue.split is not None and growth.is_blocked(draft, command.topic, cursor_id, queue)
     if is_blocked or cursor.clearing_from or (group.options and is_paused(group, command.topic)):
-        # A new group still gets its position, so that it misses nothing meanwhile.
+        # Nothing can be leased now. A new group still gets its position, so that it misses no message that arrives in
+        # the meantime.
         draft.put(keys.cursor_key(cursor_id), cursor)
         return Leased((), 0, cursor.ordered_by_key)
     cursor = cursor if queue.split is None else growth.above_ancestors(draft, cursor_id, cursor, queue)
@@ -221,7 +225,7 @@ def _new_cursor(
     cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
     cursor = unhandled.under_filter(replace(cursor, skipped=unhandled.added((), [(0, start)])), group)
     if queue.ordered_by_key or group.deletion or versioning.known(draft) >= MONOTONIC_TOKENS_VERSION:
-        # A token from a deleted group or topic must not be valid for its successor.
+        # A token that was issued for a deleted group or topic must not be valid for a new one of the same name.
         return replace(cursor, lease_last=key_lock.first_token(jumps.rising_ms(draft)))
     return cursor
 
@@ -229,6 +233,7 @@ def _new_cursor(
 def _lease_waiting(
     draft: Draft, cursor_id: bytes, cursor: CursorState, stamp: InFlightRange, budget: ReadBudget
 ) -> tuple[CursorState, list[LeasedRun]]:
+    """Lease the waiting messages that are due, most overdue first, as far as the budget allows."""
     found: list[LeasedRun] = []
     if cursor.waiting == 0:
         return cursor, found
@@ -240,7 +245,7 @@ def _lease_waiting(
         outstanding = bits.unpack(in_flight.outstanding)
         if in_flight.suspect:
             if found:
-                # The suspect is now the most overdue, so the next lease takes it.
+                # A suspect is leased alone. It is now the most overdue message, so the next lease takes it.
                 break
             budget.records = 1
         leased = replace(
@@ -261,7 +266,8 @@ def _lease_waiting(
         count = taken.bit_count()
         cursor = replace(cursor, waiting=cursor.waiting - count, leased=cursor.leased + count)
         found += runs
-        # A redelivered message comes without its key's later messages, because it may be what crashes consumers.
+        # Only a first attempt includes the later messages of its key. A redelivered message comes without them, because
+        # it may be the message that crashes consumers.
         count = min(budget.key_records - 1, budget.records) if cursor.behind and in_flight.attempt == 0 else 0
         if count:
             behind = key_lock.following(draft, cursor_id, in_flight.first_offset, count)
@@ -314,6 +320,7 @@ def _due(draft: Draft, cursor_id: bytes) -> Iterator[int]:
 def _lease_new(
     draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, stamp: InFlightRange, budget: ReadBudget
 ) -> tuple[CursorState, list[LeasedRun]]:
+    """Lease messages that were never delivered, starting at the cursor, as far as the budget allows."""
     start = max(cursor.next_offset, queue.first_offset)
     wanted = min(queue.next_offset - start, budget.records)
     if wanted <= 0:
@@ -336,7 +343,7 @@ def _lease_window(
     stamp: InFlightRange,
     budget: ReadBudget,
 ) -> tuple[CursorState, list[LeasedRun]]:
-    """Lease the wanted messages of a window while they fit, and move the cursor to the first one that does not.
+    """Lease the wanted messages of a window while they fit, and move the cursor to the first message that does not fit.
 
     Each run becomes its own range, so that no command has to read the queue entries of the offsets between them.
     """

@@ -1,10 +1,11 @@
 """Consuming by offsets: the consumer reads a queue by itself, and commits the lowest offset that it has not finished.
 
-Nothing is leased. A message that the consumer sends back becomes a dead letter or a waiting range, and either may lie
+Nothing is leased. A message that the consumer sends back becomes a dead letter or a waiting range, whose offset may lie
 at or above the cursor. When a waiting range is due, its message is appended to the queue again for its group only, like
 a redriven one. So a committed offset covers retries too.
 
-A group consumes a queue by offsets or by leases. It can change over once the other kind has nothing unfinished there.
+A group consumes a queue by offsets or by leases. It can switch once the consumers of the previous kind have no
+unfinished messages on that queue.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import CursorState, DeadState, InFlightRange, OffsetState, QueueEntry, QueueState, Redrive
 
 CLAIM_MS = 45_000
-"""How long each command keeps leases from the queue."""
+"""Each command of a consumer by offsets claims the queue for this long. The group cannot lease from a claimed queue."""
 SENT_BACK = "sent back by its consumer"
 """The reason stored with a dead letter."""
 
@@ -42,7 +43,11 @@ class _Claimed(NamedTuple):
 
 
 def commit(draft: Draft, command: CommitOffset) -> Done | Rejection:
-    """Move a group's cursor. After a reset it stays until the consumer reads from there, as its offsets are stale."""
+    """Move a group's cursor to a committed offset.
+
+    After a reset, the consumer's offsets are stale. Its commits are then ignored until it reads from the offset of the
+    reset.
+    """
     claimed = _claim(draft, command)
     if isinstance(claimed, Rejection):
         return claimed
@@ -61,7 +66,7 @@ def commit(draft: Draft, command: CommitOffset) -> Done | Rejection:
 
 
 def lock(draft: Draft, command: LockQueue) -> Done | Rejection:
-    """Take, renew or release a group's lock on a queue. It is advisory: it excludes only other holders."""
+    """Take, renew or release a group's lock on a queue. The lock is advisory: it only keeps others from taking it."""
     claimed = _claim(draft, command)
     if isinstance(claimed, Rejection):
         return claimed
@@ -74,14 +79,17 @@ def lock(draft: Draft, command: LockQueue) -> Done | Rejection:
 
 
 def send_back(draft: Draft, command: SendBack) -> Done | Rejection:
-    """Schedule a message's retry, or make it a dead letter. Nothing happens to one that is waiting, dead or trimmed."""
+    """Schedule a message's retry, or make the message a dead letter.
+
+    Nothing happens if the message is already waiting, is already a dead letter, or has been trimmed.
+    """
     claimed = _claim(draft, command)
     if isinstance(claimed, Rejection):
         return claimed
     queue, cursor_id, cursor, _ = claimed
     offset = command.offset
     entry = entry_for(draft, cursor_id, queue, offset)
-    # A reset has decided anew which messages are done.
+    # After a reset the request is stale, because the reset has redefined which messages are finished.
     if entry is not None and not cursor.clearing_from and not awaits_reset(cursor):
         failed = InFlightRange(offset, b"", attempts_before(entry) + 1, 0, draft.stamped_ms + command.delay_ms, 0)
         cursor = _fail(draft, cursor_id, cursor, failed, command.dead_letter)
@@ -99,7 +107,7 @@ def _fail(draft: Draft, cursor_id: bytes, cursor: CursorState, failed: InFlightR
         if letters & own:
             return cursor
         if dead_letter:
-            # Stored dead letters must not overlap, so it joins those on both its sides.
+            # The spans of stored dead letters must not overlap, so add this offset to the value that surrounds it.
             joined = replace(dead, outstanding=bits.pack(letters | own))
             usage.put(draft, keys.dead_key(cursor_id, last_offset), dead, joined)
             return replace(cursor, dead_letters=cursor.dead_letters + 1)
@@ -111,7 +119,7 @@ def _fail(draft: Draft, cursor_id: bytes, cursor: CursorState, failed: InFlightR
 
 
 def requeue(draft: Draft, cursor_id: bytes, cursor: CursorState, due: InFlightRange) -> None:
-    """Append the one message of a waiting range that is due to its queue."""
+    """Append the message of a due waiting range to its queue again. Such a range has exactly one message."""
     append_visible(draft)
     number, offset = keys.queue_number_of(cursor_id), due.first_offset
     queue = load(draft, cursor.topic, number)
@@ -129,7 +137,10 @@ def requeue(draft: Draft, cursor_id: bytes, cursor: CursorState, due: InFlightRa
 
 
 def hand_to_leases(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState) -> Rejection | None:
-    """Give a cursor to leases. As in a reset, the dead letters from it on are removed, and delivered again."""
+    """Switch a group's cursor from consuming by offsets to leases.
+
+    As in a reset, the dead letters at or above the cursor are removed, and their messages are delivered again.
+    """
     if excludes_leases(draft, cursor_id, cursor, queue, draft.stamped_ms):
         return Rejection.CONSUMER_KIND_CONFLICT
     above = keys.dead_key(cursor_id, cursor.next_offset), keys.dead_key(cursor_id, queue.next_offset)
@@ -141,12 +152,13 @@ def hand_to_leases(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: Q
 
 
 def excludes_leases(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, now_ms: int) -> bool:
-    """Return whether a queue is claimed, or has retries that leases cannot take over."""
+    """Return whether a consumer by offsets still claims the queue, or has left retries that leases cannot take over."""
     if cursor.offsets is None:
         return False
     if now_ms < cursor.offsets.claimed_until_ms:
         return True
-    # On a key-ordered queue they would need key locks.
+    # Leases cannot take over a retry at or above the cursor. Nor can they take over any retry on a key-ordered queue,
+    # where the retry would need a key lock.
     above = overlapping(draft, cursor_id, cursor.next_offset, queue.next_offset)
     return cursor.waiting > 0 and (cursor.ordered_by_key or any(above))
 
@@ -162,17 +174,17 @@ def awaits_reset(cursor: CursorState) -> bool:
 
 
 def recalled(cursor: CursorState) -> CursorState:
-    """Return a cursor to which a consumer by offsets must return, as after a reset."""
+    """Return the cursor, marked so that a consumer by offsets must go back to the cursor's offset, as after a reset."""
     return cursor if cursor.offsets is None else replace(cursor, offsets=replace(cursor.offsets, reset_ms=-1))
 
 
 def is_locked_by_other(state: OffsetState, holder: int, now_ms: int) -> bool:
-    """Return whether another holder's lock lasts."""
+    """Return whether another holder has an unexpired lock."""
     return state.holder != holder and now_ms < state.locked_until_ms
 
 
 def entry_for(draft: Draft, cursor_id: bytes, queue: QueueState, offset: int) -> QueueEntry | None:
-    """Return the queue entry with a retained offset, unless it is for another group."""
+    """Return the queue entry that holds an offset, or None if the offset is not retained or is for another group."""
     if not queue.first_offset <= offset < queue.next_offset:
         return None
     entry = next(entries_at(draft, cursor_id[:12], offset))
@@ -199,5 +211,6 @@ def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claim
     else:
         state = cursor.offsets or OffsetState(has_offset=True, reset_ms=cursor.reset_ms)
     state = replace(state, claimed_until_ms=draft.stamped_ms + CLAIM_MS)
-    # These consumers have their own filters and no inbox, so all that they pass counts as `unhandled`.
+    # Consumers by offsets apply their own filters and have no inbox, so every offset that they pass counts as
+    # `unhandled`.
     return _Claimed(queue, cursor_id, replace(cursor, offsets=state, filter_id=0, skipped=()), state)

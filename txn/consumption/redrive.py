@@ -1,10 +1,12 @@
 """Redriving and deleting selected dead letters, and redelivering finished messages in the same way.
 
 A redrive appends a dead letter's record to the queue again, in an entry that is marked for its group. The message keeps
-its id and body. Its new offset puts it behind its key's other messages, with fresh attempts and a later lease token,
-whether or not the old offset was trimmed. Other groups skip the entry (`skipping`), and browsing omits it.
+its id and body. The new offset puts the message behind the other messages of its key, whether or not the old offset was
+trimmed. The message starts again at its first attempt, under a higher lease token. Other groups skip the entry
+(`skipping`), and browsing omits it.
 
-Commands name dead letters by offset, and one that dies again has another offset. So repeating a command is harmless.
+Commands name dead letters by offset, and a redriven message that becomes a dead letter again has a different offset. So
+repeating a command is harmless.
 """
 
 from __future__ import annotations
@@ -30,9 +32,12 @@ from tallymq.txn.model.outcomes import DeadLettersRemoved, Redelivered, Rejectio
 from tallymq.txn.model.state import CursorState, DeadState, QueueEntry, QueueState, Redrive
 
 REPAIR_HELD = "repair held"
-"""Begins the reason of a repaired message that would send something twice. Its redrive is no repair, and sends it."""
+"""The start of a dead letter's reason if the consumer stopped a repair because its handler would send something twice.
+
+Redriving such a dead letter drops the repair mark, so the handler runs as usual and does send.
+"""
 UNCHECKED_MESSAGES_MAX = 16_384
-"""If more messages have arrived since the leader's check for overtaken letters, the redrive takes no letter."""
+"""If more messages than this have arrived since the leader looked for overtaken dead letters, none is redriven."""
 
 _Removed = Callable[[int, CursorState, DeadState, list[int]], None]
 """Called with the group's number and cursor, and with each run of dead letters and its removed offsets."""
@@ -67,7 +72,10 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
 
 
 def _keys_since_check(draft: Draft, command: RedriveDeadLetters, queue: QueueState) -> set[bytes] | None:
-    """Return the key hashes of the messages that arrived after the leader's check, or None if that cannot be told."""
+    """Return the key hashes of the messages that arrived after the leader looked for overtaken dead letters.
+
+    Return None if they cannot be determined: the topic has grown, the messages were trimmed, or there are too many.
+    """
     family = growth.family_of(queue, command.queue)
     if len(family) != len(command.checked_offsets):
         return None
@@ -89,7 +97,7 @@ def _packed(key_hash: int) -> bytes:
 
 
 def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
-    """Append finished messages to their queue again, in offset order. Other offsets are passed over."""
+    """Append finished messages to their queue again, in offset order. Offsets that are not finished are ignored."""
     append_visible(draft)
     found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
     if isinstance(found, Rejection):
@@ -168,7 +176,7 @@ def _remove(
     offsets, count, done = sorted(set(command.offsets)), 0, 0
     gone: list[tuple[int, int]] = []
     while done < len(offsets):
-        # Seek each next offset: a range over all of them could pass any number of dead letters that stay.
+        # Seek to each named offset, because one scan over all of them could read any number of other dead letters.
         offset = offsets[done]
         done += 1
         for last_offset, dead in list(spanning(draft, keys.dead_key(cursor_id, offset), offset + 1, DeadState)):
@@ -181,7 +189,7 @@ def _remove(
                 count += len(taken)
                 gone += [(each, each + 1) for each in taken]
     if count:
-        # A redriven message's fate is that of its new offset.
+        # Only discarded dead letters count as unhandled. A redriven message is accounted for at its new offset.
         ranges = unhandled.added(cursor.unhandled, gone if isinstance(command, DiscardDeadLetters) else ())
         cursor = replace(cursor, dead_letters=cursor.dead_letters - count, unhandled=ranges)
         draft.put(keys.cursor_key(cursor_id), cursor)

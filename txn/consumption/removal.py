@@ -2,7 +2,7 @@
 
 Each step resumes from the last key that the previous step removed. Restarting from the beginning would get slower each
 time, because the store skips tombstones one by one. Resuming misses nothing: no new lease is granted, and a lease that
-ends meanwhile writes only after that key or to a kind of key that is removed later.
+ends meanwhile writes only keys that the removal has not reached yet.
 """
 
 from __future__ import annotations

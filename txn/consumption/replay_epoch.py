@@ -1,7 +1,8 @@
 """Replay epochs: a number in a delivery that makes an inbox apply a message again.
 
-An epoch belongs to a range of offsets, not to the cursor. So a message has the same epoch in every later delivery, and
-an ordinary reset, even to an earlier offset, applies nothing twice.
+An inbox applies a message once per replay epoch. An epoch belongs to a range of offsets, not to the cursor. So a
+message has the same epoch in every later delivery, and an ordinary reset, even to an earlier offset, applies nothing
+twice.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from tallymq.txn.model.state import QueueState
 Epochs = tuple[tuple[int, int], ...]
 
 STEPS_MAX = 64
-"""Beyond this, the lowest offsets return to epoch 0, under which they were first applied."""
+"""The most (offset, epoch) pairs per cursor. Beyond that, the lowest offsets return to their original epoch, 0."""
 
 
 def with_epoch(epochs: Epochs, queue: QueueState, offset: int, epoch: int) -> Epochs:
-    """Give a new epoch to the messages that a queue now has from `offset` on."""
+    """Return `epochs` with a new epoch for the offsets from `offset` up to the present end of the queue."""
     if offset >= queue.next_offset:
         return epochs
     steps = [*(step for step in epochs if step[0] < offset), (offset, epoch), (queue.next_offset, 0)]

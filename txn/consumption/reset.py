@@ -1,8 +1,8 @@
 """Moving a group to another offset of a queue, while its consumers run.
 
-The command moves the cursor and ends every lease at once. Messages below the new offset count as done, and those from
-it on as never delivered. The old in-flight ranges and key locks, and the dead letters from that offset on, are then
-removed in chunks by a timer. The group cannot lease on the queue until they are gone.
+The command moves the cursor and ends every lease at once. Messages below the new offset count as finished, and messages
+at or above it count as never delivered. The old in-flight ranges and key locks, and the dead letters from that offset
+on, are then removed in chunks by a timer. The group cannot lease on the queue until they are gone.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
         return Done()
     offset = min(max(command.offset, queue.first_offset), queue.next_offset)
     token = max(old.lease_last, key_lock.first_token(jumps.rising_ms(draft)))
-    # Skipping the scans where there is nothing to find avoids their tombstones.
+    # If there is nothing to remove, the scans are skipped, because they would only step over the store's tombstones.
     first_dead = keys.dead_key(cursor_id, offset) if old.dead_letters else b""
     cursor = replace(
         unhandled.with_skipped(old, offset, queue.next_offset),
@@ -59,7 +59,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
 
 
 def resume(draft: Draft, cursor_id: bytes, limit: int) -> int:
-    """Remove at most `limit` more keys of the state from before a reset. Return how much of the limit that used."""
+    """Remove at most `limit` more keys of the state from before a reset. Return the part of the limit that was used."""
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
     if cursor is None or not cursor.clearing_from:
         return 1

@@ -16,7 +16,7 @@ from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import PendingReset, ResetLog, TopicState
 
 LOGGED_MAX = 16
-"""The resets that a group's log keeps. A retry is recognized while its reset is among them."""
+"""How many resets a group's log keeps. A retried request is recognized as long as its reset is in the log."""
 
 
 def begin(draft: Draft, command: BeginReset) -> Done | Rejection:

@@ -1,9 +1,10 @@
 """Leases that end without an acknowledgement.
 
-A failed message waits for its next attempt, or becomes a dead letter after the last. A message that was released, or
-whose lease expired with `refund_expired`, gets its attempt back and is due at once. In the second case it also becomes
-a suspect: one of the lease's messages may have crashed the consumer, so each is leased alone until it is acknowledged
-or fails explicitly.
+A failed message waits for its next attempt, or becomes a dead letter if it has had its last attempt.
+
+A message gets its attempt back, and is due at once, if the consumer released it or if its lease expired with
+`refund_expired`. After such an expiry the message also becomes a *suspect*, because any message of the lease may have
+crashed the consumer. A suspect is leased alone until it is acknowledged or fails explicitly.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlight
 LEASE_ENDED = "lease ended"
 """The reason stored with a dead letter if its last consumer gave none."""
 RETRY_REASON_CHARACTERS_MAX = 200
-"""How much of its reason a message keeps while it is retried."""
+"""How many characters of the failure's reason are stored with a message that waits for a retry."""
 REFUND_DUE_MS = 1
 """One due time for all refunded messages, so they are redelivered in offset order whenever they were refunded."""
 

@@ -1,6 +1,6 @@
 """Skipping: a lease moves a group's cursor past offsets that are not meant for the group.
 
-A skipped offset enters no in-flight range and takes no key lock. Like an acknowledged one, it is then done: it counts
+A skipped offset enters no in-flight range and takes no key lock. Like an acknowledged offset, it is finished: it counts
 towards neither the group's lag nor its hold on retention, and it blocks no later message of its key.
 """
 
@@ -21,7 +21,7 @@ ENTRIES_MAX = 1_024
 
 
 class Window(NamedTuple):
-    """The next `size` offsets at a group's cursor. A lease goes no further, and skips those with a bit in `skipped`."""
+    """The next `size` offsets at a group's cursor. A lease stays within them, and skips the offsets in `skipped`."""
 
     start: int
     size: int
@@ -41,7 +41,10 @@ def has_current_filter(command: Lease, group: GroupState) -> bool:
 
 
 def window_of(command: FilteredLease, cursor: CursorState, queue: QueueState) -> Window:
-    """Return the part of a command's evaluated offsets that starts at the cursor. It is empty if none is there."""
+    """Return the offsets at the cursor on which the leader has evaluated the filter.
+
+    The window is empty if the offsets that the command covers do not include the cursor's.
+    """
     start = max(cursor.next_offset, queue.first_offset)
     behind = start - command.first_offset
     size = min(command.count - behind, queue.next_offset - start, SPAN_MAX)
@@ -63,9 +66,11 @@ def window_for(
 def _with_redriven(
     draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, window: Window | None, records_max: int
 ) -> Window:
-    """Return a lease's window, which skips what was redriven for other groups and includes the group's own.
+    """Return a lease's window, which skips messages redriven for other groups and includes those redriven for this
+    group.
 
-    `window` is that of the group's filter, if it has one. The result ends once it has enough for the lease.
+    `window` comes from the group's filter, and is None if the group has no filter. The result ends as soon as it holds
+    enough messages for the lease.
     """
     start = max(cursor.next_offset, queue.first_offset)
     _, size, skipped = window or Window(start, min(queue.next_offset - start, SPAN_MAX), 0)

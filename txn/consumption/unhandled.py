@@ -1,8 +1,11 @@
 """The offsets that a group may have finished without handling them, so that reconciliation expects no inbox row.
 
-A cursor does not tell an acknowledged offset from one that was passed over: before the group's start, by a reset, as a
-deleted dead letter, or under an earlier filter. So it keeps those as ranges. No rule may read them, because a replica
-that ran a version before 12 has not recorded them, and takes all that the group had passed by then as unhandled.
+A cursor alone does not distinguish an acknowledged offset from an offset that the group passed over. A group passes
+over offsets that precede its start, that a reset or an earlier filter skipped, or whose dead letters were deleted. The
+cursor records these offsets as ranges.
+
+The ranges may differ between replicas, so no command's result may depend on them. A replica that ran a version before
+12 has not recorded them, and treats every offset that the group had passed by then as unhandled.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ Ranges = tuple[tuple[int, int], ...]
 """Ascending ranges [first, end) that do not touch."""
 
 RANGES_MAX = 32
-"""Beyond this, the oldest ranges become one, together with the offsets between them."""
+"""The most ranges per cursor. Beyond that, the oldest ranges are merged, including the offsets between them."""
 NO_FILTER = 1
 
 
@@ -31,7 +34,11 @@ def filter_id(group: GroupState, topic: str) -> int:
 
 
 def under_filter(cursor: CursorState, group: GroupState) -> CursorState:
-    """Return the cursor under the group's current filter, which says nothing about what another has passed."""
+    """Return the cursor with the id of the group's current filter.
+
+    If the filter has changed, every offset below the cursor counts as unhandled, because the current filter cannot tell
+    which offsets the earlier filter skipped.
+    """
     current = filter_id(group, cursor.topic)
     if cursor.filter_id == current:
         return cursor
@@ -62,9 +69,9 @@ def after_reset(ranges: Ranges, watermark: int, offset: int) -> Ranges:
 
 
 def with_skipped(cursor: CursorState, offset: int, end_offset: int) -> CursorState:
-    """Record what a reset to an offset certainly skips. `end_offset` is the end of the queue."""
+    """Record the offsets that a reset to `offset` certainly skips. `end_offset` is the end of the queue."""
     is_unknown = cursor.offsets is not None or (cursor.reset_ms and cursor.reached_offset is None)
     reached = end_offset if is_unknown else max(cursor.next_offset, cursor.reached_offset or 0)
-    # The oldest range is dropped: joining two would include the offsets between them.
+    # At the limit, drop the oldest range. Merging two ranges would mark the offsets between them as skipped.
     skipped = after_reset(cursor.skipped[1 - RANGES_MAX :], reached, offset)
     return replace(cursor, skipped=skipped, reached_offset=reached, followed_until=min(cursor.followed_until, offset))

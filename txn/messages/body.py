@@ -1,8 +1,9 @@
 """Reference counts that tell the log which Raft entries still hold needed record batches.
 
-An entry's bodies are needed exactly as long as a queue entry, delayed or held records, a half batch or a dead letter
-refers to them (`Draft.need_body`). A half batch keeps its reference until its record expires. In-flight messages need
-no reference of their own, because trimming never removes their queue entries.
+The *bodies* of a Raft entry are the bytes of its record batches. They are needed exactly as long as a queue entry, a
+delayed or held record, a half batch or a dead letter refers to them (`Draft.need_body`). A half batch keeps its
+reference until its HalfState expires. In-flight messages need no reference of their own, because trimming never removes
+their queue entries.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Cancelling a delayed message by its id. It never had an offset and is in no hold queue, so nothing else moves."""
+"""Cancelling a delayed message by its id.
+
+A delayed message has no offset yet and is in no hold queue, so removing it affects no other message.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from tallymq.txn.model.state import DelayedId, DelayedState, FrameBatch, FrameSt
 
 
 def cancel(draft: Draft, command: CancelDelayed) -> Cancelled | Rejection:
-    """Remove a delayed message. The proposer has waited for `delayed_index.is_complete`."""
+    """Remove a delayed message. The proposer must first wait until `delayed_index.is_complete` is true."""
     id_key = keys.DELAYED_IDS + command.message_id
     entry = draft.get(id_key, DelayedId)
     if entry is None:
@@ -36,7 +39,7 @@ def cancel(draft: Draft, command: CancelDelayed) -> Cancelled | Rejection:
 
 
 def waiting(draft: Draft, message_id: bytes) -> tuple[DelayedState, int] | None:
-    """Return the state and the record number of an indexed message that waits for its delivery time."""
+    """Return a message's DelayedState and record number, or None unless the message is indexed and still delayed."""
     entry = draft.get(keys.DELAYED_IDS + message_id, DelayedId)
     if entry is None:
         return None
@@ -48,7 +51,7 @@ def waiting(draft: Draft, message_id: bytes) -> tuple[DelayedState, int] | None:
 
 
 def topic_of(draft: Draft, message_id: bytes) -> str:
-    """Return the topic of a message that is indexed or whose frame is remembered, or else ""."""
+    """Return the topic of a message, or "" if neither the index nor a deduplication record knows the message."""
     known = draft.get(keys.DELAYED_IDS + message_id, DelayedId) or _batch_of(draft, message_id)
     return "" if known is None else known.topic
 
@@ -61,6 +64,7 @@ def queue_of(draft: Draft, message_id: bytes) -> int:
 
 
 def _take_out(draft: Draft, entry: DelayedId, delayed: DelayedState, record: int) -> None:
+    """Remove one record from its DelayedState. If no record is left, also remove the state and its timer."""
     key = keys.delayed_key(entry.queue_id, entry.due_ms, entry.index, entry.batch)
     left = bits.unpack(delayed.selected) ^ 1 << record
     if left:
@@ -75,6 +79,7 @@ def _take_out(draft: Draft, entry: DelayedId, delayed: DelayedState, record: int
 
 
 def _why_not_delayed(draft: Draft, message_id: bytes) -> Rejection:
+    """Return the rejection for a message id that is not in the index of delayed messages."""
     batch = _batch_of(draft, message_id)
     if batch is None:
         return Rejection.UNKNOWN_DELAYED_MESSAGE
@@ -83,7 +88,9 @@ def _why_not_delayed(draft: Draft, message_id: bytes) -> Rejection:
     if half is None:
         frame = draft.get(keys.FRAMES + message_id[:12], FrameState)
         is_all_visible = batch.visible_count == reference.count
-        # A frame may outlive the index entry of a cancelled message, or the outcome of a transaction.
+        # A frame's deduplication record may outlive the index entry of a cancelled message, or the outcome of a
+        # transaction. The record proves that the message is visible only if the frame was a plain publish and the batch
+        # had no delayed message.
         is_certain = frame is not None and not frame.prepared and (not batch.times_crc32 or is_all_visible)
         return Rejection.ALREADY_VISIBLE if is_certain else Rejection.UNKNOWN_DELAYED_MESSAGE
     if bits.unpack(half.rolled_back) & bit:

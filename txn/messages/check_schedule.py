@@ -1,9 +1,10 @@
 """The check schedule: when each half batch in doubt is checked next, and its check history.
 
-A half batch with transactions in doubt is in exactly one check queue, that of the producer group and principal that
-prepared it, ordered by the time of its next check. Only its last decision removes it. A participant is in the inquiry
-queue for its coordinator's shard instead. A coordinator sibling is in neither, because it is decided with its
-coordinator. Nor is an incomplete transaction of an earlier epoch, which waits for an operator.
+A half batch with transactions in doubt is in exactly one check queue, which belongs to the producer group and principal
+that prepared the batch. The queue is ordered by the time of the next check, and a batch leaves it only when the batch's
+last record is decided. A participant is in the inquiry queue for its coordinator's shard instead. A coordinator sibling
+is in neither, because it is decided with its coordinator. An incomplete transaction of an earlier epoch is not queued
+either, because it waits for an operator.
 
 The history has a fixed size: the number of checks, the first and last check time, the last recipient, the number of
 consecutive unanswered checks, and the number of answers that left the batch in doubt.
@@ -45,7 +46,7 @@ def end(draft: Draft, half: HalfState) -> None:
 
 
 def decided(draft: Draft, half: HalfState, count: int) -> None:
-    """Subtract `count` decided transactions from the totals that they were counted in."""
+    """Subtract `count` newly decided transactions from the shard's counts of inherited and unanswered transactions."""
     if half.inherited:
         _count_inherited(draft, -count)
     if half.unanswered >= UNANSWERED_MAX:
@@ -53,7 +54,10 @@ def decided(draft: Draft, half: HalfState, count: int) -> None:
 
 
 def inherit(draft: Draft, half: HalfState, inherited: Inherited) -> HalfState:
-    """Store and return a half batch in doubt with a new `inherited`. Its unanswered checks are counted afresh."""
+    """Mark a half batch in doubt as inherited from an earlier epoch, and return the stored result.
+
+    Its count of unanswered checks restarts at 0.
+    """
     after = replace(half, inherited=inherited, unanswered=0)
     _mark(draft, half, after)
     if not half.inherited:

@@ -1,11 +1,17 @@
-"""The coordinator side of a cross-shard transaction, which is decided at one half batch and sent to the others.
+"""The coordinator's side of a cross-shard transaction.
 
-A participant names its coordinator and is stored before it, and the coordinator lists its participants. The
-coordinator's decision applies to all of them and is kept until each has confirmed it.
+One half batch, the *coordinator*, decides the whole transaction. The other batches of its frame are its *siblings*, and
+the half batches of the transaction's other frames are its *participants*. Each participant names its coordinator and is
+stored first. The coordinator is stored last and lists its participants. The coordinator's decision applies to all of
+them, and is kept until every participant has confirmed it.
 
-A participant that asks and is not listed is rolled back. So is one that asks about a coordinator that is not stored:
-that coordinator is then fenced until its deadline, so it can never be stored. A participant on the coordinator's own
-shard is decided in the same entry, just before the coordinator, and needs no RPC.
+A participant that has heard nothing asks the coordinator's shard for the outcome. The answer is "rolled back" if the
+coordinator does not list the participant, or if the coordinator is not stored. In the second case the coordinator's
+frame may still be on its way, and it must not commit after that answer. So the shard also stores a FenceState, which
+rejects the frame until the frame's own deadline does.
+
+A participant on the coordinator's own shard is decided in the same entry, just before the coordinator, and needs no
+RPC.
 """
 
 from __future__ import annotations
@@ -23,7 +29,7 @@ from tallymq.txn.model.state import MARK, CoordinatorState, FenceState, FrameSta
 from tallymq.txn.model.types import Participant, Role, TransactionState
 
 FIRST = 1
-"""The bit of a coordinator's half batch that represents the whole transaction: that of its first record."""
+"""The bit of a coordinator's first record, which represents the whole transaction."""
 DECIDED_BY = "coordinator"
 """The `decided_by` value recorded for participants."""
 
@@ -34,7 +40,8 @@ def rejection_of(draft: Draft, command: PrepareCoordinator | PrepareParticipant)
         # An empty batch has no bit to decide.
         return Rejection.EMPTY_BATCH
     if isinstance(command, PrepareParticipant):
-        # A fence lasts until this deadline, so the deadline must be bounded.
+        # If this participant is told to roll back, the coordinator's shard keeps a FenceState until this deadline. So
+        # the deadline must be bounded.
         too_far = command.coordinator.deadline_ms > draft.stamped_ms + DEADLINE_AHEAD_MS_MAX
         return Rejection.DEADLINE_TOO_FAR if too_far else None
     identity = command.identity
@@ -108,7 +115,7 @@ def _state(draft: Draft, index: int, batch: int) -> CoordinatorState | None:
 
 
 def confirm(draft: Draft, command: Confirm) -> Done:
-    """Record that participants have applied the decision. It can expire once the last one has confirmed."""
+    """Record that participants have applied the decision. The coordinator may expire once all have confirmed."""
     for one in command.confirmations:
         listed = one.participant
         key = keys.undelivered_key(listed.shard, one.index, one.batch, listed.index, listed.batch)
@@ -128,7 +135,10 @@ def is_needed(draft: Draft, half: HalfState) -> bool:
 
 
 def inquire(draft: Draft, command: Inquire) -> Answers:
-    """Answer participants. A transaction that is unknown here is permanently rolled back."""
+    """Return the state of each asking participant's transaction.
+
+    A transaction that is unknown here is reported as rolled back, and its coordinator can never be stored afterwards.
+    """
     return Answers(tuple([_answer(draft, question) for question in command.questions]))
 
 
@@ -156,7 +166,7 @@ def outcome(half: HalfState) -> TransactionState:
 
 
 def _fence(draft: Draft, question: Question) -> None:
-    """Keep a coordinator from being stored until its deadline has passed."""
+    """Make the shard reject a coordinator's frame until the frame's deadline has passed."""
     name = question.coordinator
     if jumps.certain_ms(draft, draft.stamped_ms) > name.deadline_ms:
         return
@@ -169,11 +179,12 @@ def _fence(draft: Draft, question: Question) -> None:
 
 
 def forget_fence(draft: Draft, part: bytes) -> None:
-    """Delete a fence whose deadline has passed. From then on, the deadline itself rejects the coordinator."""
+    """Delete a FenceState whose deadline has passed. From then on, the coordinator's frame is rejected as too late."""
     key = keys.FENCES + part
     fence = draft.get(key, FenceState)
     if fence is not None and draft.stamped_ms > fence.deadline_ms:
-        # The deadline would lie ahead again if a jump of the shard's time were undone.
+        # If a recent jump of the shard's time were undone, the deadline could lie in the future again. Keep the
+        # FenceState until the deadline has passed even without those jumps.
         left_ms = fence.deadline_ms + 1 - jumps.certain_ms(draft, draft.stamped_ms)
         if left_ms > 0:
             draft.put_timer(draft.stamped_ms + left_ms, keys.Timer.FENCE, part)

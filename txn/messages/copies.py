@@ -26,7 +26,7 @@ def position_of(draft: Draft, topic_id: int, number: int, site: str) -> MirrorPo
 
 
 def store(draft: Draft, command: StoreCopies, batch_first: int) -> Done | Rejection:
-    """Append replicated batches under their original IDs. `batch_first` numbers the first within the Raft entry."""
+    """Append mirrored batches under their original IDs. `batch_first` is the first batch's number in the entry."""
     append_visible(draft)
     state = queue.find_by_id(draft, command.topic, command.topic_id, command.queue)
     if isinstance(state, Rejection):

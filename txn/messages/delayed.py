@@ -56,9 +56,10 @@ def delay(draft: Draft, topic: str, number: int, source: Source, later: dict[int
 
 
 def _merged(packed: bytes, known: int, more: int, key_hashes: bytes) -> bytes:
-    """Merge the key hashes of the records `more` into `packed`, the hashes of the records `known`.
+    """Merge the key hashes of the records `more` into `packed`, which has the key hashes of the records `known`.
 
-    `key_hashes` is as in `delay`. Nothing is unpacked, so deciding a batch record by record stays cheap.
+    `key_hashes` has the packed hashes of the whole batch. Nothing is unpacked, so deciding a batch record by record
+    stays cheap.
     """
     if not key_hashes:
         return b""
@@ -84,7 +85,8 @@ def release(draft: Draft, due_ms: int, rest: bytes) -> None:
     selected = bits.unpack(delayed.selected)
     delayed_index.forget_at(draft, draft.stamped_ms + delayed_index.KEPT_MS, delayed.source, selected)
     if delayed.key_hashes:
-        # Flush before and after, so that offsets follow due times when one entry fires several timers.
+        # Append the released messages before and after this step, so that offsets follow the order of due times when
+        # one entry fires several timers.
         hold_queue.append_freed(draft)
         records = dict(zip(bits.numbers(selected), hold_queue.unpack(delayed.key_hashes), strict=True))
         hold_queue.settle(draft, delayed.topic, number, delayed.source, due=records, gone={})

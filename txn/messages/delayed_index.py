@@ -1,7 +1,8 @@
-"""The index from a delayed message's id to its place, so that cancelling it takes two reads.
+"""The index from a delayed message's id to the key of its DelayedState, so that a cancellation takes two reads.
 
-It exists from state machine version 11 on. Messages that were delayed before that are added in chunks, by a timer. An
-entry outlives its message's delivery or cancellation by `KEPT_MS`, so that a late cancellation learns what happened.
+The index exists from state machine version 11 on. A timer adds the messages that were delayed before the upgrade, a
+chunk at a time. An index entry is kept for `KEPT_MS` after its message was delivered or cancelled, so that a late
+cancellation can be told what happened.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from tallymq.txn.model.types import MACHINE_VERSION_11
 
 KEPT_MS = 24 * 60 * 60 * 1000
 INDEXED_AT_ONCE = 1_024
-"""A timer stops indexing old messages at the first batch that reaches this count."""
+"""One firing of the timer indexes whole batches of old messages, until it has indexed at least this many messages."""
 
 
 def is_enabled(draft: Draft) -> bool:
@@ -48,12 +49,12 @@ def forget_at(draft: Draft, due_ms: int, source: Source, selected: int) -> None:
 
 
 def forgotten(rest: bytes) -> int:
-    """Return the records that a timer of `forget_at` removes."""
+    """Return the bits of the records that a timer set by `forget_at` removes. `rest` is the timer's target."""
     return bits.unpack(rest[16:])
 
 
 def forget(draft: Draft, rest: bytes) -> None:
-    """Fire a timer of `forget_at`."""
+    """Remove the index entries of a timer that `forget_at` set. `rest` is the timer's target."""
     first_position = int.from_bytes(rest[12:16], "big")
     for record in bits.numbers(forgotten(rest)):
         draft.delete(keys.DELAYED_IDS + rest[:12] + (first_position + record).to_bytes(4, "big"))

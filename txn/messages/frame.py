@@ -1,9 +1,11 @@
 """Frame deduplication: a frame is stored at most once, however often it is sent, and never after its deadline.
 
-A duplicate of a stored frame gets the original reply, and a different frame with the same identity is rejected. A
-stored frame is remembered until its deadline, and an unknown frame is rejected after it, so a client can safely retry
-until the deadline. A rejection covers only one attempt: an earlier attempt that went unanswered may have been stored
-and since forgotten.
+The shard keeps a deduplication record (FrameState) of each stored frame, at least until the frame's deadline. A
+duplicate of a stored frame gets the original reply, and a different frame with the same identity is rejected. After the
+deadline, a frame without a record is rejected. So there is no moment at which a retry could be stored a second time.
+
+A rejection says only that this attempt stored nothing. An earlier attempt that got no reply may have been stored, and
+its record may have expired since.
 """
 
 from __future__ import annotations
@@ -34,14 +36,14 @@ DEADLINE_AHEAD_MS_MAX = 15 * 60 * 1000
 DELIVERY_AHEAD_MS_MAX = 366 * 24 * 60 * 60 * 1000
 """A year, even a leap year. A delayed message pins its batch in the log for that long."""
 ACCEPTED_AHEAD_MS_MAX = DELIVERY_AHEAD_MS_MAX + 60_000
-"""A minute more, so that the longest delay works although a client's clock is slightly ahead."""
+"""The limit that is enforced. The extra minute lets a client whose clock is slightly ahead use the longest delay."""
 OLD_DELIVERY_AHEAD_MS_MAX = 40 * 24 * 60 * 60 * 1000
 """The limit before state machine version 11."""
 _PUBLISHES = frozenset((Publish, PublishOnce, PublishEach))
 
 
 def known(draft: Draft, frame: Publish | Prepare) -> FrameState | Rejection | None:
-    """Return the stored frame if this is a duplicate, a rejection if it must not be stored, or None if it may be."""
+    """Return the deduplication record of a duplicate, a rejection, or None if the frame is new and may be stored."""
     identity = frame.identity
     stored = draft.get(keys.frame_key(identity.instance, identity.sequence), FrameState)
     if stored is not None:
@@ -65,14 +67,17 @@ def _remember_longer(draft: Draft, stored: FrameState, frame: Publish | Prepare)
 
 
 def _store(draft: Draft, instance: int, sequence: int, state: FrameState) -> None:
-    """Store a frame's record, and set its expiry timer unless it still has half batches."""
+    """Store a frame's deduplication record, and set the record's expiry timer unless half batches still need it."""
     draft.put(keys.frame_key(instance, sequence), state)
     if state.halves_left == 0:
         draft.put_timer(state.deadline_ms + 1, keys.Timer.FRAME, keys.half_part(instance, sequence))
 
 
 def forget_half(draft: Draft, source: Source) -> None:
-    """Note that one half batch of a frame has expired. The frame expires with the last, but not before its deadline."""
+    """Note that one half batch of a frame has expired.
+
+    The frame's deduplication record is deleted with its last half batch, but not before the frame's deadline.
+    """
     key = keys.frame_key(source.instance, source.sequence)
     state = draft.get(key, FrameState)
     assert state is not None, "a frame outlives its half batches"
@@ -111,9 +116,10 @@ def _delete(draft: Draft, key: bytes, state: FrameState) -> None:
 
 
 def keep_for_request(draft: Draft, identity: Identity, request: Request, of_records: tuple[str, ...] = ()) -> None:
-    """Keep the record of a frame that was just stored for the request's window, and let the request expire with it.
+    """Keep the deduplication record of a newly stored frame for at least the request's window.
 
-    With `of_records`, those request ids expire with it instead.
+    The request id is deleted together with that record. If the frame has a request id for each record, `of_records`
+    lists them, and they take the place of `request.id`.
     """
     instance, sequence = identity.instance, identity.sequence
     state = draft.get(keys.frame_key(instance, sequence), FrameState)
@@ -181,7 +187,8 @@ def queues_for(draft: Draft, frame: Publish | Prepare) -> list[QueueState] | Rej
         queue = find_for_frame(draft, batch)
         if isinstance(queue, Rejection):
             return queue
-        # On these topics, batches that the producer addressed to different queues may have been given the same one.
+        # A frame may name each queue only once. Key-ordered topics that have grown and priority topics are exempt:
+        # there, batches that the producer addressed to different queues may have been mapped to one queue.
         if (batch.topic, batch.queue) in seen and queue.split is None and not batch.priorities:
             return Rejection.QUEUE_TWICE
         seen.add((batch.topic, batch.queue))

@@ -1,12 +1,13 @@
 """Per-key hold queues: on a key-ordered queue, messages with the same key become visible in storage order.
 
-A message enters its key's hold queue when it is prepared or published. It gets an offset once it is decided and due and
-no message ahead of it is in doubt. A rolled-back message leaves the queue and unblocks those behind it. A message waits
-only for decisions, never for the consumption of visible messages, so a consumer that also produces cannot deadlock. A
-delayed message enters only when it is due, and then takes its original position.
+A message enters its key's hold queue when it is prepared or published. The message gets an offset once it is committed,
+its delivery time has come, and no message ahead of it is in doubt. A rolled-back message leaves the queue and unblocks
+the messages behind it. A message waits only for decisions, never for the consumption of visible messages, so a consumer
+that also produces cannot deadlock. A delayed message enters the hold queue only when it is due, at the position at
+which it was originally stored.
 
-Only keys with a message in doubt have a hold queue. It is a key range in the store, so its length affects no other
-command.
+Only keys with a message in doubt have a hold queue. Each hold queue is a range of keys in the store, so a long hold
+queue slows no other command.
 """
 
 from __future__ import annotations
@@ -57,7 +58,10 @@ def enqueue(draft: Draft, queue_id: bytes, source: Source, stored: KeyHashes) ->
 
 
 def hold_back(draft: Draft, topic: str, number: int, source: Source, published: KeyHashes) -> int:
-    """Hold the published messages whose keys have a hold queue, and return their bits. The others are visible now."""
+    """Put newly published messages behind the waiting messages of their keys, and return the bits of the held messages.
+
+    A message whose key has no hold queue is not held, and the caller makes it visible at once.
+    """
     state = queue.load(draft, topic, number)
     if not state.in_doubt and not state.held:
         return 0
@@ -90,7 +94,7 @@ def settle(draft: Draft, topic: str, number: int, source: Source, *, due: KeyHas
 
 
 def resume(draft: Draft, rest: bytes) -> None:
-    """Continue releasing a hold queue at which an earlier entry reached `FREED_MAX`. `rest` identifies the queue."""
+    """Continue to release a hold queue after an earlier entry stopped at `FREED_MAX`. `rest` identifies the queue."""
     queue_id, key_hash = rest[:12], keys.number_at(rest, 12)
     start = keys.hold_prefix(queue_id, key_hash)
     front = draft.range(start, keys.end_of(start), 1, HoldState)
@@ -111,6 +115,7 @@ def append_freed(draft: Draft) -> None:
 
 
 def _hold(draft: Draft, topic: str, number: int, source: Source, selected: int) -> None:
+    """Add the `selected` records to their batch's HeldState, which keeps the batch's bytes in the log."""
     if selected == 0:
         return
     state = queue.load(draft, topic, number)

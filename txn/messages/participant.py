@@ -1,7 +1,7 @@
 """The participant side of a cross-shard transaction.
 
-Only the decision of the coordinator that it names can resolve a participant. Until then the participant polls: it is in
-the inquiry queue for its coordinator's shard, ordered by the time of its next inquiry.
+A participant is resolved only by the decision of the coordinator that the participant names. Until then the participant
+polls: it is in the inquiry queue for its coordinator's shard, ordered by the time of its next inquiry.
 """
 
 from __future__ import annotations

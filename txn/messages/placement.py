@@ -1,9 +1,14 @@
-"""The queue in which a record becomes visible, where that is not the queue that it was stored for.
+"""Choosing the queue in which a record becomes visible, which may differ from the queue that its batch names.
 
-Until it is visible, a record stays with the queue that its batch names: in doubt, delayed or in a hold queue. On a
-priority topic it then goes to the queue of its priority in the same set of ten. On a key-ordered topic that has grown,
-batches name the queues that the topic was created with, and a record goes to the queue that its key has by then. So a
-key has one hold queue however often it moves. All queues involved are on one shard.
+While a record is in doubt, delayed or in a hold queue, it belongs to the queue that its batch names. Two kinds of topic
+move the record when it becomes visible:
+
+- A priority topic has sets of ten queues, one queue per priority. The record goes to the queue for its priority in the
+  same set.
+- On a key-ordered topic that has grown, batches still name the queues that the topic was created with. The record goes
+  to the queue that owns its key at that moment. So a key keeps one hold queue, however often the topic grows.
+
+All queues involved are on one shard.
 """
 
 from __future__ import annotations
@@ -15,19 +20,22 @@ from tallymq.txn.model.state import QueueState, Source
 from tallymq.txn.model.types import PRIORITIES
 
 _DIGITS = [bytes(ord("1") if value == priority else ord("0") for value in range(256)) for priority in range(PRIORITIES)]
-"""For each priority, a table that translates a batch's priorities into the binary digits of its records."""
+"""For each priority, a `bytes.translate` table that maps that priority to "1" and every other byte to "0"."""
 
 Parts = dict[int, tuple[int, bytes]]
 """Maps queue numbers to their records of one batch, as a bit set and packed key hashes."""
 
 
 def queue_of_priority(number: int, priority: int) -> int:
-    """Return the queue for a priority in the set of queue `number`."""
+    """Return the queue for a priority, within the set of ten queues that contains queue `number`."""
     return number - number % PRIORITIES + priority
 
 
 def parts_of(queue: QueueState, number: int, source: Source, selected: int, key_hashes: bytes) -> Parts:
-    """Divide the `selected` records, whose hashes are `key_hashes`, among their queues. Urgent ones come first."""
+    """Divide the `selected` records among the queues in which they become visible, highest priority first.
+
+    `key_hashes` has the packed key hashes of the selected records.
+    """
     if source.priorities:
         found = _by_priority(source.priorities, selected)
         return {queue_of_priority(number, priority): (records, b"") for priority, records in found.items()}
@@ -41,7 +49,7 @@ def parts_of(queue: QueueState, number: int, source: Source, selected: int, key_
 
 
 def narrowed(source: Source, selected: int) -> Source:
-    """Return the source to store with some of a batch's records: with a single priority, if they all have it."""
+    """Return the source to store for the `selected` records. If they share a priority, it holds only that one byte."""
     found = {source.priorities[record] for record in bits.numbers(selected)}
     return replace(source, priorities=bytes(found)) if len(found) == 1 else source
 

@@ -59,7 +59,7 @@ def load(draft: Draft, topic: str, number: int) -> QueueState:
 
 
 def _is_open(draft: Draft, topic: str, number: int, sibling: QueueState) -> bool:
-    """Return whether records can be appended to another queue of a queue's topic."""
+    """Return whether queue `number` exists, belongs to the same topic as `sibling`, and is not being removed."""
     queue = draft.get(keys.queue_key(topic, number), QueueState)
     return queue is not None and queue.topic_id == sibling.topic_id and not queue.removing
 
@@ -73,10 +73,11 @@ def append(
     key_hashes: bytes = b"",
     redrive: Redrive | None = None,
 ) -> tuple[int, int] | None:
-    """Give the `selected` records of a batch for an existing queue the next offsets of the queues that they belong in.
+    """Make the `selected` records of a batch visible, by giving them the next offsets of their queues.
 
-    On a key-ordered queue, `key_hashes` has the packed hashes of those records. Return their queue and their first
-    offset, or None if they went to several queues (see `placement`).
+    Queue `number`, which the batch names, must exist. `placement` may direct the records to other queues. On a
+    key-ordered queue, `key_hashes` has the packed hashes of the selected records. Return the queue that received the
+    records and their first offset, or None if they went to several queues.
     """
     queue = load(draft, topic, number)
     if not selected or (queue.split is None and not source.priorities):

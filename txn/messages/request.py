@@ -1,7 +1,8 @@
 """Request ids: a principal's frames with the same request id are stored once, whatever their identities.
 
-The request id refers to the first such frame, and expires with that frame's record. The record is kept for the
-request's window and, if the frame was prepared, for as long as its half batches. A shard knows only its own requests.
+A request id refers to the first frame that was stored with it, and expires with that frame's deduplication record. The
+record is kept for the request's window and, if the frame was prepared, for as long as its half batches. A shard knows
+only the request ids of its own frames.
 """
 
 from __future__ import annotations
@@ -38,9 +39,10 @@ def store_once(
 def store_each(
     draft: Draft, command: PublishEach | PrepareEach, batch_first: int
 ) -> Stored | Prepared | RequestRepeated | Rejection:
-    """Store a frame that joins the requests of several callers, unless any request id is known or occurs twice.
+    """Store a frame that combines the requests of several callers, with one request id per record.
 
-    The callers then send their records alone, and a frame of one record is answered as by `store_once`.
+    The whole frame is rejected if any of its request ids is already known or occurs twice. Each caller then resends its
+    record in a separate frame, and a frame with a single record is deduplicated as in `store_once`.
     """
     requests, identity = command.requests, command.identity
     if not requests or [batch.count for batch in command.batches] != [len(requests)]:
@@ -66,7 +68,11 @@ def store_each(
 
 
 def _repeat(draft: Draft, known: RequestState) -> RequestRepeated | Rejection:
-    """Answer a retry. A transaction is returned only if it is certain that it can be, or has been, committed."""
+    """Answer the retry of a known request with the original result.
+
+    The retry of a prepare is rejected if its transaction was rolled back or has expired. So a caller gets a handle only
+    for a transaction that is committed or can still be committed.
+    """
     identity = known.identity
     state = draft.get(keys.frame_key(identity.instance, identity.sequence), FrameState)
     assert state is not None, "a request expires with its frame"

@@ -1,7 +1,12 @@
-"""Shipments: publishes of outbox rows, which a shard fences and remembers until their deletion is durable.
+"""Shipments: publishes of outbox rows, which the shard remembers so that no row is published twice.
 
-A source numbers its shipments with a fencing token. It uses a higher one on a topic only after it has deleted the rows
-of the lower ones. So a shard keeps just the rows of the highest token, for as long as the topic exists.
+An outbox shipper publishes rows and then deletes them from its table. If it fails between the two steps, the next
+shipper must learn which rows were published, and late frames of the failed shipper must not be stored.
+
+Each shipment therefore carries a fencing token of its *source*, the outbox that the rows come from. The shard rejects a
+token that is lower than the highest token it has seen. A source uses a higher token on a topic only after it has
+deleted the rows that it shipped under lower tokens. So the shard remembers only the rows of the highest token, for as
+long as the topic exists.
 """
 
 from __future__ import annotations
@@ -16,11 +21,11 @@ from tallymq.txn.model.outcomes import Rejection, SourceFenced, Stored
 from tallymq.txn.model.state import FrameState, SourceState
 
 ROWS_BYTES_MAX = 65_536
-"""The most that a shard remembers for one source and topic."""
+"""The most bytes of row names that a shard remembers for one source and topic."""
 
 
 def ship(draft: Draft, command: Ship, batch_first: int) -> Stored | Rejection:
-    """Publish a frame and remember its rows, unless its token is fenced. A retry gets the original reply."""
+    """Publish a frame and remember its rows, unless its fencing token is stale. A retry gets the original reply."""
     identity, shipment = command.identity, command.shipment
     if draft.get(keys.frame_key(identity.instance, identity.sequence), FrameState) is not None:
         return publication.publish(draft, command, batch_first)
@@ -44,7 +49,7 @@ def ship(draft: Draft, command: Ship, batch_first: int) -> Stored | Rejection:
 
 
 def fence(draft: Draft, command: FenceSource) -> SourceFenced | Rejection:
-    """Reject lower tokens from now on, and return the last shipment. This is idempotent."""
+    """Reject the source's lower fencing tokens from now on, and return its last shipment. This is idempotent."""
     if isinstance(home := queue.find_by_id(draft, command.topic, command.topic_id, command.queue), Rejection):
         return home
     key = keys.source_key(command.topic_id, command.queue, command.source)

@@ -1,7 +1,12 @@
 """Transactions: a half batch of N records is N transactions, each represented by one bit.
 
-The first decision wins. Repeating it succeeds; the opposite decision changes nothing and is reported to the caller. A
-transaction stays in doubt until it is decided. A fully decided batch is kept for `DECIDED_KEPT_MS`, then expires.
+The first decision wins: a record leaves the state "in doubt" at most once, and its outcome never changes afterwards.
+The Raft log orders competing decisions, such as a producer's commit and the answer to a check, so all replicas agree on
+which came first. Repeating the first decision succeeds. The opposite decision changes nothing and is reported to the
+caller.
+
+No timeout decides a transaction: it stays in doubt until a decision arrives. A fully decided batch is kept for
+`DECIDED_KEPT_MS`, so that repeated decisions can be answered, and then expires.
 """
 
 from __future__ import annotations
@@ -150,7 +155,11 @@ def _decide_one(draft: Draft, command: Decide, decision: Decision, both: dict[tu
 
 
 def _decide_inherited(draft: Draft, half: HalfState, command: Decide, decision: Decision) -> DecisionOutcome | None:
-    """Handle a decision on a half batch of an earlier epoch. Return None if the ordinary rules apply."""
+    """Handle a decision on a half batch of an earlier epoch. Return None if the ordinary rules apply.
+
+    The batch may already have been decided in the history that a restore or recovery lost. See `Inherited` for who may
+    still decide it.
+    """
     commit, roll_back = decision.commit & ~_decided(half), decision.roll_back & ~_decided(half)
     if half.inherited is Inherited.INCOMPLETE and (commit or roll_back):
         if not command.by_operator:
@@ -162,7 +171,8 @@ def _decide_inherited(draft: Draft, half: HalfState, command: Decide, decision: 
         return None
     half = check_schedule.inherit(draft, half, Inherited.ROLLBACK_REFUSED)
     if commit and half.role is Role.ALONE and command.decided_by.startswith("check"):
-        # A check covers the whole batch, so rejecting it would also keep these records in doubt.
+        # One answer to a check covers the whole batch. Apply its commits and ignore only its rollbacks, because
+        # rejecting the whole answer would keep the committed records in doubt too.
         return _decide_each(draft, half, command.decided_by, replace(decision, roll_back=0))
     return _REFUSED[Rejection.EARLIER_EPOCH]
 
@@ -205,6 +215,8 @@ def _decide_all(draft: Draft, half: HalfState, decided_by: str, decision: Decisi
     if found is TransactionState.ROLLED_BACK:
         return DecisionOutcome(0, decision.commit) if decision.commit else _AS_ASKED
     if decision.commit or decision.roll_back:
+        # The coordinator, its siblings and the participants on this shard are all decided in this entry. The
+        # participants on other shards receive the decision later.
         local_participants = coordinator.local_participants(draft, half)
         for part in [*local_participants.values(), half, *coordinator.siblings(draft, half)]:
             who = coordinator.DECIDED_BY if part.role is Role.PARTICIPANT else decided_by
@@ -252,7 +264,11 @@ def move_all(draft: Draft, half: HalfState, decided_by: str, *, commit: bool) ->
 
 
 def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back: int) -> None:
-    """Decide bits in doubt: record who decided, make committed records visible, and finish a fully decided batch."""
+    """Decide records: store who decided, make the committed records visible, and finish a fully decided batch.
+
+    The bit sets `commit` and `roll_back` must be disjoint, and all their records must be in doubt. The callers check
+    this, which is how the first decision wins.
+    """
     reference = half.source.reference
     index, batch = reference.index, reference.batch
     moved = commit | roll_back
@@ -286,7 +302,8 @@ def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back
         not_due = delayed.delay(draft, half.topic, half.queue, half.source, later, key_hashes)
         commit ^= not_due
     if half.ordered_by_key:
-        # After a step back of the shard's time, a record that was due when it was prepared may no longer be.
+        # If the shard's time has stepped back, a record that was due when it was prepared may not be due now. It then
+        # leaves its hold queue, like a rolled-back record, and enters again when it is due.
         gone = hold_queue.hashes_of(_due_when_prepared(draft, half, roll_back | not_due), key_hashes)
         due = hold_queue.hashes_of(commit, key_hashes)
         hold_queue.settle(draft, half.topic, half.queue, half.source, due=due, gone=gone)
@@ -335,9 +352,10 @@ def append_visible(draft: Draft) -> None:
 
 
 def forget(draft: Draft, rest: bytes, limit: int) -> tuple[int, bool]:
-    """Delete a decided half batch whose retention has passed, and its frame if this was the last one.
+    """Delete a decided half batch whose retention has passed. The frame's record may expire with its last half batch.
 
-    It deletes at most `limit` decision keys per call. Return the number deleted and whether the timer is finished.
+    `rest` is the timer's target, which names the batch. One call deletes at most `limit` decision keys. Return the
+    number of keys deleted and whether the timer is finished.
     """
     index, batch = keys.half_name(rest)
     half = draft.get(keys.half_key(index, batch), HalfState)

@@ -1,13 +1,16 @@
-"""Counts the bytes that a queue stores outside its entries: half, held and delayed messages, dead letters, sources.
+"""Counts the bytes that a queue stores outside its queue entries, for the storage quotas of tenants.
 
-A shard counts nothing until its first CountUsage, which a leader proposes only if there are tenants. That command adds
-up the existing keys in ascending order, a chunk at a time (`maintenance.counting`). A change is counted here only if
-its key has been passed, so every key counts once, however the two interleave.
+These are the bytes of half, held and delayed messages, of dead letters, and of the sources of shipments.
 
-Each record counts as an equal share of its batch. Two counters per tenant cover what that leaves out, for the batches
-that were stored after counting began:
+A shard counts nothing until its first CountUsage, which a leader proposes only if there are tenants. That command scans
+the existing keys in ascending order, a chunk at a time (`maintenance.counting`). This module counts a change only if
+the scan has already passed the changed key. So every key is counted once, however the scan and the changes interleave.
 
-- *Remainders.* The log keeps a batch whole. While any of its records counts, so do the shares of all the others.
+Each record counts as an equal share of its batch's bytes. For batches that were stored after counting began, two more
+counters per tenant cover the bytes that the shares leave out:
+
+- *Remainders.* The log keeps a batch whole. While any record of a batch is counted, the shares of the batch's other
+  records are counted as its remainder.
 - *Remembered bytes* are kept only to answer retries: the bodies of decided half batches, and request ids.
 """
 
@@ -32,9 +35,9 @@ from tallymq.txn.model.types import Reference
 Counted = DeadState | DelayedState | HeldState | HalfState | SourceState
 
 REQUEST_BYTES = 128
-"""What a request id counts as, in addition to its two copies."""
+"""The bytes charged for a request id, in addition to twice its length, because the id is stored twice."""
 SOURCE_BYTES = 128
-"""What a source of shipments counts as, in addition to the names of its rows."""
+"""The bytes charged for a source of shipments, in addition to the names of its rows."""
 
 
 def is_on(draft: Draft) -> bool:
@@ -86,7 +89,10 @@ def requests_changed(draft: Draft, frame: FrameState, sign: int) -> None:
 
 
 def records_changed(draft: Draft, topic: str, reference: Reference, change: int) -> None:
-    """Note that more or fewer records of a batch count by their shares. For fewer, `topic` may be empty."""
+    """Add `change` to the number of a batch's records that are counted, and update the batch's remainder.
+
+    `topic` may be empty if `change` is negative.
+    """
     if reference.count < 2 or not change or not _is_new(draft, reference):
         return
     key = keys.BATCH_USAGE + keys.half_part(reference.index, reference.batch)
@@ -134,7 +140,7 @@ def add(draft: Draft, counter: bytes, change: int) -> None:
 
 
 def _records(state: Counted | None) -> int:
-    """Of a half batch, only the records in doubt count."""
+    """Return how many records a value counts. For a half batch, only the records in doubt count."""
     if state is None or isinstance(state, SourceState):
         return 0
     if isinstance(state, HalfState):

@@ -51,13 +51,16 @@ class UserState(Struct, frozen=True):
     grants: tuple[Grant, ...] = ()
     created_ms: int = 0
     id: int = 0
-    """The index of the entry that gave it its first key; 0 before state machine version 12. It is never reused."""
+    """The index of the entry that gave the user its first key, so an id is never reused.
+
+    It is 0 before state machine version 12.
+    """
     suspended_ms: int = 0
-    """Since when it is suspended, or 0."""
+    """When the user was suspended, or 0."""
 
 
 class Deletion(Struct, frozen=True):
-    """The entry that last deleted the user or tenant of some name."""
+    """The index and time of the entry that last deleted a user or tenant of a given name."""
 
     index: int = 0
     time_ms: int = 0

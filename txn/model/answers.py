@@ -115,7 +115,7 @@ class GroupQueueInfo(Struct, frozen=True):
 
 
 class QueuePlan(Struct, frozen=True):
-    """What a reset does on a queue: the group's ack watermark and next offset, and the offset that it moves to."""
+    """The plan of a reset for one queue: the group's ack watermark and next offset, and the offset that it moves to."""
 
     queue: int
     first_offset: int
@@ -126,7 +126,7 @@ class QueuePlan(Struct, frozen=True):
 
     @property
     def replayed(self) -> int:
-        """How many messages that the group has passed come again."""
+        """How many messages below the group's cursor will be delivered again."""
         return max(self.next_offset - self.target_offset, 0)
 
     @property
@@ -282,7 +282,7 @@ class GroupDelivery(Struct, frozen=True):
     attempts: int = 0
     time_ms: int = 0
     reason: str = ""
-    """Why its last attempt failed."""
+    """Why the message's last attempt failed."""
     detail: str = ""
     """Explains the stage."""
     paused: bool = False
@@ -296,7 +296,7 @@ class MessageDelivery(Struct, frozen=True):
     visible_ms: int
     groups: tuple[GroupDelivery, ...]
     queue: int | None = None
-    """The queue that it became visible in, if that is not the one that it was prepared for."""
+    """The queue in which the message became visible, if that differs from the queue that it was prepared for."""
 
 
 class NodeInfo(Struct, frozen=True):

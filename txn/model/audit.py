@@ -5,13 +5,14 @@ from __future__ import annotations
 from tallymq.txn.model.types import Struct
 
 STARTED = "STARTED"
-"""The result of a change that has begun. It stays if the node stops before it has stored the outcome."""
+"""The result of a change that has begun. A record keeps this result if the node stops before storing the outcome."""
 
 
 class AuditRecord(Struct, frozen=True):
     """A change, or `count` equal denials until `last_time_ms`. `time_ms` and `id` identify it.
 
-    `tenant` is the user's. `kind` and `resource` name what was acted on. `result` is STARTED, OK or an error's name.
+    `tenant` is the user's tenant. `kind` and `resource` name what was acted on. `result` is STARTED, OK or an error's
+    name.
     """
 
     time_ms: int

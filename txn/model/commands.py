@@ -50,12 +50,17 @@ class BaseCommand(Struct, frozen=True):
     """The properties that a command declares for the node. They are class variables and are never stored."""
 
     adds_data: ClassVar[bool] = False
-    """It stores new messages, topics, queues or groups. A node that is low on disk space rejects these first."""
+    """The command stores new messages, topics, queues or groups.
+
+    A node that is low on disk space rejects such commands first.
+    """
     frees_space: ClassVar[bool] = False
-    """It lets disk space be reclaimed, so a nearly full node still accepts it. Node operations count: they are few and
-    small, and adding a node is the remedy when every disk is full."""
+    """The command lets disk space be reclaimed, so a nearly full node still accepts it.
+
+    Node operations are included: they are few and small, and adding a node is the remedy when every disk is full.
+    """
     may_defer_replication: ClassVar[bool] = False
-    """It is plain message traffic: followers of the metadata shard need not receive it promptly."""
+    """The command is plain message traffic, so followers of the metadata shard need not receive it promptly."""
 
 
 class Barrier(BaseCommand, frozen=True, tag=0):
@@ -76,7 +81,10 @@ class StepTime(BaseCommand, frozen=True, tag=240):
 
 
 class RecordAudit(BaseCommand, frozen=True, tag=95):
-    """Metadata shard: add to the audit log. It keeps `records_max` changes, and as many denials, for `kept_ms`."""
+    """Metadata shard: add records to the audit log.
+
+    The log keeps at most `records_max` changes and `records_max` denials, each for `kept_ms`.
+    """
 
     records: tuple[AuditRecord, ...]
     kept_ms: int
@@ -353,7 +361,11 @@ class Question(Struct, frozen=True):
 
 
 class Inquire(BaseCommand, frozen=True, tag=28):
-    """On the coordinator's shard: answer participants. A coordinator that is not stored yet is fenced."""
+    """On the coordinator's shard: tell participants the state of their transactions.
+
+    If a coordinator is not stored yet, its participant is told to roll back, and the coordinator's frame is rejected if
+    it arrives later.
+    """
 
     questions: tuple[Question, ...]
 
@@ -405,13 +417,13 @@ class PrepareOnce(PrepareCoordinator, frozen=True, tag=39):
 
 
 class PublishEach(Publish, frozen=True, tag=97):
-    """Publish one batch whose records have a request id each, unless any of those is known."""
+    """Publish one batch with a request id for each record, unless any of the request ids is already known."""
 
     requests: tuple[Request, ...]
 
 
 class Ship(Publish, frozen=True, tag=220):
-    """Publish outbox rows to one topic, and remember them under `queue`, which is its first queue on this shard."""
+    """Publish outbox rows to one topic, and remember them under `queue`, the topic's first queue on this shard."""
 
     topic_id: int
     queue: int
@@ -419,7 +431,10 @@ class Ship(Publish, frozen=True, tag=220):
 
 
 class FenceSource(BaseCommand, frozen=True, tag=221):
-    """Reject a source's shipments to a topic below `token`. `queue` is the topic's first queue on this shard."""
+    """Reject a source's shipments to a topic whose fencing token is below `token`.
+
+    `queue` is the topic's first queue on this shard.
+    """
 
     topic: str
     topic_id: int
@@ -432,7 +447,7 @@ class FenceSource(BaseCommand, frozen=True, tag=221):
 
 
 class PrepareEach(Prepare, frozen=True, tag=98):
-    """Prepare one batch whose records have a request id each, unless any of those is known."""
+    """Prepare one batch with a request id for each record, unless any of the request ids is already known."""
 
     requests: tuple[Request, ...]
 
@@ -455,9 +470,9 @@ class Lease(BaseCommand, frozen=True, tag=5):
     """Lease messages of a queue to a consumer: first due redeliveries, then messages that were never delivered.
 
     `key_records_max` limits the messages per key on a key-ordered topic; 0 means 1. With `refund_expired`, an expiry of
-    the lease uses no attempt and marks its messages as suspects. A group without a position starts at the first
-    message that became visible at or after `start_at_ms`, if that is set. With `no_backoff`, an expiry that counts is
-    followed by no backoff.
+    the lease uses no attempt and marks its messages as suspects. A group without a position starts at the first message
+    that became visible at or after `start_at_ms`, if that is set. With `no_backoff`, messages are due at once even
+    after an expiry that uses an attempt.
     """
 
     group: str
@@ -493,7 +508,8 @@ class FilteredLease(Lease, frozen=True, tag=50):
 class CommitOffset(BaseCommand, frozen=True, tag=210):
     """Move the cursor of a group that consumes by offsets: forward, or with `may_rewind` in either direction.
 
-    With `is_read`, the consumer only reads from `offset`. That gives a new group its position, and confirms a reset.
+    With `is_read`, the consumer commits nothing and only reports that it reads from `offset`. That gives a new group
+    its position, and confirms a reset.
     """
 
     group: str
@@ -577,7 +593,7 @@ class Extend(BaseCommand, frozen=True, tag=8):
 
 
 class Release(BaseCommand, frozen=True, tag=35):
-    """Return unhandled messages: the attempt is refunded and they are due at once."""
+    """Give unhandled messages back to the queue: the attempt is refunded and the messages are due at once."""
 
     group: str
     ranges: tuple[LeasedRange, ...]
@@ -591,8 +607,8 @@ class PutGroup(BaseCommand, frozen=True, tag=16):
 
     With `new_only`, an existing group keeps its settings. `deletion` is the index of the last deletion of this name
     that the proposer knew of; a group from before that deletion must be removed first. The group keeps its topic
-    policies, unless `sets_policies` replaces them with `policies`. It keeps its options, unless `options_version` is
-    newer than theirs.
+    policies, unless `sets_policies` replaces them with `policies`. The group keeps its options, unless
+    `options_version` is higher than the stored version.
     """
 
     name: str
@@ -641,7 +657,7 @@ class ExpireGroup(BaseCommand, frozen=True, tag=42):
 
 
 class PutQuotas(BaseCommand, frozen=True, tag=90):
-    """Metadata shard: set the fields of a subject's quotas that `changed` names. With `create`, it is a new tenant."""
+    """Metadata shard: set the fields of a subject's quotas that `changed` names. `create` adds a new tenant."""
 
     subject: str
     quotas: Quotas
@@ -652,7 +668,7 @@ class PutQuotas(BaseCommand, frozen=True, tag=90):
 
 
 class PutDefaultQuotas(BaseCommand, frozen=True, tag=92):
-    """Metadata shard: set the fields that `changed` names of the quotas that each new "tenant" or "user" gets."""
+    """Metadata shard: change the default quotas of each new "tenant" or "user". `changed` names the fields to set."""
 
     kind: str
     quotas: Quotas
@@ -730,9 +746,10 @@ class EndReset(BaseCommand, frozen=True, tag=61):
 
 
 class ResetQueue(BaseCommand, frozen=True, tag=62):
-    """Any shard: move a group to `offset` on a queue, unless it has had this reset or a later one there.
+    """Any shard: move a group to `offset` on a queue, unless this reset or a later reset was already applied there.
 
-    It removes at most `limit` keys of the old state, and a timer removes the rest. `deletion` is as in PutGroup.
+    The command removes at most `limit` keys of the old state, and a timer removes the rest. `deletion` is as in
+    PutGroup.
     """
 
     group: str
@@ -779,7 +796,8 @@ class DeletedGroup(Struct, frozen=True):
 class ForgetGroups(BaseCommand, frozen=True, tag=43):
     """Any shard: remove the tombstones of the groups that were deleted up to index `until` of the metadata shard.
 
-    `groups` lists all those deletions since the last such command. It is rejected if one has not been carried out here.
+    `groups` lists all those deletions since the last such command. The command is rejected if this shard has not
+    carried out one of them.
     """
 
     until: int
@@ -791,8 +809,9 @@ class ForgetGroups(BaseCommand, frozen=True, tag=43):
 class DropDeadLetters(BaseCommand, frozen=True, tag=34):
     """Any shard: delete a group's dead letters on a queue that were dead-lettered by `until_ms`.
 
-    It starts at the lowest offset and stops at the first younger one. Dead letters from one queue entry share a key and
-    are deleted together, at most `limit` keys per command. Repeat it until the result is complete.
+    The command starts at the lowest offset and stops at the first dead letter that is newer than `until_ms`. Dead
+    letters from one queue entry share a key and are deleted together, at most `limit` keys per command. Repeat it until
+    the result is complete.
     """
 
     group: str
@@ -822,13 +841,13 @@ class CompactDeadLetters(BaseCommand, frozen=True, tag=180):
 
 
 class CountUsage(BaseCommand, frozen=True, tag=181):
-    """Any shard: add at most `limit` more of its keys to the usage counters. Repeat it until all are counted."""
+    """Any shard: add at most `limit` more keys to the usage counters. Repeat the command until all keys are counted."""
 
     limit: int
 
 
 class DiscardDeadLetters(BaseCommand, frozen=True, tag=63):
-    """Any shard: delete those of these ascending offsets that are dead letters of a group. A repeat changes nothing."""
+    """Any shard: delete a group's dead letters at these ascending offsets. Repeating the command changes nothing."""
 
     group: str
     topic: str
@@ -854,7 +873,9 @@ class RedriveDeadLetters(BaseCommand, frozen=True, tag=64):
     run: int
     checked_offsets: tuple[int, ...] = ()
     """For each queue of `growth.family_of`, the offset up to which the leader found no message that overtakes these
-    letters. A letter stays dead if its key has a message from there on. Empty: all letters are redriven."""
+    dead letters. A dead letter is not redriven if its key has a message at or after that offset. If this is empty, all
+    the dead letters are redriven.
+    """
 
 
 class Redeliver(BaseCommand, frozen=True, tag=66):
@@ -867,7 +888,9 @@ class Redeliver(BaseCommand, frozen=True, tag=66):
     offsets: tuple[int, ...]
     run: int
     marks_repair: bool = False
-    """Tell consumers that it is a repair (see `state.Redrive`), and take the dead letters of earlier repairs too."""
+    """Mark the messages as a repair for consumers (see `state.Redrive`), and also redeliver the dead letters that
+    earlier repairs left.
+    """
     skip_held: bool = False
 
 
@@ -1021,7 +1044,9 @@ class PutNode(BaseCommand, frozen=True, tag=19):
 
 
 class PutLayout(BaseCommand, frozen=True, tag=120):
-    """Metadata shard: replace the layout, whose version must still be that of `layout`, and record its new shards."""
+    """Metadata shard: replace the layout and record its new shards, if the stored version still equals
+    `layout.version`.
+    """
 
     layout: Layout
     added: tuple[AddedShard, ...]

@@ -88,7 +88,8 @@ class Draft:
         self._fresh: dict[bytes, None] = {}
         # The keys of `_written` that exist, sorted.
         self._present: list[bytes] = []
-        # Maps the start of a range to the view's first unwritten key in it, so later reads skip the overwritten keys.
+        # Maps the start of a range to the first key of the view in that range that this entry has not written, so that
+        # later reads skip the overwritten keys.
         self._passed: dict[bytes, bytes] = {}
         self._in_doubt: int | None = None
         self._bodies: dict[int, int] = {}

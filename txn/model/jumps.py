@@ -1,8 +1,8 @@
-"""The jumps of a shard's time, and the ages that do not rest on them.
+"""The jumps of a shard's time, and how to compute ages that exclude them.
 
-A shard's time jumps ahead when a new leader's clocks show more time than any node has measured: after an outage of the
-whole shard, or because most clocks are wrong. The two cannot be told apart, so a jump counts towards no age after which
-something is deleted or forgotten. `maintenance.time_steps` records the jumps.
+A shard's time jumps ahead when a new leader's clocks show more elapsed time than any node has measured. That happens
+after an outage of the whole shard, or when most clocks are wrong. The two cases cannot be told apart, so the skipped
+time never counts towards an age at which something is deleted or forgotten. `maintenance.time_steps` records the jumps.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ _NO_STEPS = ClockState()
 
 
 def state_of(draft: Draft) -> ClockState:
-    """Return the record of the shard's steps."""
+    """Return the record of the steps that the shard's time has taken."""
     return draft.get(keys.CLOCK, ClockState) or _NO_STEPS
 
 
 def cutoff_ms(draft: Draft, now_ms: int, age_ms: int) -> int:
-    """Return the latest timestamp that is at least `age_ms` old without the jumps since."""
+    """Return the latest timestamp that is at least `age_ms` old, not counting the time that jumps have skipped."""
     found_ms = now_ms - age_ms
     for jump in reversed(state_of(draft).jumps):
         if found_ms >= jump.to_ms:
@@ -33,9 +33,10 @@ def cutoff_ms(draft: Draft, now_ms: int, age_ms: int) -> int:
 
 
 def postponed_ms(draft: Draft, due_ms: int, set_index: int | None = None) -> int:
-    """Return a due time plus the jumps that brought it closer.
+    """Return a due time, postponed by the jumps that brought it closer.
 
-    `set_index` is the entry that set the time. If that is unknown, only the jumps that passed over the time count.
+    `set_index` is the index of the entry that set the due time. If it is None, only the jumps that passed over the due
+    time count.
     """
     for jump in state_of(draft).jumps:
         if jump.from_ms < due_ms and (due_ms <= jump.to_ms if set_index is None else set_index < jump.index):
@@ -60,13 +61,16 @@ def certain_ms(draft: Draft, now_ms: int) -> int:
 
 
 def earliest_ms(draft: Draft, entry: QueueEntry) -> int:
-    """Return a lower bound of the visible times of a queue entry and all that follow it."""
+    """Return a lower bound on the visible times of this queue entry and of all later entries."""
     state = state_of(draft)
     may_precede_step = entry.source.reference.index < state.back_index
     return min(entry.visible_ms, state.lowest_ms) if may_precede_step else entry.visible_ms
 
 
 def rising_ms(draft: Draft) -> int:
-    """Return a time that never decreases. After a step back it runs at half speed until the shard's time reaches it."""
+    """Return a time that never decreases.
+
+    After the shard's time has stepped back, this time advances at half speed until the shard's time catches up.
+    """
     state = state_of(draft)
     return max(draft.stamped_ms, state.highest_ms + (draft.stamped_ms - state.to_ms) // 2 if state.highest_ms else 0)

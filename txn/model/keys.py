@@ -67,7 +67,7 @@ FENCES = b"f"
 SOURCES = b"j"
 MIRROR_POSITIONS = b"o"
 MIRRORS = b"om"
-"""No position has this prefix, because topic ids count from 1."""
+"""No key under `MIRROR_POSITIONS` has this prefix, because a topic id's first byte is never that high."""
 MQTT = b"m"
 """Sessions and retained messages. `mqtt.layout` lays out their keys."""
 REQUESTS = b"q"
@@ -98,7 +98,7 @@ REMAINDER_USAGE = b"bp"
 REMEMBERED_USAGE = b"br"
 GROUP_NAME_USAGE = b"bg"
 CLOCK = b"z"
-"""A single key, from the first step of the shard's time on."""
+"""A single key, which exists once the shard's time has stepped: the ClockState."""
 MACHINE_VERSION = b"r"
 """A single key: the state machine version that all members support."""
 
@@ -394,7 +394,7 @@ def fence_part(instance: int, sequence: int, principal: str) -> bytes:
 
 
 def fence_key(instance: int, sequence: int, principal: str) -> bytes:
-    """Return the key of a fence, which keeps a principal's coordinator frame from being stored."""
+    """Return the key of a FenceState, which makes the shard reject a principal's coordinator frame."""
     return FENCES + fence_part(instance, sequence, principal)
 
 

@@ -51,7 +51,7 @@ class Rejection(Enum):
     EARLIER_EPOCH = "EARLIER_EPOCH"
     """The transaction was in doubt when the epoch began, and this decision needs an operator."""
     FENCED = "FENCED"
-    """A participant asked about this frame before it was stored, and was told to roll back."""
+    """This coordinator's frame came too late: a participant had already asked about it, and was told to roll back."""
     EMPTY_BATCH = "EMPTY_BATCH"
     """A frame that forms one transaction has a batch with no records."""
     LEASE_LOST = "LEASE_LOST"
@@ -146,7 +146,7 @@ class RequestRepeated(Struct, frozen=True):
 
 
 class Cancelled(Struct, frozen=True):
-    """A delayed message is cancelled. `repeated` means that an earlier command did it."""
+    """A delayed message is cancelled. `repeated` means that an earlier command had already cancelled it."""
 
     topic: str
     due_ms: int
@@ -272,7 +272,9 @@ class QueueTrimmed(Struct, frozen=True):
 
 
 class MqttSessionOpened(Struct, frozen=True):
-    """The index of the entry that opened the session, what it had stored, and the server that held it, or 0."""
+    """An opened session: the index of the opening entry, the stored progress, and the server that held it before, or
+    0.
+    """
 
     index: int
     is_resumed: bool
@@ -297,7 +299,7 @@ class Resolved(Struct, frozen=True):
 
 
 class SourceFenced(Struct, frozen=True):
-    """The lowest token that is still accepted, and the rows of the last shipment."""
+    """The lowest fencing token that the shard still accepts from the source, and the rows of the last shipment."""
 
     token_min: int
     rows: bytes

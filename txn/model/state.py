@@ -53,7 +53,8 @@ class BodyState(Struct, frozen=True):
 
 
 class Counting(Struct, frozen=True):
-    """The keys below `next_key` are included in the `StoredBytes` counters, which began at `since_index`.
+    """The progress of the usage scan. The `StoredBytes` counters include the keys below `next_key`, and counting began
+    at entry `since_index`.
 
     See `messages.usage`.
     """
@@ -63,14 +64,14 @@ class Counting(Struct, frozen=True):
 
 
 class BatchUsage(Struct, frozen=True):
-    """How many records of a tenant's batch count by their shares; see `messages.usage`."""
+    """How many records of a tenant's batch are counted in the usage counters; see `messages.usage`."""
 
     tenant: str
     records: int
 
 
 class StoredBytes(Struct, frozen=True):
-    """A counter of `messages.usage`. It does not exist while it is 0."""
+    """A usage counter; see `messages.usage`. A counter that reaches 0 is deleted."""
 
     size: int
 
@@ -137,7 +138,10 @@ class ResetLog(Struct, frozen=True):
 
 
 class PendingReset(Struct, frozen=True):
-    """Metadata shard: a reset that some shard has yet to carry out. `deletion` tells which group of that name."""
+    """Metadata shard: a reset that some shard has yet to carry out.
+
+    `deletion` is as in GroupState. It distinguishes the group from earlier and later groups of the same name.
+    """
 
     group: str
     deletion: int
@@ -149,8 +153,8 @@ class PendingReset(Struct, frozen=True):
 class Split(Struct, frozen=True):
     """A queue's place in a key-ordered topic that has grown to `queue_count` queues; see `consumption.growth`.
 
-    An added queue took its keys from queue `parent` when that had reached `parent_offset`. `offsets` has its own next
-    offset each time that it gave keys away.
+    An added queue took its keys from queue `parent` when the parent's next offset was `parent_offset`. `offsets` has
+    this queue's own next offset at each time that the topic grew and split it.
     """
 
     queue_count: int
@@ -162,9 +166,9 @@ class Split(Struct, frozen=True):
 class QueueState(Struct, frozen=True):
     """A queue. Offsets [first_offset, next_offset) are visible.
 
-    `dropping` means that it is closed to new messages. `removing` means that part of its data is gone, so it cannot be
-    reopened; removal resumes at key `left_from`. `held` counts decided messages in hold queues, and is 0 unless the
-    queue is key-ordered. `queue_count` is the count that the topic was created with.
+    `dropping` means that the queue is closed to new messages. `removing` means that part of its data is gone, so it
+    cannot be reopened; removal resumes at key `left_from`. `held` counts decided messages in hold queues, and is 0
+    unless the queue is key-ordered. `queue_count` is the count that the topic was created with.
     """
 
     topic_id: int
@@ -184,7 +188,10 @@ class QueueState(Struct, frozen=True):
     options: TopicOptions = NO_OPTIONS
     split: Split | None = None
     redriven_until: int = 0
-    """The offset after the last entry that is for one group only. Leases from there on need not look for any."""
+    """The offset after the last redriven entry.
+
+    A lease from this offset on need not look for entries of other groups.
+    """
     mirrored: bool = False
     """Whether a mirror has ever written to this queue or to one that was split from it."""
 
@@ -203,19 +210,23 @@ class Source(Struct, frozen=True):
     origin: Origin | None = None
     """Set for a mirrored batch, which keeps the identity and position of the original."""
     is_plain: bool = False
-    """Whether the batch is known to have been published outside a transaction. It only advises the leader which dead
-    letters to expire. No rule may read it, because a replica that ran a version before 12 has False here."""
+    """Whether the batch is known to have been published outside a transaction. The leader uses this only to choose
+    which dead letters to expire. No command's result may depend on it, because a replica that ran a version before 12
+    has False here.
+    """
 
 
 class Redrive(Struct, frozen=True):
-    """Marks a queue entry as redriven dead letters, which only the group with this number receives.
+    """Marks a queue entry as appended again for one group. Only the group with `group_number` receives the entry.
 
-    They keep the `replay_epoch` in which they died, or an inbox that applied them before the replay would skip them.
-    With `attempts`, it is the retry of a message that was sent back so many times; see `consumption.offsets`.
-    `visible_ms` is then the visible time of the entry in which it first failed.
+    Redriven dead letters keep the `replay_epoch` in which they failed. Otherwise an inbox that had applied the messages
+    before the replay would skip them.
 
-    With `repair_ms`, the group had finished them, and they first became visible then. It and `skip_held` are only
-    passed on to consumers.
+    If `attempts` is set, the entry is the retry of a message that a consumer has sent back that many times; see
+    `consumption.offsets`. `visible_ms` is then the visible time of the entry in which the message first failed.
+
+    If `repair_ms` is set, the entry is a repair: the group had already finished the messages, which first became
+    visible at `repair_ms`. The state machine only passes `repair_ms` and `skip_held` on to consumers.
     """
 
     group_number: int
@@ -322,7 +333,7 @@ class VersionState(Struct, frozen=True):
 
 
 class Jump(Struct, frozen=True):
-    """Time that no node has measured, which the shard skipped at the entry `index`."""
+    """A jump of the shard's time at entry `index`, over a period that no node has measured."""
 
     index: int
     from_ms: int
@@ -345,7 +356,7 @@ class ClockState(Struct, frozen=True):
 
 
 class FenceState(Struct, frozen=True):
-    """A frame that this principal can no longer store, because a participant was told that it is rolled back."""
+    """Makes the shard reject a coordinator's frame until `deadline_ms`, because a participant was told to roll back."""
 
     deadline_ms: int
 
@@ -389,7 +400,8 @@ class FrameState(Struct, frozen=True):
     """The deduplication record of a frame. `halves_left` counts its unexpired half batches (0 for a publish).
 
     `cross_shard_crc32` is the checksum of its coordinator or participant list, or 0 if it has neither. `request_id`
-    names the RequestState that expires with this record, if any, and `record_request_ids` those of its single records.
+    names the RequestState that expires with this record, if any, and `record_request_ids` does the same if each message
+    of the frame has its own request id.
     """
 
     prepared: bool
@@ -404,7 +416,7 @@ class FrameState(Struct, frozen=True):
 
 
 class SourceState(Struct, frozen=True):
-    """The lowest token that a source may use on a topic, and the token and rows of its last shipment."""
+    """The lowest fencing token that a source may use on a topic, and the token and rows of its last shipment."""
 
     token_min: int
     token: int
@@ -425,7 +437,8 @@ class RequestState(Struct, frozen=True):
 class OffsetState(Struct, frozen=True):
     """Marks a cursor whose group consumes by offsets; see `consumption.offsets`.
 
-    Without `has_offset`, the cursor only holds a lock. `reset_ms` is the last reset that the consumer has followed.
+    `has_offset` is false until the consumer has reported an offset, and the cursor then only holds a lock. `reset_ms`
+    is the last reset that the consumer has followed.
     """
 
     has_offset: bool
@@ -447,7 +460,7 @@ class CursorState(Struct, frozen=True):
     pairs in ascending order: the replay epoch of the messages from that offset up to the next pair.
 
     `unhandled` has the ranges of offsets that may have been finished without being handled, and `filter_id` identifies
-    the filter under which the others were passed; see `consumption.unhandled`.
+    the filter under which the group passed the other offsets; see `consumption.unhandled`.
     """
 
     group: str
@@ -468,11 +481,14 @@ class CursorState(Struct, frozen=True):
     filter_id: int = 0
     offsets: OffsetState | None = None
     skipped: tuple[tuple[int, int], ...] = ()
-    """Ranges that the group has certainly passed without a lease. Like `unhandled`, no rule may read them."""
+    """The ranges of offsets that the group has certainly passed without a lease.
+
+    Like `unhandled`, they may differ between replicas, so no command's result may depend on them.
+    """
     reached_offset: int | None = None
-    """No offset from here on was delivered before the last reset or change to leases. None if that is not recorded."""
+    """No offset at or above this one was delivered before the last reset or switch to leases. None if unknown."""
     followed_until: int = 0
-    """Offsets below this may have been finished at another site instead. No rule may read it."""
+    """Offsets below this one may have been finished at another site. No command's result may depend on this field."""
 
 
 class InFlightRange(Struct, frozen=True):
@@ -482,8 +498,8 @@ class InFlightRange(Struct, frozen=True):
     until `due_ms`, or, if `lease` is 0, waits until `due_ms`. If both are 0, it waits for key locks.
 
     `attempt` counts the deliveries that were not refunded, including the current lease. `refund_expired` means that an
-    expiry of this lease is refunded. `suspect` means that an earlier expiry was, so the messages are leased singly.
-    With `no_backoff`, the messages are due as soon as this lease expires.
+    expiry of this lease is refunded. `suspect` means that an earlier lease expired and was refunded, so the messages
+    are leased singly. With `no_backoff`, the messages are due as soon as this lease expires.
     """
 
     first_offset: int
@@ -496,7 +512,10 @@ class InFlightRange(Struct, frozen=True):
     suspect: bool = False
     no_backoff: bool = False
     reason: str = ""
-    """Why the last attempt failed. No rule may read it, because a replica that ran a version before 13 lacks it."""
+    """Why the last attempt failed.
+
+    No command's result may depend on this field, because a replica that ran a version before 13 lacks it.
+    """
 
 
 class DeadState(Struct, frozen=True):

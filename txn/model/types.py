@@ -12,23 +12,37 @@ import msgspec
 
 STATE_MACHINE_VERSION = 14
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
-is stamped with the lowest version that can apply it (`commands.machine_version`). The versions added: 2, TrimQueue; 3,
-nodes and operations; 4, check recipients and answers (CheckSent); 5, key-ordered topics; 6, cross-shard transactions;
-7, several messages of a key per lease, and group deletion; 8, lease tokens that keep increasing when a queue is
-recreated, once all members support it; 9, more than five nodes; 10, dead-letter expiry; 11, refunded attempts,
-JoinGroup, per-topic retry policies and request ids; 12, kept dead letters, the accounting of all stored data,
-consuming by offsets, and the removal of tombstones; 13, shipments, and `HEADER(name)` and `5L` in stored filters;
-14, steps of a shard's time."""
+is stamped with the lowest version that can apply it (`commands.machine_version`). What each version added:
+
+- 2: TrimQueue.
+- 3: nodes and node operations.
+- 4: the recipients and answers of checks (CheckSent).
+- 5: key-ordered topics.
+- 6: cross-shard transactions.
+- 7: several messages of a key per lease, and group deletion.
+- 8: lease tokens that keep increasing when a queue is recreated, once all members support this version.
+- 9: more than five nodes.
+- 10: the expiry of dead letters.
+- 11: refunded attempts, JoinGroup, per-topic retry policies and request ids.
+- 12: kept dead letters, the accounting of all stored data, consuming by offsets, and the removal of tombstones.
+- 13: shipments, and `HEADER(name)` and `5L` in stored filters.
+- 14: steps of a shard's time, and redrives that leave overtaken dead letters alone.
+"""
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
 shard's first such command, which also raises the state format."""
 MACHINE_VERSION_12 = 12
-"""The version of what was added since the second release. It is committed like version 11, which it includes. A changed
-rule for an older command applies only once `versioning.known` has reached it, or the replicas would diverge."""
+"""The version that follows the second release. The leader commits it with RaiseVersion, like version 11, which it
+includes. If this version changes the behaviour of an older command, the change applies only once `versioning.known` has
+reached this version. Otherwise the replicas would diverge.
+"""
 MACHINE_VERSION_13 = 13
-"""It is committed like version 11, before a shard's first shipment."""
+"""The leader commits RaiseVersion with this version before a shard's first shipment."""
 MACHINE_VERSION_14 = 14
-"""It is committed to every shard as soon as all nodes support it, because a clock may be wrong at the next start."""
+"""RaiseVersion with this version is committed to every shard as soon as all nodes support it.
+
+StepTime must already be available if a clock is wrong at the next start.
+"""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be
@@ -53,7 +67,7 @@ class TopicPolicy(Struct, frozen=True):
 
 
 class Quotas(Struct, frozen=True, repr_omit_defaults=True):
-    """The limits of a tenant or user, where 0 means none; or its usage in the same units."""
+    """The limits of a tenant or user, where 0 means no limit. The same struct also reports usage."""
 
     messages_per_second: int = 0
     bytes_per_second: int = 0
@@ -90,7 +104,7 @@ class TopicOptions(Struct, frozen=True, repr_omit_defaults=True):
     max_rate: int = 0
     """Messages per second that the leaders accept together; 0 for no limit."""
     paused: bool = False
-    """Whether new messages are rejected. Decisions are not."""
+    """Whether new messages are rejected. Decisions are still accepted."""
 
 
 NO_OPTIONS = TopicOptions()
@@ -114,7 +128,7 @@ class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
     tags: str = ""
     where: str = ""
     dead_letters_kept_ms: int = 0
-    """How long dead letters are kept; 0 leaves it to the whole group, and then to the cluster."""
+    """How long dead letters are kept. With 0, the option of the whole group applies, or else the cluster's setting."""
 
 
 class Reset(Struct, frozen=True):
@@ -150,7 +164,9 @@ class Identity(Struct, frozen=True):
 
 
 class Shipment(Struct, frozen=True):
-    """A relay's `source`, its fencing token, and its own names for the rows that a frame carries."""
+    """What an outbox shipper adds to a frame: the outbox's `source` id, its fencing token, and the names of the
+    rows.
+    """
 
     source: bytes
     token: int
@@ -169,9 +185,9 @@ class Batch(Struct, frozen=True):
     """The metadata of a record batch, whose bytes are in the body region of the Raft entry.
 
     `start` and `length` locate the bytes in the entry's payload, and `crc32c` is their checksum. `queue_count` must be
-    the count that the topic was created with. `delivery_times_ms` is empty or has one item per record. So has
-    `key_hashes`, the XXH64 of each record's key, which is set for key-ordered topics. On a priority topic, `priorities`
-    has a byte per record, or a single one for all.
+    the count that the topic was created with. `delivery_times_ms` is empty or has one item per record. On a key-ordered
+    topic, `key_hashes` has the XXH64 of each record's key. On a priority topic, `priorities` has a byte per record, or
+    a single one for all.
     """
 
     topic: str
@@ -227,7 +243,7 @@ class Role(IntEnum):
     SIBLING = 2
     """A coordinator sibling: another batch of the coordinator's frame, decided with it in the same entry."""
     PARTICIPANT = 3
-    """It follows the decision of its coordinator, which may be on any shard."""
+    """The batch follows the decision of its coordinator, which may be on any shard."""
 
 
 class Inherited(IntEnum):
@@ -235,11 +251,16 @@ class Inherited(IntEnum):
 
     NO = 0
     WHOLE = 1
-    """Its producers may commit it. Only an operator may roll it back, because its marker row may have been cleaned."""
+    """The producers may commit the batch. Only an operator may roll it back: a missing marker row proves nothing,
+    because the row may have been cleaned up after a commit.
+    """
     ROLLBACK_REFUSED = 2
     """Like WHOLE, and a producer has answered rollback for a record."""
     INCOMPLETE = 3
-    """Another part of its cross-shard transaction is lost. It is not checked, and only an operator may decide it."""
+    """Another part of the cross-shard transaction is lost.
+
+    The batch is not checked, and only an operator may decide it.
+    """
 
 
 class TransactionState(IntEnum):
@@ -273,7 +294,7 @@ class DeliveryStage(IntEnum):
     SKIPPED = 8
     """Never delivered, because the group started after it or was reset past it."""
     PASSED = 9
-    """The group is past it, and the state does not tell whether a consumer handled it."""
+    """The group's cursor is past the message, and the state does not tell whether a consumer handled it."""
 
 
 class NodeStage(IntEnum):
