@@ -1,4 +1,7 @@
-"""Subscriptions, which are pushed messages as their credit allows, and fetches, which pull them."""
+"""Subscriptions and fetches.
+
+The node pushes messages to a subscription as far as its credit allows; a fetch pulls them.
+"""
 
 from __future__ import annotations
 
@@ -46,8 +49,10 @@ from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries.offsets import excludes_leases
 
 GATHER_S = 0.25
-"""How long a fetch keeps leasing after its first message or its deadline. A busy topic always has more, and the first
-leases are already running."""
+"""How long a fetch keeps leasing after its first message or its deadline.
+
+The time is limited because a busy topic always has more messages, and the first leases are already running out.
+"""
 STALL_SCAN_S = 5.0
 """Interval of the scan for stalled consumers."""
 
@@ -74,7 +79,10 @@ class Consumers:
         self._stall_timer: asyncio.TimerHandle | None = None
 
     def count(self, group: str = "") -> int:
-        """Return how many subscriptions are open on this node. Those of one group include its waiting pollers."""
+        """Return how many subscriptions are open on this node.
+
+        With `group`, count that group's, plus its waiting pollers.
+        """
         if not group:
             return len(self._subscriptions)
         return sum(each.member.group == group for each in self._subscriptions) + self.watches.count(group)
@@ -85,13 +93,17 @@ class Consumers:
 
     @asynccontextmanager
     async def subscribe(self, options: ConsumerOptions, sink: Sink) -> AsyncIterator[Subscription]:
-        """Lease messages into `sink` until the block ends, then release those that were not sent. Raises Refused."""
+        """Lease messages into `sink` until the block ends, then release the messages that were not sent.
+
+        Raises Refused.
+        """
         check_subscription(options)
         if options.start_at_ms:
             require_support(self._cluster, self._cluster.metadata)
         await self._usable_topic(options.topic)
         await self._ensure_group(options.group)
-        # Look again: the topic may have been deleted meanwhile, and only registered subscriptions are told.
+        # Look the topic up again. It may have been deleted meanwhile, and only registered subscriptions are notified of
+        # a deletion.
         topic = await self._usable_topic(options.topic)
         self._check_kind(options.group, topic)
         subscription = Subscription(partial(Member, options, self._unsent), topic.topic_id, sink)
@@ -107,7 +119,7 @@ class Consumers:
                 self.presence.present(options.group),
                 Tasks(lambda error: log.error("joining a group failed", exc_info=error)) as tasks,
             ):
-                # A lease fixes the position too, but only once the consumer has given credit.
+                # The first lease would also give the group its position, but not until the consumer has granted credit.
                 tasks.start(join_led_shards(self._cluster, options, topic))
                 yield subscription
         finally:
@@ -153,7 +165,7 @@ class Consumers:
         self._stall_timer = loop.call_later(STALL_SCAN_S, self._end_stalled) if self._subscriptions else None
 
     def metadata_changed(self, changed: MetadataChanged) -> None:
-        """End the subscriptions and fetches of deleted topics, and extend the others to added queues."""
+        """End the subscriptions and fetches of deleted topics, and add all other consumers to newly added queues."""
         self.watches.metadata_changed(changed)
         for subscription in list(self._subscriptions):
             if self._is_gone(subscription.member.topic, subscription.topic_id):
@@ -172,7 +184,7 @@ class Consumers:
             self._delivery.join(member, topic)
 
     def _is_gone(self, name: str, topic_id: int) -> bool:
-        """Return whether the topic was deleted, though another one may have its name by now."""
+        """Return whether the topic was deleted. A new topic may have the same name by now."""
         topic = self._cluster.find_topic(name)
         return topic is None or topic.topic_id != topic_id
 
@@ -210,7 +222,10 @@ class Consumers:
         return found
 
     def _check_kind(self, group: str, topic: TopicInfo) -> None:
-        """Tell a consumer why it gets nothing if its group consumes by offsets. One queue led here shows that."""
+        """Raise CONSUMER_KIND_CONFLICT if the group consumes by offsets, so that a consumer learns why it gets nothing.
+
+        It is enough to look at one queue that this node leads.
+        """
         for queue, shard in enumerate(map(self._cluster.shards.get, topic.queue_shards)):
             if shard is not None and shard.is_leader:
                 if excludes_leases(shard.view, group, topic.name, topic.topic_id, queue, shard.clock_ms):
@@ -225,13 +240,16 @@ class Consumers:
         settled: asyncio.Event,
         wait_ms: int,
     ) -> None:
-        """Return once no lease is in flight and messages were found, or the wait, the topic or the node has ended."""
+        """Wait until no Lease command is in flight and the fetch can return.
+
+        The fetch can return once messages were found, the wait is over, the topic is deleted or the node drains.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_ms / 1_000
         last_lease = deadline + GATHER_S
         with Tasks() as tasks:
             drain = tasks.start(self._draining.begun.wait())
-            # Leased messages must be returned, so commands in flight are awaited even after the deadline.
+            # The reply must include every leased message, so commands in flight are awaited even after the deadline.
             while member.in_flight or not (
                 found
                 or self._draining.begun.is_set()

@@ -1,6 +1,7 @@
 """Consumes a group's dead letters like a queue: a reader leases them, and its acknowledgement deletes them.
 
-These leases are only in the memory of the shard's leader. After an election, what was leased is delivered again.
+These leases are only in the memory of the shard's leader. After an election, the leased dead letters are delivered
+again.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from tallymq.txn.queries import lookup
 from tallymq.txn.queries.dead_letters import Criteria, select
 
 LEASED_MAX = 1_000
-"""Leased dead letters of one group on one node. Each read passes over them."""
+"""The most leased dead letters of one group on one node. Each read has to step over all of them."""
 GROUPS_MAX = 1_000
-"""Groups with leased dead letters on one node."""
+"""The most groups with leased dead letters on one node."""
 READ_BYTES_MAX = 2 << 20
 """A read ends once its records' batches have this size."""
 PAGE = 128
@@ -43,7 +44,7 @@ class DeadLetterReads:
         self._authorizer = authorizer
         self._cluster = cluster
         self._leased: dict[str, dict[_Key, float]] = {}
-        """By group, the loop time at which each lease ends."""
+        """The event loop time at which each lease ends, by group."""
         self._groups = pools.get("dead_letter_groups", GROUPS_MAX, "groups with leased dead letters")
         """A group counts against its own tenant, not against its reader."""
 
@@ -68,7 +69,7 @@ class DeadLetterReads:
             if key in self._leased.get(group, ()):
                 continue
             size += letter.reference.length
-            # It is leased before it is read, so that a damaged one does not block the rest.
+            # Lease the dead letter before reading it, so that a damaged dead letter does not block the following ones.
             if (found and size > READ_BYTES_MAX) or not self._hold(group, key, lease_ms):
                 break
             found.append(_delivered(led, queue, letter, lease_ms))
@@ -78,7 +79,7 @@ class DeadLetterReads:
         return found
 
     async def settle_dead_letter(self, principal: Principal, group: str, leased: LeasedRange, lease_ms: int) -> None:
-        """Let the lease of one dead letter run for `lease_ms` from now, or with 0 delete the dead letter."""
+        """Make the lease of one dead letter end `lease_ms` from now. If `lease_ms` is 0, delete the dead letter."""
         check_name(group, "consumer_group")
         check_ranges([leased])
         check_range(lease_ms, 0, LEASE_MS_MAX, "lease_ms")
@@ -131,7 +132,10 @@ class DeadLetterReads:
 
 
 def _token(queue: QueueInfo) -> int:
-    """Return what stands for the lease in a receipt. It differs for a topic that was recreated, and is never 0."""
+    """Return the number that takes the place of a lease token in a receipt.
+
+    The number changes when the topic is recreated, and is never 0.
+    """
     return queue.topic_id + 1
 
 

@@ -1,7 +1,8 @@
-"""The metadata shard's leader decides whether a group's filter may change: not while a live consumer states it.
+"""Decides, on the metadata shard's leader, whether a group's filter may change.
 
-Each node and gateway with such a consumer keeps a `hold_filter` call open here (`filter_holds`). Holds are not
-replicated: a new leader delays changes until they have had time to arrive.
+A filter must not change while a live consumer has subscribed with it. Each node and gateway with such a consumer keeps
+a `hold_filter` call open here, called a *hold* (`filter_holds`). Holds are not replicated, so a new leader delays
+changes until the holds have had time to arrive.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ from tallymq.txn.model.types import MACHINE_VERSION_13
 from tallymq.txn.queries import lookup
 
 HOLD_S = 1.5
-"""The length of one hold call: below the time after which a forwarded call is sent again."""
+"""The duration of one hold call. It is shorter than the time after which a forwarded call is sent again."""
 RESERVED_S = 3.0
 """How long a change waits for the next hold to arrive, after a claim, a hold or an election."""
 LEAVING_S = 0.5
-"""How long a change waits for a hold to end. A consumer that has just closed may still have one."""
+"""How long a change waits for a hold to end. A consumer that has just closed may still have a hold."""
 POLL_S = 0.02
 
 log = structlog.get_logger("tallymq.service.core.consume.filter_claims")
@@ -51,7 +52,9 @@ class FilterClaims:
         self._complete_s = 0.0
 
     def leadership(self, shard: int, is_leader: bool) -> None:
-        """On a new metadata leader, note that the holds are still on their way from the previous one."""
+        """If this node has become the metadata leader, allow time for the holds to move here from the previous
+        leader.
+        """
         if is_leader and shard == METADATA_SHARD:
             self._complete_s = asyncio.get_running_loop().time() + RESERVED_S
 
@@ -97,7 +100,10 @@ class FilterClaims:
 
     @asynccontextmanager
     async def changing(self, group: str, topic: str, wanted: Filter) -> AsyncIterator[None]:
-        """Enter once the filter may become `wanted`, and exclude other changes. Raises Refused."""
+        """Enter the block once the filter may change to `wanted`, and exclude other changes meanwhile.
+
+        Raises Refused.
+        """
         self.require_support(group, topic, wanted)
         key, now_s = (group, topic), asyncio.get_running_loop().time
         lock, began_s = self._locks.setdefault(key, asyncio.Lock()), now_s()

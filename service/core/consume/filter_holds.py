@@ -1,4 +1,4 @@
-"""Tells the metadata shard's leader which filters the consumers of this node or gateway have stated."""
+"""Tells the metadata shard's leader which filters the consumers of this node or gateway have subscribed with."""
 
 from __future__ import annotations
 
@@ -44,7 +44,10 @@ class _Hold:
 
 
 class FilterHolds:
-    """One hold per principal, group, topic and filter. The two calls run `claim_filter` and `hold_filter`."""
+    """Keeps one hold per principal, group, topic and filter.
+
+    `claim` and `hold` call `claim_filter` and `hold_filter` on the metadata shard's leader.
+    """
 
     def __init__(self, claim: LeaderCall, hold: LeaderCall, pools: Pools) -> None:
         self._shares = pools.get("filters", HELD_MAX, "filters of consumers")
@@ -64,7 +67,10 @@ class FilterHolds:
         options: ConsumerOptions,
         subscribe: Callable[[ConsumerOptions], AbstractAsyncContextManager[_Subscription]],
     ) -> AsyncIterator[_Subscription]:
-        """Hold the consumer's filter during a subscription, and end that if the filter is lost. Raises Refused."""
+        """Hold the consumer's filter during a subscription, and end the subscription if the hold is lost.
+
+        Raises Refused.
+        """
         async with self._held(principal, options) as (_, hold), subscribe(_as_held(options)) as subscription:
             hold.subscribers.add(subscription.end)
             try:
@@ -109,7 +115,8 @@ class FilterHolds:
     async def _keep(self, key: _Key, hold: _Hold) -> None:
         while True:
             try:
-                # The task inherits the deadline of its first caller, but serves others too.
+                # The task inherits the deadline of the caller that started it. Clear the deadline, because the task
+                # serves later callers too.
                 with deadline(None):
                     await self._hold(*key)
             except Exception as error:  # noqa: BLE001 - the subscribers get it as an error code

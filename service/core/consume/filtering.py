@@ -1,4 +1,4 @@
-"""Leases for a group that has a filter: the leader evaluates it in time slices, then proposes the verdicts."""
+"""Leases for a group that has a filter. The leader evaluates the filter in time slices, and proposes the results."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tallymq.txn.queries import lookup
 
 
 class FilteredLeases:
-    """Serves one dispatcher. It keeps the verdicts that a lease did not use for the next one."""
+    """Leases for one dispatcher. The filter results that a lease did not use are kept for the next lease."""
 
     def __init__(self, cluster: Cluster, shard: Shard, topic_id: int) -> None:
         self._cluster = cluster
@@ -23,7 +23,10 @@ class FilteredLeases:
         """None while the group is not known to have a filter."""
 
     async def lease(self, plain: Lease, stated: Filter | None) -> Result:
-        """Lease under the shard's copy of the filter, unless the consumer has stated another. Raises Refused."""
+        """Lease under the shard's copy of the group's filter. Raises Refused.
+
+        Return FILTER_CHANGED if the consumer has subscribed with a different filter, `stated`.
+        """
         shard = self._shard
         if (info := lookup.group(shard.view, plain.group)) is None:
             await ensure_on_shard(self._cluster, shard, plain.group)

@@ -29,16 +29,21 @@ def put_group(info: GroupInfo | PutGroup, deletion: int, *, new_only: bool = Fal
 
 
 def is_unknown_to_metadata(metadata: Shard, record: GroupRecord) -> bool:
-    """Return whether a shard's group is one that the metadata shard neither has nor has deleted."""
+    """Return whether the metadata shard has neither a shard's group nor a deletion of that group."""
     if record.forgotten < lookup.forgotten_index(metadata.view):
-        # A replica this far behind may still have a group whose tombstone is gone.
+        # The shard is so far behind that it may still have a deleted group whose tombstone the metadata shard has
+        # removed.
         return False
     known = lookup.group_record(metadata.view, record.name)
     return known is None or (known.info is None and not known.leaving and record.deletion >= known.deletion)
 
 
 def require_deletions_seen(shard: Shard, metadata_index: int) -> None:
-    """Raise Refused METADATA_BEHIND if metadata read at that index may have a group that a led shard has forgotten."""
+    """Raise Refused METADATA_BEHIND if the metadata at `metadata_index` predates deletions that the shard has
+    forgotten.
+
+    Such metadata may still contain a deleted group, and the shard has no tombstone left to reject it.
+    """
     if metadata_index < lookup.forgotten_index(shard.view):
         raise Refused(Error.METADATA_BEHIND, "deleted groups")
 
@@ -50,7 +55,10 @@ def deletion_of(metadata: Shard, name: str) -> int:
 
 
 def admit_group(cluster: Cluster, name: str) -> None:
-    """Raise Refused QUOTA_EXCEEDED unless a group exists or may be created. Copies and adoptions need no admission."""
+    """Raise Refused QUOTA_EXCEEDED unless the group exists or the quota allows a new group.
+
+    Copying an existing group between shards needs no admission.
+    """
     if cluster.charges is not None:
         cluster.charges.admit_group(name)
 
@@ -72,7 +80,7 @@ async def ensure_on_shard(cluster: Cluster, shard: Shard, name: str) -> None:
 
 
 async def copy_to_shard(cluster: Cluster, shard: Shard, name: str) -> None:
-    """The same for a group that some shard already has, and that therefore needs no admission."""
+    """Like `ensure_on_shard`, for a group that some shard already has and that therefore needs no admission."""
     if lookup.group(shard.view, name) is None:
         require_deletions_seen(shard, cluster.metadata.applied_index)
         known = lookup.group(cluster.metadata.view, name) or default_group(name)

@@ -16,7 +16,7 @@ from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
 
 CONFLICT_WAIT_S = 2.0
-"""The longest wait of a call during a conflict, so that the consumers learn how it develops."""
+"""The longest that a call waits during a conflict, so that the consumers soon learn of any change."""
 
 
 class HandlerRegistry:
@@ -27,7 +27,7 @@ class HandlerRegistry:
         self._draining = draining
         self._live = LiveHandlers()
         self._conflict_began = WeakValueDictionary[tuple[str, str], asyncio.Event]()
-        """What the calls of a group and topic without a conflict wait for."""
+        """The event that open calls wait for while their group has no conflict, by group and topic."""
 
     async def watch(self, group: str, topic: str, handler: Handler, wait_ms: int) -> HandlerConflict | None:
         """Count a handler as live for up to `wait_ms`, and return its group's conflict on the topic. Raises Refused."""

@@ -33,7 +33,7 @@ class _Watch:
 
 
 class HandlerWatches:
-    """One open call per principal, group, topic and handler, so never more than there are subscriptions."""
+    """Keeps one call open per principal, group, topic and handler, so there are never more calls than subscriptions."""
 
     def __init__(self, call: LeaderCall) -> None:
         self._call = call
@@ -66,12 +66,13 @@ class HandlerWatches:
         wait_ms = 0
         while True:
             try:
-                # The task inherits the deadline of its first caller, but serves others too.
+                # The task inherits the deadline of the caller that started it. Clear the deadline, because the task
+                # serves later callers too.
                 with deadline(None):
                     async with asyncio.timeout(2 * WAIT_MS / 1_000):
                         conflict = await self._call(*key, wait_ms)
             except (Refused, TimeoutError):
-                # Consuming goes on regardless. The leader may be unreachable, or run an older version.
+                # The leader may be unreachable, or run an older version. The consumers continue without the report.
                 await asyncio.sleep(RETRY_S)
             else:
                 for listener in watch.listeners:

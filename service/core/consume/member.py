@@ -15,7 +15,7 @@ from tallymq.service.core.consume.window import Window
 from tallymq.txn.model.commands import LeasedRange
 
 LEASE_RECORDS_MAX = 1_024
-"""Per Lease command. Every replica looks up and reads individually published messages one by one."""
+"""The most records per Lease command. Every replica must look up individually published messages one by one."""
 
 log = structlog.get_logger("tallymq.service.core.consume.consumers")
 
@@ -127,7 +127,10 @@ class Member:
         self._wake_if_held_up()
 
     def _wake_if_held_up(self) -> None:
-        """Wake the dispatchers that the node-wide limit blocked. Other members that free bytes cannot wake them."""
+        """Wake the dispatchers if the node-wide limit on unsent bytes has blocked this member.
+
+        The member must do this itself, because other members do not wake its dispatchers when they free bytes.
+        """
         if self._was_blocked:
             self._was_blocked = False
             self.wake()

@@ -1,9 +1,11 @@
-"""Tells consumers which leases are open in their name, so that they can release those that never reached them.
+"""Tells consumers which leases are open in their name, so that they can release the leases that never reached them.
 
-A lease is replicated before its messages are sent. If the leader or the connection fails in between, the messages
-would wait for the lease to expire. Only the consumer knows what it has received, so the leader reports the open leases
-when it begins to lead and when the consumer opens a stream. A report is safe at any time and in any order with the
-deliveries, because the consumer gives back every later delivery of a lease that it has found incomplete.
+A lease is replicated before its messages are sent. If the leader or the connection fails in between, the messages would
+wait until the lease expires. Only the consumer knows what it has received. So the leader reports the open leases when
+it begins to lead, and when the consumer opens a stream.
+
+A report is safe at any time, even if it overtakes deliveries: once the consumer has found a lease incomplete, it gives
+back every later delivery of that lease.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from tallymq.txn.model.commands import LeasedRange
 from tallymq.txn.queries import open_leases
 
 RANGES_MAX = 16_384
-"""Per consumer and shard. Further leases are not reported, and expire if they were lost."""
+"""The most ranges that are reported per consumer and shard. Further leases expire if their messages were lost."""
 
 _Key = tuple[str, str, int]
 """A group, a topic and a consumer's id."""
@@ -48,7 +50,7 @@ class OpenLeases:
         self._tasks = Tasks(lambda error: log.error("reporting open leases failed", exc_info=error))
 
     def add(self, subscription: Subscription) -> None:
-        """Let a subscription replace its consumer's earlier one, and report the leases of the shards led here."""
+        """Replace the consumer's earlier subscription with this one, and report its leases on the shards led here."""
         key = key_of(subscription.member.options)
         self.end_stream(key)
         self._subscriptions[key] = subscription
@@ -61,7 +63,10 @@ class OpenLeases:
             del self._subscriptions[key]
 
     def end_stream(self, key: _Key) -> None:
-        """End a consumer's stream to this node. If its connection is dead, everything sent on it would be lost."""
+        """End a consumer's stream to this node.
+
+        The stream's connection may be dead, and would lose everything sent on it.
+        """
         if (earlier := self._subscriptions.pop(key, None)) is not None:
             earlier.stop()
             earlier.end(Refused(Error.STREAM_OUT_OF_ORDER, message="The consumer has opened a newer subscription."))
@@ -73,7 +78,7 @@ class OpenLeases:
     async def find(
         self, shard: Shard, group: str, topic_name: str, consumers: Collection[int]
     ) -> dict[int, list[LeasedRange]]:
-        """Return the open leases of these consumers on a shard, as far as it is applied here."""
+        """Return the open leases of these consumers on a shard, according to this node's replica."""
         topic = self._cluster.find_topic(topic_name)
         found = defaultdict[int, list[LeasedRange]](list)
         for queue, number in enumerate(() if topic is None else topic.queue_shards):

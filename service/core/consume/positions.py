@@ -1,4 +1,4 @@
-"""Fixes where a consumer group starts on the queues of a topic, without leasing anything."""
+"""Sets the offsets at which a consumer group starts on the queues of a topic, without leasing anything."""
 
 from __future__ import annotations
 
@@ -30,9 +30,10 @@ async def join_shard(
     time_ms: int = 0,
     fall_back: bool = True,
 ) -> None:
-    """Give a group a position on the topic's queues of a shard led here, where it has none. Raises Refused.
+    """Give a group a position on each of the topic's queues on a shard where it has none. Raises Refused.
 
-    `fall_back`: during a rolling upgrade, use Lease commands instead of JoinGroup.
+    This node must lead the shard. With `fall_back`, Lease commands replace JoinGroup while a rolling upgrade is
+    unfinished.
     """
     queues = tuple(
         queue
@@ -48,8 +49,8 @@ async def join_shard(
     if await enable_version(cluster, shard):
         commands = [JoinGroup(group, topic.name, topic.topic_id, queues, latest, time_ms)]
     elif latest and fall_back:
-        # A group's first lease at the end of a queue fixes its position and finds nothing. At the start of a queue it
-        # would take a message, and there the consumer's own first lease misses nothing.
+        # A group's first lease at the end of a queue sets its position and finds nothing. At the start of a queue, such
+        # a lease would take a message. It is not needed there, because the consumer's own first lease misses nothing.
         commands = [
             Lease(group, topic.name, queue, 0, 1, 0, LEASE_MS_MIN, start_at_latest=True)
             for queue in queues
@@ -61,7 +62,7 @@ async def join_shard(
 
 
 async def join_led_shards(cluster: Cluster, options: ConsumerOptions, topic: TopicInfo) -> None:
-    """Try `join_shard` on all the topic's shards led here. Where it is refused, the first lease fixes the position."""
+    """Try `join_shard` on each of the topic's shards led here. If that fails, the first lease sets the position."""
     group, latest = options.group, options.start_at_latest
 
     async def join(shard: Shard) -> None:

@@ -1,4 +1,7 @@
-"""Which groups have, or recently had, consumers on this node. The expiry of abandoned groups asks every node."""
+"""Tracks which groups have, or recently had, consumers on this node.
+
+The metadata leader asks every node for this before it lets an abandoned group expire.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from typing import NamedTuple
 REMEMBERED_S = 600.0
 """How long a departed consumer is remembered: many times the interval at which the metadata leader asks."""
 KEEP_ALIVE_S = 20.0
-"""How often a forwarded subscription shows itself to a node. Without credit it makes no other calls."""
+"""How often a forwarded subscription tells a node that it is still there. Without credit, it makes no other calls."""
 
 
 class Usage(NamedTuple):

@@ -10,7 +10,10 @@ from tallymq.proto.broker_logic.priorities import PriorityScheduler
 from tallymq.txn.model.types import PRIORITIES
 
 SCHEDULERS_MAX = 4_096
-"""How many schedulers outlive their gates. A group that fetches has no dispatchers between its calls."""
+"""How many priority schedulers are cached beyond the life of their gates.
+
+A group that fetches has no dispatchers, and so no gate, between its calls.
+"""
 
 
 class Gated(Protocol):
@@ -30,7 +33,7 @@ class Gated(Protocol):
 
 
 class PriorityGate:
-    """The dispatchers of one group and topic on this node. Only those of the chosen priority may lease."""
+    """The dispatchers of one group and topic on this node. Only the dispatchers of the chosen priority may lease."""
 
     def __init__(self, scheduler: PriorityScheduler) -> None:
         self.dispatchers: dict[Gated, None] = {}
@@ -39,7 +42,7 @@ class PriorityGate:
         self._scheduler = scheduler
 
     def admit(self, dispatcher: Gated) -> bool:
-        """Return whether a dispatcher has messages and is next. If not, wake those that are."""
+        """Return whether a dispatcher has messages and is next in turn. If not, wake the dispatchers that are next."""
         chosen = self._choose()
         if dispatcher in chosen:
             return True
@@ -53,7 +56,7 @@ class PriorityGate:
             self._scheduler.served(dispatcher.queue % PRIORITIES, count, self._candidates())
 
     def resume(self) -> None:
-        """Wake the dispatchers that are next, because one has stopped leasing."""
+        """Wake the dispatchers that are next in turn. Call this when a dispatcher has stopped leasing."""
         for each in self._choose():
             each.wake()
 

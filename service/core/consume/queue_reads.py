@@ -20,7 +20,7 @@ from tallymq.service.core.consume.watches import Watches
 from tallymq.service.core.host import Shard
 
 NO_GROUP = "*"
-"""Not a valid group name, so a watch under it sees only the news for all groups."""
+"""An invalid group name. A watch under this name is woken only by messages that are new for all groups."""
 
 
 class QueueReads:

@@ -16,10 +16,13 @@ class Sink(Protocol):
         """Queue deliveries without waiting. Call `Subscription.sent` for each once the connection has taken it."""
 
     def report(self, ranges: Sequence[LeasedRange]) -> None:
-        """Queue a report of the consumer's open leases. Called only if its options accept one."""
+        """Queue a report of the consumer's open leases. This is called only if the consumer accepts such reports."""
 
     def unwritten(self) -> Sequence[Delivered]:
-        """Return the deliveries that cannot have reached the client. The core releases them after the end."""
+        """Return the deliveries that cannot have reached the client.
+
+        The core releases them when the subscription ends.
+        """
 
     def blocked_s(self) -> float | None:
         """Return how long the current write has been blocked, or None if there is none."""

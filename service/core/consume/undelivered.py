@@ -27,7 +27,7 @@ Unwritten = Callable[[], Sequence[Delivered]]
 
 
 class Undelivered:
-    """Runs each release in a task of its own, because the call that it belongs to is usually being cancelled."""
+    """Runs each release in its own task, because the call that leased the messages is usually being cancelled."""
 
     def __init__(self, cluster: Cluster, leases: Leases, draining: Draining) -> None:
         self._cluster = cluster
@@ -36,9 +36,10 @@ class Undelivered:
         self._tasks = Tasks(lambda error: log.error("releasing undelivered messages failed", exc_info=error))
 
     async def release(self, member: Member, topic: TopicInfo, unwritten: Unwritten) -> None:
-        """Release what `unwritten` returns once the Lease commands in flight for a paused member have ended.
+        """Release the deliveries that `unwritten` returns, once the paused member has no Lease command in flight.
 
-        Waits only while the node drains: it stops as soon as its last call has ended.
+        This method waits for the release only while the node drains, because a draining node stops as soon as its last
+        call has ended.
         """
         if not member.in_flight and not unwritten():
             return

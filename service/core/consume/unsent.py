@@ -10,10 +10,10 @@ memory together. While the limit is reached:
 from __future__ import annotations
 
 UNSENT_BYTES_MAX = 128 << 20
-"""For all consumers of a node."""
+"""The limit for all consumers of a node together."""
 SMALL_LEASE_BYTES = 64 << 10
 STALLED_S = 30.0
-"""By then the consumer's leases have expired, unless it asked for longer ones."""
+"""How long a consumer may read nothing. By then its leases have expired, unless it asked for longer leases."""
 
 
 class Unsent:

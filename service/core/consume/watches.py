@@ -19,7 +19,7 @@ class _Watch(NamedTuple):
 
 
 class Watches:
-    """The open watches of one node, by topic. A watch leases nothing, and may end without a reason."""
+    """The open watches of one node, by topic. A watch leases nothing, and may end although nothing has changed."""
 
     def __init__(self, cluster: Cluster, draining: Draining) -> None:
         self._cluster = cluster
@@ -31,9 +31,10 @@ class Watches:
         return sum(watch.group == group for watches in self._open.values() for watch in watches.values())
 
     async def wait(self, group: str, topic: str, shards: Sequence[int], wait_ms: int) -> None:
-        """Return once a queue of the topic on `shards` has news for the group. Raises Refused unless all are led here.
+        """Wait until a queue of the topic on `shards` may have new messages for the group, or `wait_ms` has passed.
 
-        The watch is registered before the first suspension, so it covers every call that starts after it.
+        Raises Refused unless this node leads all the shards. The watch is registered before the first suspension, so it
+        sees every message that a later fetch could miss.
         """
         check_range(wait_ms, 0, WAIT_MS_MAX, "wait_ms")
         self._draining.check()
@@ -64,7 +65,10 @@ class Watches:
             self.grew(shard, topic, group)
 
     def metadata_changed(self, changed: MetadataChanged) -> None:
-        """End the watches of changed topics and groups. The others go on, because each would cause a fetch."""
+        """End the watches of changed topics and groups.
+
+        Other watches continue, because each ended watch causes a fetch.
+        """
         topics, groups = set(changed.topics), set(changed.groups)
         for topic, watches in self._open.items():
             for news, watch in watches.items():

@@ -1,12 +1,13 @@
 """An AIMD window that limits the unanswered messages of a consumer that answers too late.
 
-If a consumer holds more than it, the network and this node can process within a lease, every answer arrives late and
-every message is redelivered, without end. So the window shrinks after late answers, as in TCP congestion control:
+If a consumer holds more messages than the consumer, the network and this node can process within a lease, every answer
+arrives late and every message is redelivered, without end. So the window shrinks after late answers, as in TCP
+congestion control:
 
 - A consumer that was never late is neither limited nor tracked.
 - A late answer halves the window, but only once per lease duration, because everything then in flight is late too.
-- An answer within 25% of the lease grows the window by the answered count (slow start). Slower answers in time grow it
-  by one per full window. The window is never below one message.
+- An answer within 25% of the lease grows the window by the answered count (slow start). Slower answers that are still
+  in time grow the window by one message per full window. The window is never below one message.
 
 This module reads no clock. Times are seconds on any monotonic clock.
 """
@@ -19,7 +20,10 @@ from collections.abc import Hashable
 LIMIT_FIRST = 64
 """The window, in records, after the first late answer."""
 LIMIT_MAX = 4_096
-"""A window of this many records is lifted. This also bounds the number of tracked leases."""
+"""A window that grows to this many records no longer limits the consumer.
+
+This also bounds the number of tracked leases.
+"""
 QUICK = 0.25
 """An answer within this fraction of the lease shows that the consumer has time to spare."""
 

@@ -18,19 +18,20 @@ from tallymq.txn.queries.apply_cost import TRANSACTION_COST_MAX, cost_of_partici
 def _check_apply_cost(shard: Shard, participants: Sequence[Participant]) -> None:
     """Reject a transaction whose decision, a single entry, would take the coordinator's shard too long to apply."""
     if not shard.is_leader:
-        # A follower may lack the listed participants, and rejects the proposal anyway.
+        # A follower may not have the listed participants yet, and it rejects the proposal anyway.
         return
     own = [one for one in participants if one.shard == shard.number]
     for one in own:
         if one.index > shard.applied_index:
-            # A producer learns an index from a reply, so this leader or an earlier one has applied any valid index.
+            # A producer learns an index only from a reply, which is sent after the entry was applied. So a valid index
+            # was applied by this leader or by an earlier leader.
             raise Refused(Error.WRONG_HANDLE, f"index {one.index} is not stored yet")
     cost = cost_of_participants(shard.view, own)
     check_items(cost, 0, TRANSACTION_COST_MAX, "participants.halves on the coordinator's shard (counted in records)")
 
 
 def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain: Prepare) -> Prepare:
-    """Return `plain` as the command of a participant or of a coordinator. Raises Refused."""
+    """Return the Prepare command `plain`, converted to a participant's or a coordinator's command. Raises Refused."""
     if (coordinator := frame.coordinator) is not None:
         check_present(coordinator.instance, "coordinator.instance")
         check_present(coordinator.deadline_ms, "coordinator.deadline_ms")
@@ -40,7 +41,8 @@ def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain:
         participants = frame.participants or ()
         check_items(len(participants), 0, PARTICIPANTS_MAX, "participants.halves")
         if participants:
-            # The identity must be the one that the participants store: a default deadline would outlast their fence.
+            # The frame must have the identity and deadline that its participants have stored. If a participant is told
+            # to roll back, the shard blocks this frame only until that deadline, and a default deadline could be later.
             check_present(frame.identity.instance, "identity.instance")
             check_present(frame.identity.deadline_ms, "identity.deadline_ms")
         for number in {participant.shard for participant in participants}:

@@ -32,10 +32,11 @@ def propose_decisions(cluster: Cluster, shard: Shard, command: Decide) -> asynci
 
 
 async def _propose_known(cluster: Cluster, shard: Shard, command: Decide) -> Decided:
-    """Propose the decisions on applied indexes, and answer the others as expired: each might need its own entry.
+    """Propose the decisions whose indexes are applied, and answer the other decisions as expired.
 
-    A producer learns an index from a reply, so a leader has applied every valid one. The read barrier confirms that
-    this node is still the leader.
+    The cost of a decision on an unapplied index is unknown, so each such decision might need its own entry. None of
+    them is valid: a producer learns an index from a reply, so the leader has applied every valid index. The read
+    barrier confirms that this node is still the leader.
     """
     await shard.read_barrier()
     stored = [decision.index <= shard.applied_index for decision in command.decisions]
@@ -47,6 +48,7 @@ async def _propose_known(cluster: Cluster, shard: Shard, command: Decide) -> Dec
 
 
 def _propose_stored(cluster: Cluster, shard: Shard, command: Decide) -> asyncio.Future[Result]:
+    """Propose decisions on applied indexes: as one entry if their apply cost allows it, and otherwise in chunks."""
     chunks = decisions_in_chunks(shard.view, command, shard.applied_index)
     first = next(chunks)
     if len(first) == len(command.decisions):
@@ -65,7 +67,7 @@ async def _propose_rest(
     command: Decide,
     chunks: Iterator[tuple[Decision, ...]],
 ) -> Decided:
-    """Propose each chunk after the previous one is applied. Return the outcomes of all."""
+    """Propose each chunk after the previous chunk has been applied, and return the outcomes of all chunks."""
     result = await begun
     assert isinstance(result, Decided), "the result type of Decide"
     outcomes = result.outcomes
@@ -75,6 +77,6 @@ async def _propose_rest(
             assert isinstance(result, Decided), "the result type of Decide"
             outcomes += result.outcomes
     except Exception as error:
-        # Some chunks were applied, so the error must not be definite. Retrying is safe.
+        # Some chunks were applied, so the error must not claim that nothing happened. Retrying is safe.
         raise OutcomeUnknown(f"{len(outcomes)} of {len(command.decisions)} decisions were applied") from error
     return Decided(outcomes)

@@ -71,7 +71,7 @@ from tallymq.txn.model.types import MACHINE_VERSION_13, Batch, Identity, Shipmen
 
 
 class Frames:
-    """The produce path of one node. Its methods raise Refused only for what certainly did not happen."""
+    """The produce path of one node. A method raises Refused only if the request certainly had no effect."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class Frames:
         self._reserved_check_after_ms = reserved_check_after_ms
 
     async def enable_requests(self, frame: Frame) -> None:
-        """Return once the shard of a frame with a request id accepts it. Await this before proposing such a frame."""
+        """Wait until the frame's shard supports request ids. Await this before proposing a frame with a request id."""
         if frame.request is None or frame.record_requests:
             check_record_requests(frame)
         else:
@@ -191,7 +191,7 @@ class Frames:
         return Pending(self._cluster, shard, self._propose_decisions(shard, command), _outcomes)
 
     def decide_handles(self, principal: str, group: str, handles: Sequence[Handle], *, commit: bool) -> Pending[None]:
-        """Propose the same decision for all handles. The outcome is an error unless every one was decided so."""
+        """Propose the same decision for all handles. The outcome is an error unless every handle gets that decision."""
         check_producer_group(group, may_be_reserved=True)
         check_items(len(handles), 1, DECISIONS_MAX, "handles")
         shard = self._only_shard({handle.shard for handle in handles})
@@ -259,7 +259,10 @@ class Frames:
         return identity, shard, tuple(batches)
 
     def _enable_delays(self, shard: Shard, ahead_ms: int) -> None:
-        """Put version 11 in force, which indexes delayed messages by id and allows longer delays."""
+        """Enable state machine version 11 on the shard.
+
+        That version indexes delayed messages and allows longer delays.
+        """
         if ahead_ms > ACCEPTED_AHEAD_MS_MAX:
             # The shard rejects the frame under any version, and a rejected frame must change nothing.
             return
@@ -268,7 +271,8 @@ class Frames:
 
     def _usable_topic(self, name: str) -> TopicInfo:
         if self._cluster.may_be_behind(name):
-            # The frame has already waited. After a restart this node may still lack even an old topic.
+            # The frame has already waited for the metadata. After a restart, this node may not know even an old topic
+            # yet, so the error must be retryable.
             raise Refused(Error.METADATA_BEHIND, name)
         topic = self._cluster.topic(name)
         if topic.deleting:
@@ -278,11 +282,11 @@ class Frames:
     def _choose_queue(
         self, topic: TopicInfo, identity: Identity, shard: Shard | None, taken: set[tuple[str, int]], *, may_retry: bool
     ) -> int:
-        """Return a queue for a batch that names none.
+        """Return a queue for a batch that names no queue.
 
-        A frame with its own identity may be retried, also on another node, and must then reach the same queue, so its
-        identity selects among the queues that the topic was created with. Other frames get a queue of a shard that this
-        node leads.
+        A frame whose producer supplied the identity may be retried, also on another node, and the retry must reach the
+        same queue. So the identity selects the queue, among the queues that the topic was created with. Any other frame
+        gets a queue on a shard that this node leads.
         """
         queue_shards = topic.queue_shards[: first_count(topic)] if may_retry else topic.queue_shards
         free = [queue for queue in range(len(queue_shards)) if (topic.name, queue) not in taken]
@@ -336,12 +340,14 @@ class Frames:
         """Return the error for a rejected frame. A topic whose queue is not created yet is not ready, not unknown."""
         if not isinstance(result, Rejection):
             return Refused(Error.INTERNAL_ERROR, type(result).__name__)
-        # Valid batches share a queue only on a topic that has grown, which the shard has yet to learn.
+        # QUEUE_TWICE counts as a missing queue: valid batches share a queue only on a topic that has grown, so the
+        # shard has not learned of the added queues yet.
         is_missing = result in (Rejection.UNKNOWN_TOPIC, Rejection.UNKNOWN_QUEUE, Rejection.QUEUE_TWICE)
         if is_missing and all(self._cluster.find_topic(batch.topic) is not None for batch in batches):
             return Refused(Error.TOPIC_NOT_READY)
         if result is Rejection.TOPIC_PAUSED:
-            # The shard has learned of a pause before this node's metadata did, or not yet of its end.
+            # The shard and this node's metadata disagree: the shard has learned of a pause first, or has not yet
+            # learned that the pause has ended.
             return Refused(Error[result.value], retry_after_ms=PAUSED_RETRY_MS)
         if result in (Rejection.DEADLINE_PASSED, Rejection.DEADLINE_TOO_FAR):
             return Refused(Error[result.value], time_ms=shard.clock_ms)

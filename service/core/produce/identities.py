@@ -9,13 +9,16 @@ import xxhash
 from tallymq.txn.model.types import Identity
 
 DEADLINE_MS_DEFAULT = 60_000
-"""Measured on the clock of the shard that stores the frame, because that shard checks the deadline."""
+"""The default deadline of a frame. It is measured on the clock of the frame's shard, because that shard checks it."""
 SEQUENCE_MAX = (1 << 32) - 1
 _SERVER_BITS = (1 << 32) - 1
 
 
 class Identities:
-    """Draws each identity at random. From a sequence, one caller could tell those of others, and claim them first."""
+    """Draws each identity at random.
+
+    With a counter, a caller could predict other callers' identities and use them first.
+    """
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -29,16 +32,22 @@ class Identities:
 
 
 def instance_of_producer(name: str) -> int:
-    """Return the instance of the check sessions of a producer that has only a name. Its lower half is zero."""
+    """Return the instance id for the check sessions of a producer that is identified only by its name.
+
+    The upper 32 bits are a hash of the name, and the lower 32 bits are zero.
+    """
     return (xxhash.xxh32_intdigest(name.encode()) or 1) << 32
 
 
 def for_producer(identity: Identity, name: str) -> Identity:
-    """Mark an identity of this process as a named producer's. Its other 64 bits keep it unique."""
+    """Put the hash of a producer's name into the upper 32 bits of an identity's instance.
+
+    The remaining 64 random bits, in the instance and the sequence, keep the identity unique.
+    """
     instance = instance_of_producer(name) | identity.instance & _SERVER_BITS
     return Identity(instance, identity.sequence, identity.deadline_ms)
 
 
 def producer_part(instance: int) -> int:
-    """Return the instance of the sessions of the producer that `for_producer` has put into an identity."""
+    """Return the instance id of the named producer that `for_producer` has encoded in a frame's instance."""
     return instance & ~_SERVER_BITS

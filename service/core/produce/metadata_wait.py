@@ -1,7 +1,8 @@
 """Holds back frames for topics that this node does not know yet, because they may just have been created.
 
-Any client can invent topic names, and a waiting frame takes memory. So a frame is validated before it waits, it waits
-once for all its topics, and above a byte limit it does not wait at all and fails with METADATA_BEHIND.
+Any client can invent topic names, and a waiting frame takes memory. So a frame is validated before it waits, and it
+waits only once for all its topics. If the waiting frames have reached their byte limit, a new frame does not wait and
+fails with METADATA_BEHIND.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ from tallymq.service.core.cluster import TOPIC_WAIT_S, Cluster
 from tallymq.service.core.shares.pools import Pools
 
 WAITING_BYTES_MAX = 64 << 20
-"""Total size of the waiting frames. Their calls also hold the requests, as received and as parsed."""
+"""The most bytes of waiting frames on one node.
+
+The memory used is higher, because each call also holds its request, both as received and as parsed.
+"""
 
 
 class MetadataWait:

@@ -17,7 +17,10 @@ _Outcome = TypeVar("_Outcome")
 
 
 class Pending(Struct, Generic[_Outcome], frozen=True):
-    """Await `wait`, or avoid a task per frame with `when_done` and `result`."""
+    """A proposal whose outcome is not known yet.
+
+    Await `wait`, or use `when_done` and `result` to avoid a task per frame.
+    """
 
     _cluster: Cluster
     _shard: Shard

@@ -1,7 +1,7 @@
 """Piggybacks leases on the group commit that stores or commits messages for which consumers are waiting.
 
-A separate lease would cost every replica a second group commit and delay the delivery by as much. Sometimes a
-piggybacked lease finds nothing, because the frame was a duplicate or the state machine rejected it.
+A separate lease would cost every replica a second group commit and would delay the delivery by the duration of that
+commit. Sometimes a piggybacked lease finds nothing, because the frame was a duplicate or the state machine rejected it.
 """
 
 from __future__ import annotations
@@ -17,11 +17,14 @@ from tallymq.txn.model.types import Batch
 from tallymq.txn.queries.transactions import half
 
 INSPECTED_MAX = 8
-"""Decisions per call whose queues are looked up. For a larger call, one more group commit hardly matters."""
+"""How many decisions of a call are inspected to find their queues.
+
+For a larger call, one more group commit hardly matters.
+"""
 
 
 class Piggyback:
-    """Call right before the command is proposed, so that the leases follow it into the same entry."""
+    """Starts the leases. Call its methods right before proposing a command, so that the leases join the same entry."""
 
     def __init__(self, cluster: Cluster, delivery: Delivery) -> None:
         self._cluster = cluster

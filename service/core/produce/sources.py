@@ -1,4 +1,4 @@
-"""Lets a relay take over a source of shipments: see `txn.messages.shipment`."""
+"""Lets an outbox shipper take over a source of shipments from earlier shippers; see `txn.messages.shipment`."""
 
 from __future__ import annotations
 
@@ -14,17 +14,23 @@ from tallymq.txn.model.types import MACHINE_VERSION_13
 
 
 class Sources:
-    """Their rows in `operations.table` have authorized the caller."""
+    """The handlers of the operations on sources.
+
+    The caller is already authorized, by the rows in `operations.table`.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
     async def enable_shipments(self, principal: Principal) -> None:
-        """Return once every node accepts shipments, for good. Raises Refused UPGRADE_UNFINISHED."""
+        """Return once every node supports shipments and that is recorded. Raises Refused UPGRADE_UNFINISHED."""
         await require_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_13)
 
     async def locate_shipments(self, principal: Principal, topic: str) -> tuple[int, dict[int, int]]:
-        """Return a topic's id, and its first queue on each shard. No producer can have seen a newer route."""
+        """Return a topic's id, and its first queue on each shard.
+
+        The read is linearizable, so no producer can already have seen a newer route.
+        """
         check_name(topic, "topic")
         await self.enable_shipments(principal)
         await self._cluster.catch_up(self._cluster.metadata)
@@ -34,7 +40,7 @@ class Sources:
         return found.topic_id, {shard: found.queue_shards.index(shard) for shard in set(found.queue_shards)}
 
     async def fence_source(self, principal: Principal, shard: int, fence: FenceSource) -> SourceFenced:
-        """Fence a source on one shard."""
+        """Make one shard reject a source's lower fencing tokens, and return the source's last shipment there."""
         check_source(fence.source, fence.token)
         led = self._cluster.shard_of_handle(shard)
         await require_version(self._cluster, led, MACHINE_VERSION_13)

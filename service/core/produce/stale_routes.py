@@ -12,22 +12,30 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.answers import TopicInfo
 
 BEHIND_S = 1.0
-"""How long a queue count above the known one is attributed to a delay, on a node that follows the metadata leader."""
+"""How long a node that follows the metadata leader assumes that an unknown, higher queue count means that its own
+metadata is behind.
+"""
 REMIND_S = 30.0
-"""A producer that keeps using an earlier count is told again after this long."""
+"""The interval at which a producer that keeps using an earlier queue count is told that queues were added."""
 REMEMBERED_MAX = 16_384
 
 
 class StaleRoutes:
-    """Rejects such a frame with a retryable error, after which SDKs refresh their route and send the same frame."""
+    """Rejects a frame with a stale queue count. The error is retryable: the SDK refreshes its route and resends."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._since = Bounded[tuple[int, int, int], float](REMEMBERED_MAX)
-        """When each producer instance (0: any) was last found to use a queue count of a topic id."""
+        """When a queue count was last recorded, by (producer instance, topic id, count).
+
+        Instance 0 stands for any producer.
+        """
 
     def check(self, frame: Frame, topic: TopicInfo, queue: int, queue_count: int) -> None:
-        """Raise Refused if the producer should retry, given a batch's queue and a count that is not the topic's."""
+        """Raise Refused if the producer should retry.
+
+        Call this for a batch whose `queue_count` differs from the topic's.
+        """
         if queue_count > len(topic.queue_shards):
             if self._may_be_behind((0, topic.topic_id, queue_count)):
                 raise Refused(Error.METADATA_BEHIND, topic.name)
@@ -40,12 +48,18 @@ class StaleRoutes:
             raise Refused(Error.QUEUES_ADDED, f"{topic.name} has {len(topic.queue_shards)} queues")
 
     def _may_be_behind(self, key: tuple[int, int, int]) -> bool:
-        """Return whether this node may have yet to learn of the queues. That is so for as long as its replica lags."""
+        """Return whether this node may not have learned of the added queues yet.
+
+        That is possible while its replica lags.
+        """
         metadata = self._cluster.metadata
         return not metadata.is_leader and (not metadata.is_following or self._age_s(key) < BEHIND_S)
 
     def _can_remind(self, frame: Frame, topic: TopicInfo, queue: int) -> bool:
-        """Return whether this is a native client's new frame, and later frames may overtake it without harm."""
+        """Return whether the frame can safely be rejected just to refresh its producer's route.
+
+        That requires a new frame from a native client, and that later frames may overtake this frame without harm.
+        """
         identity, shard = frame.identity, self._cluster.shard_of_queue(topic, queue)
         return (
             bool(frame.request_bytes and identity.instance)

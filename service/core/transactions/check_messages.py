@@ -1,4 +1,4 @@
-"""Reads transaction checks from a shard, or from the message in which a peer relays one."""
+"""Builds transaction checks from a shard's state, and parses the checks that a peer forwards."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ def read_check(shard: Shard, half: HalfInfo, unreadable: LogThrottle, *, with_re
         try:
             body = shard.read(reference)
         except Exception as error:
-            # Throttled: a bad disk may have thousands of these and may never be repaired.
+            # The log line is throttled, because a bad disk may have thousands of unreadable batches and may never be
+            # repaired.
             if times := unreadable.count(1, shard.clock_ms):
                 log.error("half batch cannot be read", shard=number, index=reference.index, times=times, exc_info=error)
             return None
@@ -31,7 +32,7 @@ def read_check(shard: Shard, half: HalfInfo, unreadable: LogThrottle, *, with_re
 
 
 def parse_check(encoded: bytes) -> Check:
-    """Return a check that a peer relayed. Raises DecodeError or Refused."""
+    """Return a check that a peer has forwarded. Raises DecodeError or Refused."""
     message = frames_pb2.Check.FromString(encoded)
     half = message.half
     return Check(

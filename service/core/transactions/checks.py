@@ -69,7 +69,7 @@ class Checks:
         self._tasks = Tasks(lambda error: log.error("check task failed", exc_info=error))
 
     def stop(self) -> None:
-        """Stop the relay, and the decisions in progress."""
+        """Stop forwarding checks, and cancel the decisions that are being stored."""
         self._tasks.cancel()
         self.relay.close()
 
@@ -78,7 +78,7 @@ class Checks:
         self.shards[shard].due(check_queue, due_ms)
 
     def began_to_lead(self, shard: int) -> None:
-        """Take over a shard whose leader this node has become."""
+        """Start scheduling the checks of a shard whose leader this node has become."""
         self.shards[shard].began_to_lead()
 
     @contextmanager

@@ -1,8 +1,9 @@
 """Completes cross-shard transactions: delivers decisions to participants and inquires at coordinators.
 
-The pending work is in the shard's state, grouped by the other shard, so a new leader resumes it. Per other shard and
-direction, one RPC of at most 256 parts is in flight, and a failed one is retried with exponential backoff. A shard
-without a leader therefore costs little and blocks no other.
+The pending work is in the shard's state, grouped by the other shard, so a new leader resumes it. For each other shard,
+at most one RPC with decisions and one RPC with inquiries are in flight, each with at most 256 parts. A failed RPC is
+retried with exponential backoff. A shard without a leader therefore costs little, and does not delay the RPCs to other
+shards.
 """
 
 from __future__ import annotations
@@ -30,10 +31,14 @@ from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED
 from tallymq.txn.queries import cross_shard
 
 PARTS_MAX = 256
-"""Per RPC: about 20 kB, and one entry that takes the other shard a few milliseconds to apply."""
+"""The most decisions or inquiries per RPC.
+
+They take about 20 kB, and the other shard applies them in one entry of a few milliseconds.
+"""
 PAUSE_MS_MIN, PAUSE_MS_MAX = 100, 30_000
-"""The minimum is shorter than an election, so a lost RPC is hardly noticed. At the maximum, an unavailable shard costs
-two RPCs a minute, and one that recovers is reached within half a minute."""
+"""The bounds of the pause after a failed RPC. The minimum is shorter than an election, so a lost RPC is hardly noticed.
+At the maximum, an unavailable shard costs two RPCs a minute, and a shard that recovers is reached within half a minute.
+"""
 VERSION_POLL_MS = 1_000
 """Interval for checking whether all members have reported the required version, at startup and during upgrades."""
 FOLLOWER_SCAN_MS = 1_000
@@ -75,7 +80,10 @@ class _RetryState:
 
 
 class Resolver:
-    """Sends one shard's RPCs while this node leads it. On a follower it only scans."""
+    """Sends one shard's RPCs while this node leads the shard.
+
+    On a follower, the resolver only scans the pending work.
+    """
 
     def __init__(self, cluster: Cluster, shard: Shard, rpc: ResolutionClient, random: Random) -> None:
         self.alarm = Alarm(lambda: shard.clock_ms, self._work, log.bind(work="cross-shard", shard=shard.number))
@@ -92,7 +100,10 @@ class Resolver:
         self.alarm.set_due(due_ms if self._shard.is_leader else max(due_ms, self._next_scan_ms))
 
     def began_to_lead(self) -> None:
-        """Send what is due, without the pauses that were set by an earlier time of the shard."""
+        """Send the RPCs that are due.
+
+        Pauses are cleared, because the shard's time may have stepped since they were set.
+        """
         for state in self._retries.values():
             state.until_ms = 0
         self.alarm.ring()
@@ -105,7 +116,8 @@ class Resolver:
     async def _work(self) -> None:
         if self._shard.is_leader:
             await self._record_version()
-        # Followers scan too, so that a new leader does not have to skip everything that was delivered until then.
+        # Followers scan too. A scan makes the store remember which keys are deleted, so a new leader does not have to
+        # step over the tombstones of all earlier deliveries.
         to_resolve, to_inquire = (
             cross_shard.shards_with_undelivered(self._shard.view),
             cross_shard.inquiry_queues(self._shard.view),
@@ -168,12 +180,15 @@ class Resolver:
         outcomes = await self._rpc.run(number, Resolve(tuple(each.resolution for each in page)))
         if outcomes is None:
             return False
-        # A rejection is permanent, so rejected decisions are confirmed too.
+        # A participant's rejection is permanent and a retry cannot help, so rejected decisions are confirmed too.
         await self._cluster.require(self._shard, Confirm(tuple(each.confirmation for each in page)))
         return True
 
     async def _inquire(self, number: int) -> bool:
-        """Inquire about local participants whose coordinators are on a shard. Return whether it succeeded."""
+        """Ask shard `number` about the local participants whose coordinators it holds.
+
+        Return whether the RPC succeeded.
+        """
         due = cross_shard.inquiries(self._shard.view, number, self._shard.clock_ms, PARTS_MAX)
         if not due:
             return True
@@ -189,7 +204,7 @@ class Resolver:
         return True
 
     def _schedule_inquiry(self, half: HalfInfo) -> CheckSent:
-        """Schedule the next inquiry. It is only a fallback: the coordinator delivers its decision once it has one."""
+        """Schedule the next inquiry. Inquiries are only a fallback, because the coordinator pushes its decision."""
         now_ms = self._shard.clock_ms
         wait_ms = back_off_ms(half.prepared_ms, now_ms, self._random.random(), INQUIRY_WAIT_MS_MAX)
         return CheckSent(half.index, half.batch, now_ms + wait_ms, counted=False, answered=True)

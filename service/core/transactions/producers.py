@@ -1,7 +1,7 @@
 """The directory of check sessions on all nodes, by producer group and principal.
 
-A producer has a session on every node that it reaches. Checks use one session per instance, preferably a local one.
-Sessions with capacity are kept in a ring, so that picking one needs no search.
+A producer has a session on every node that it reaches. Checks use one session per instance, preferably a session on
+this node. Sessions with capacity are kept in a ring, so that picking the next session needs no search.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ DESCRIPTION_BYTES_MAX = 160
 CheckQueue = tuple[str, str]
 """Producer group and principal. The half batches of one check queue are answered by the same producers.
 
-Sessions with `ANY_PRINCIPAL` are *shared*: they serve every queue of their group that has no sessions of its own."""
+Sessions with `ANY_PRINCIPAL` are *shared*: they serve each check queue of their group that has no sessions of its own
+principal."""
 Place = tuple[int, int, int]
 """Shard, index and batch of a half batch."""
 
@@ -52,7 +53,8 @@ class CheckTimeout:
     """Decides how long a timed-out check keeps its slot.
 
     If the producer answers other checks, it is merely slow and more checks would add to its backlog, so the slot stays
-    taken. If it answers nothing, the slot is freed at once, so that its other transactions can be checked.
+    taken. If the producer answers nothing, the slot is freed at once, so that the producer's other transactions can be
+    checked.
     """
 
     answers: int
@@ -79,7 +81,7 @@ class AnySession(Protocol):
 
     @property
     def has_capacity(self) -> bool:
-        """Whether it can take another check."""
+        """Whether the session can take another check."""
 
     def ask(self, asked: OpenCheck, check: Check) -> bool:
         """Send a check. Returns False, and does nothing, if it cannot be sent now."""
@@ -160,7 +162,7 @@ class Producers:
         return check_queue in self._rings or (check_queue[0], ANY_PRINCIPAL) in self._rings
 
     def is_shared(self, check_queue: CheckQueue) -> bool:
-        """Return whether the sessions that serve a check queue are shared ones."""
+        """Return whether a check queue is served by shared sessions, because it has no sessions of its own."""
         return check_queue not in self._rings and (check_queue[0], ANY_PRINCIPAL) in self._rings
 
     def _serving(self, check_queue: CheckQueue) -> _Ring | None:
@@ -228,7 +230,10 @@ class Producers:
         return None if left_at is None else self._now_s() - left_at
 
     def miss(self, place: Place) -> bool:
-        """Return whether a check of this half batch is in flight. If so, remember that another was due; see `done`."""
+        """Return whether a check of this half batch is in flight. If so, remember that the next check was skipped.
+
+        `done` reports the skipped check when the check in flight ends.
+        """
         is_open = place in self._open
         if is_open:
             self._missed.add(place)
@@ -239,7 +244,10 @@ class Producers:
         self._open[asked.place] = asked
 
     def done(self, asked: OpenCheck) -> bool:
-        """End a check that was answered or timed out. Return whether another one became due meanwhile."""
+        """End a check that was answered or timed out.
+
+        Return whether another check of its batch was skipped meanwhile.
+        """
         # A late answer may arrive when the next check is already in flight.
         if self._open.get(asked.place) is not asked:
             return False

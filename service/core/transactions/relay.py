@@ -1,8 +1,8 @@
-"""Announces check sessions to other nodes, and relays checks and answers between nodes.
+"""Announces check sessions to other nodes, and forwards checks and answers between nodes.
 
-Each node announces all its sessions to every peer as soon as they connect, so a shard's leader knows every producer
-that any node can reach. Pending announcements are a set of session numbers, which stays bounded however slow the
-connection is. A lost check is simply sent again on its schedule.
+Each node announces all its sessions to every peer as soon as the peer connects, so a shard's leader knows every
+producer that any node can reach. Pending announcements are a set of session numbers, which stays bounded however slow
+the connection is. A lost check is simply sent again on its schedule.
 """
 
 from __future__ import annotations
@@ -24,15 +24,21 @@ from tallymq.service.core.transactions.producers import CheckQueue, CheckTimeout
 from tallymq.service.core.transactions.sessions import ANSWER_WAIT_S, Session, Sessions
 
 ASKED_MAX = 16
-"""Checks that this node has in flight to one remote session. That many from each node may queue there."""
+"""The most checks that this node has in flight to one remote session.
+
+Every node may send that many, so more checks can be queued at the session.
+"""
 ANNOUNCED_MAX = 500
-"""Sessions announced per message."""
+"""The most sessions that one message announces."""
 LATE_MAX = 10_000
-"""Timed-out checks that this node remembers, so that late answers can be matched."""
+"""How many timed-out checks this node remembers, so that late answers can be matched to them."""
 REPLIES_MAX = 4_096
-"""Replies queued for one slow connection. The oldest is dropped first, because its check has timed out."""
+"""The most replies that are queued for one slow connection.
+
+The oldest reply is dropped first, because its check has timed out.
+"""
 REMOTE_MAX = 1_000_000
-"""Sessions remembered per peer."""
+"""The most sessions that this node remembers for one peer."""
 RETRY_S = 0.1
 """Delay before sending is retried on a congested connection."""
 
@@ -62,11 +68,11 @@ class RemoteSession:
 
     @property
     def has_capacity(self) -> bool:
-        """Whether this node may send it another check."""
+        """Whether this node may send the session another check."""
         return self.open < self._checks_max
 
     def ask(self, asked: OpenCheck, check: Check) -> bool:
-        """Relay a check through the session's node. Returns False if that node cannot be reached now."""
+        """Forward a check to the session's node. Returns False if that node cannot be reached now."""
         return self._relay.question(self, asked, check)
 
 
@@ -158,7 +164,11 @@ class Relay:
             peer.retry = asyncio.get_running_loop().call_later(RETRY_S, self._retry, node, peer)
 
     def _send_replies(self, node: str, peer: _Peer) -> bool:
-        """Replies go before announcements, because a peer ignores the answers of a session that it knows is closed."""
+        """Send the queued replies, and return whether all were sent.
+
+        Replies must go before announcements, because a peer ignores the answers of a session once it knows that the
+        session is closed.
+        """
         while peer.replies:
             if not self._send(node, relay_pb2.Relay(reply=peer.replies[0])):
                 return False
@@ -220,7 +230,8 @@ class Relay:
 
     def question(self, session: RemoteSession, asked: OpenCheck, check: Check) -> bool:
         """Send a check to a remote session. Returns False if its node cannot be reached now."""
-        # Random, so that a late answer to an earlier process of this node is not mistaken for an answer to this one.
+        # The number is random, so that a late answer to an earlier process of this node is not mistaken for an answer
+        # to this check.
         number = self._random.getrandbits(64)
         encoded = check_message(check).SerializeToString()
         question = relay_pb2.Question(question=number, session=session.number, check=encoded)
@@ -232,7 +243,7 @@ class Relay:
         return True
 
     def _take(self, number: int) -> _Question | None:
-        """Remove a check from those in flight."""
+        """Remove a check from the checks in flight, and return it."""
         found = self._questions.pop(number, None)
         if found is not None:
             found.session.questions.remove(number)
@@ -266,7 +277,7 @@ class Relay:
         self._producers.capacity_freed(session)
 
     def on_reply(self, node: str, reply: relay_pb2.Reply) -> None:
-        """Handle a peer's reply to a relayed check. Raises Refused if it is invalid."""
+        """Handle a peer's reply to a forwarded check. Raises Refused if the reply is invalid."""
         found = self._questions.get(reply.question) or self._late.get(reply.question)
         if found is None or found.session.node != node:
             return

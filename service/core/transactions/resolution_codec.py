@@ -41,8 +41,9 @@ def parts_in(message: relay_pb2.ResolutionRequest) -> int:
 def is_valid(request: ResolutionRequest, shard: int) -> bool:
     """Return whether a request is valid for a shard.
 
-    The state machine cannot check this: it does not know its shard number, and it fences and rolls back any transaction
-    that it does not know. The principal becomes part of the fence's key.
+    An inquiry must reach the shard of its coordinator, because a shard answers "rolled back" for every transaction that
+    it does not know. The state machine cannot check this, since it does not know its own shard number. The principal's
+    length is limited because the principal becomes part of a stored key.
     """
     return isinstance(request, Resolve) or all(
         each.coordinator.shard == shard and len(each.principal.encode()) <= PRINCIPAL_BYTES_MAX
@@ -69,7 +70,7 @@ def outcomes_of(result: Resolved | Answers) -> list[int]:
 
 
 def is_refused(rejection: Rejection | None) -> bool:
-    """Return whether a participant rejected its decision. An expired one was already decided that way."""
+    """Return whether a participant rejected its decision. An expired participant had already applied the decision."""
     return rejection not in (None, Rejection.HANDLE_EXPIRED)
 
 

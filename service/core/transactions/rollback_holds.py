@@ -1,6 +1,7 @@
 """Keeps the rollback of a RocketMQ checker from overtaking the sender's commit.
 
-Such a checker has no fence: it finds no row while the local transaction is still open, and answers with a rollback.
+A RocketMQ checker writes no fence row, so nothing stops the sender's database transaction from committing after the
+check. While that transaction is still open, the checker finds no row and answers with a rollback.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ from tallymq.txn.model.commands import ANY_PRINCIPAL
 from tallymq.txn.queries import transactions
 
 RECONNECT_INTERVALS = 2
-"""For this many check intervals, a sender without a connection may only be moving to another server."""
+"""For this many check intervals, a sender without a connection is assumed to be reconnecting to another server."""
 
 
 class RollbackHolds:
-    """Serves the shards that this node leads."""
+    """Decides which rollbacks to hold back, on the shards that this node leads."""
 
     def __init__(self, cluster: Cluster, authorizer: Authorizer, checks: Checks, settings: ServerSettings) -> None:
         self._cluster = cluster
@@ -50,7 +51,8 @@ class RollbackHolds:
     def _may_commit(self, half: HalfInfo, shard: Shard) -> bool:
         producers, age_ms = self._checks.producers, shard.clock_ms - half.prepared_ms
         if age_ms < 0:
-            # It was prepared before a step back of the shard's time.
+            # The batch was prepared before the shard's time stepped back, so count its age from the start of this
+            # leadership.
             age_ms = shard.clock_ms - self._checks.shards[shard.number].leading_since_ms
         if age_ms >= self._hold_ms:
             return False

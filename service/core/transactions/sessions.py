@@ -19,9 +19,9 @@ from tallymq.service.core.transactions.producers import CheckQueue, CheckTimeout
 ANSWER_WAIT_S = 30.0
 """Timeout of a check. A later answer still counts."""
 WAITING_MAX = 1_024
-"""Checks queued for one session: far more than all nodes together may have open on it."""
+"""The most checks that are queued for one session. This is far more than all nodes together may have open on it."""
 LATE_MAX = 256
-"""Timed-out checks remembered per session, so that late answers can be matched."""
+"""How many timed-out checks each session remembers, so that late answers can be matched to them."""
 CLIENT_BYTES_MAX = 255
 CHECKS_MAX = 10_000
 
@@ -70,7 +70,10 @@ class Session:
 
     @property
     def has_capacity(self) -> bool:
-        """Whether it can take another check. Unsent checks, unanswered ones and unstored answers all take slots."""
+        """Whether the session can take another check.
+
+        A check holds a slot until it is answered and the answer is stored.
+        """
         return not self._waiting and self._has_slot
 
     @property
@@ -95,11 +98,11 @@ class Session:
         on_end: Callable[[bool], None],
         on_dismiss: Callable[[], None] | None = None,
     ) -> None:
-        """Queue a check and send it when a slot is free. It keeps the slot until it is answered or given up.
+        """Queue a check, and send it when a slot is free. The check keeps the slot until it is answered or abandoned.
 
         `on_end` is called with False at every timeout, and with True if the session closes first. `on_answer` is called
-        at most once, even for a late answer. Without `on_dismiss`, a dismissed check is reported as a timeout. A full
-        queue drops its oldest check, which its sender gave up long ago.
+        at most once, also for a late answer. Without `on_dismiss`, a dismissed check is reported as a timeout. A full
+        queue drops its oldest check, for which the shard's leader stopped waiting long ago.
         """
         self._waiting.append((check, _Open(bits, on_answer, on_end, on_dismiss, CheckTimeout(0))))
         if len(self._waiting) > WAITING_MAX:
@@ -152,7 +155,7 @@ class Session:
             storing.add_done_callback(self._decided)
 
     def dismiss(self, number: int) -> None:
-        """Free the slot of a check that will get no answer here. It counts as unanswered and keeps its backoff."""
+        """Free the slot of a check that this session will not answer. The check counts as unanswered and backs off."""
         found = self._open.pop(number, None)
         if found is None:
             return
@@ -172,7 +175,7 @@ class Session:
         while True:
             while self._outbox and self._error is None:
                 await unless_stalled(send(self._outbox[0]))
-                # Evaluated after the write, because the session may have filled up while it was blocked.
+                # Test this after the write, because the session may have filled up while the write was blocked.
                 was_full = not self._has_slot
                 self._outbox.popleft()
                 if was_full:

@@ -1,9 +1,13 @@
 """The check scheduler of one shard. It runs while this node leads the shard.
 
 The shard's state orders half batches by due time in one check queue per producer group and principal. A queue with
-sessions is read only when one of them has capacity. So a producer is checked at the rate at which it answers, the
-backlog takes no memory, and no queue blocks another. Queues without sessions are swept a few at a time: their checks
-count as unanswered and back off, so an absent group costs little and is reported.
+sessions is read only when one of its sessions has capacity. So a producer is checked at the rate at which it answers,
+the backlog takes no memory, and no queue blocks another.
+
+A *sweep* visits the queues without sessions, a few at a time. Their checks count as unanswered and back off, so an
+absent group costs little and is reported to operators.
+
+When a producer connects, a *rescan* of its queue finds the half batches that have backed off, and checks them at once.
 """
 
 from __future__ import annotations
@@ -32,21 +36,28 @@ from tallymq.txn.model.commands import ANY_PRINCIPAL, CheckSent, RecordChecks, m
 from tallymq.txn.queries import lookup
 
 AT_ONCE = 256
-"""Half batches per scan and per command."""
+"""The most half batches per scan and per command."""
 PAGE = 32
-"""Half batches per read. Small, because there is often capacity for only a few."""
+"""How many half batches one read fetches.
+
+The number is small, because there is often capacity for only a few checks.
+"""
 GATHER_MS = 20
 """Answers and freed capacity are handled in batches after this delay, because each pass costs a log entry."""
 SERVED_AT_ONCE = 8
-"""Queues served concurrently, so that their records share an entry. After an outage thousands are due, and one entry
-after another would take half a minute."""
+"""How many queues are served concurrently, so that their RecordChecks commands share an entry.
+
+After an outage thousands of queues are due, and one entry for each would take half a minute.
+"""
 QUEUES_AT_ONCE = 64
 SWEEP_AT_ONCE, SWEEP_PAUSE_MS = 64, 400
 """Half batches per command for queues without sessions, and the pause between commands: 160 per second and shard. A
 higher rate would slow down producers while a million transactions are in doubt."""
 SWEEP_MS_MAX = 60_000
 BUSY_WAIT_MS = 5_000
-"""If a half batch's own producer is busy while others have capacity, it is postponed by one to two times this."""
+"""If the producer that prepared a half batch is busy while other producers have capacity, the check is postponed by one
+to two times this duration.
+"""
 NEXT_SCAN_MS = 100
 FOREVER_MS = 1 << 60
 
@@ -60,7 +71,7 @@ class _Rescan:
     began_ms: int
     after: tuple[int, int, int]
     undelivered_only: bool
-    """Set for a long poll, which would otherwise get the checks again that the previous poll has just returned."""
+    """Set for a long poll, which would otherwise receive again the checks that its previous poll has just returned."""
 
 
 class ShardChecks:
@@ -132,7 +143,7 @@ class ShardChecks:
                 self._scan_soon(each)
 
     def emptied(self, check_queue: CheckQueue) -> None:
-        """Leave a queue whose last session has closed to the sweep."""
+        """Hand a queue over to the sweep, because its last session has closed."""
         for each in self._served(check_queue):
             if each == check_queue or not self._producers.has(each):
                 self._due.pop(each, None)
@@ -148,7 +159,10 @@ class ShardChecks:
                 self._scan_soon(each)
 
     def _served(self, check_queue: CheckQueue) -> Iterable[CheckQueue]:
-        """Return the stored queues that the sessions of `check_queue` may serve. The sweep finds any others."""
+        """Return the known check queues that the sessions of `check_queue` may serve.
+
+        The sweep finds the unknown queues.
+        """
         return self._known.get(check_queue[0], ()) if check_queue[1] == ANY_PRINCIPAL else (check_queue,)
 
     def _scan_soon(self, check_queue: CheckQueue) -> None:
@@ -165,12 +179,15 @@ class ShardChecks:
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + wait_ms, counted=False, answered=True))
 
     def again(self, asked: OpenCheck) -> None:
-        """Reschedule a check that was skipped while an earlier one was in flight, and that one has timed out."""
+        """Reschedule a check that was skipped because an earlier check was in flight.
+
+        Call this when that check times out.
+        """
         wait_ms = unknown_wait_ms(self._random.random())
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + wait_ms, counted=False))
 
     def left(self, asked: OpenCheck) -> None:
-        """Reschedule a check whose session closed, for after the grace period."""
+        """Reschedule a check whose session has closed. The next check is due when the grace period ends."""
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + self._orphan_ms, counted=False))
 
     def not_stored(self, asked: OpenCheck) -> None:
@@ -190,7 +207,8 @@ class ShardChecks:
             self._full.clear()
             self._notes.clear()
             self._known.clear()
-            # Followers scan too, so that a new leader does not have to skip everything that was decided until then.
+            # Followers scan too. A scan makes the store remember which keys are deleted, so a new leader does not have
+            # to step over the tombstones of all earlier decisions.
             page = lookup.check_queues(self._shard.view, self._sweep_after, QUEUES_AT_ONCE)
             self._sweep_after = (page[-1].producer_group, page[-1].principal) if page else None
             return
@@ -212,7 +230,8 @@ class ShardChecks:
             try:
                 await self._record(notes)
             except Refused:
-                # The list stays short: no more checks are sent until it is stored.
+                # Keep the notes for the retry. The list stays short, because no more checks are sent until it is
+                # stored.
                 self._notes[:0] = notes
                 raise
 
@@ -234,18 +253,22 @@ class ShardChecks:
             if rescan is not None:
                 rescan.after = rescanned_to
             if self._producers.has(check_queue):
-                # Wait for the pause, not for capacity: answers are rejected too, and each one frees capacity.
+                # Retry after the pause, not when capacity is freed. The shard also rejects the answers now, and each
+                # rejected answer frees capacity.
                 self._full.discard(check_queue)
                 self._due[check_queue] = self._shard.clock_ms + RETRY_MS
             raise
 
     async def _send_checks(self, check_queue: CheckQueue) -> None:
-        """Send checks for a queue while there is capacity: first the due ones, then those that its rescan finds."""
+        """Send a queue's checks while there is capacity: first the due checks, then the checks that its rescan
+        finds.
+        """
         now_ms = self._shard.clock_ms
         self._due.pop(check_queue, None)
         async with self._check_lock:
             if not self._producers.has(check_queue):
-                # The last session closed while this waited for the lock, and the queue's bookkeeping went with it.
+                # The last session closed while this task waited for the lock, and `emptied` has removed the queue's
+                # bookkeeping.
                 return
             if not self._producers.has_capacity(check_queue):
                 self._full.add(check_queue)
@@ -259,7 +282,7 @@ class ShardChecks:
         if check_queue in self._rescans:
             next_ms = now_ms
         if next_ms:
-            # Postponing needs no capacity, so limit its rate.
+            # Postponing a check takes no session's capacity, so nothing else would limit its rate.
             parked = any(not sent.counted for sent in records)
             next_ms = max(next_ms, now_ms + NEXT_SCAN_MS) if parked else next_ms
             self._due[check_queue] = min(self._due.get(check_queue, next_ms), next_ms)
@@ -278,11 +301,14 @@ class ShardChecks:
         return records
 
     def _step(self, rescan: _Rescan, check_queue: CheckQueue, records: list[CheckSent]) -> None:
-        """Advance a rescan: check half batches that are not due only because they backed off unanswered."""
+        """Advance a rescan: check the half batches that are not due yet only because unanswered checks made them back
+        off.
+        """
         is_over = True
         for half in self._waiting(check_queue, FOREVER_MS, rescan.after):
             is_over = False
-            # Skip those without an unanswered check, which come due normally, and those checked since the rescan began.
+            # Skip half batches without an unanswered check, which become due on their normal schedule. Also skip half
+            # batches that were checked since the rescan began.
             is_wanted = half.unanswered and not (rescan.undelivered_only and half.asked)
             if is_wanted and half.last_check_ms <= rescan.began_ms and not self._misses(half):
                 sent = self._ask(half, check_queue)
@@ -306,7 +332,7 @@ class ShardChecks:
             after = (page[-1].next_check_ms, page[-1].index, page[-1].batch)
 
     def _misses(self, half: HalfInfo) -> bool:
-        """Return whether a check of it is in flight. If that one times out, the skipped one is made up for."""
+        """Return whether a check of this half batch is in flight. If that check times out, a new check is scheduled."""
         return self._producers.miss((self._shard.number, half.index, half.batch))
 
     def _ask(self, half: HalfInfo, check_queue: CheckQueue) -> CheckSent | None:
@@ -329,13 +355,14 @@ class ShardChecks:
                 return self._postpone(half, now_ms + wait_ms)
             session = self._producers.next_ready(check_queue)
             if session is not None and describe(session) == half.asked:
-                # It could not tell, perhaps because it uses another database.
+                # This producer got the last check and did not decide it, perhaps because it uses another database. Ask
+                # the next producer.
                 session = self._producers.next_ready(check_queue)
             if session is None:
                 return None
         check = read_check(self._shard, half, self._unreadable, with_records=session.wants_records)
         if check is None:
-            # Count it as unanswered: it may never become readable, and must not block the queue.
+            # Count the check as unanswered. The batch may never become readable, and must not block the queue.
             return self._counted(half, check_queue, now_ms, "")
         if not self._send(session, half, check):
             # The session's node is unreachable for the moment.
@@ -416,7 +443,10 @@ class ShardChecks:
         await self._record(records)
 
     def _found(self, check_queue: CheckQueue) -> None:
-        """Remember a queue that the sweep has reached, and hand it to its group's shared sessions if they lack it."""
+        """Remember a queue that the sweep has reached.
+
+        If shared sessions serve it and it is not scheduled, schedule it.
+        """
         self._swept.add(check_queue)
         self._known.setdefault(check_queue[0], set()).add(check_queue)
         if self._producers.is_shared(check_queue) and check_queue not in self._due and check_queue not in self._full:

@@ -33,7 +33,8 @@ _READS = (
 def handler(admin: Admin, core: Core, browses_max: int) -> GenericHandler:
     """Return the handler to register with a gRPC server. `browses_max` limits concurrent Browse calls."""
     limits = {"Browse": browses_max, "BrowseForMirror": browses_max}
-    # A joining node has no credential, and the audit log names the change that a stranger has tried.
+    # Calls without a credential are let through: a joining node has none, and the audit log must name the change that
+    # an unauthenticated caller attempted.
     calls = Calls(SERVICE, core, limits, serves_strangers=True, reads=_READS)
     for method in pb.DESCRIPTOR.services_by_name["Admin"].methods:
         bytes_max = _REQUEST_BYTES_MAX.get(method.name, REQUEST_BYTES_MAX)

@@ -34,7 +34,10 @@ class Messaging:
     """The handlers of the Messaging service."""
 
     def __init__(self, broker: AnyBroker, core: Core, settings: ServerSettings) -> None:
-        """`broker` is one of the core's. The calls that any node serves go through the core instead."""
+        """`broker` is the core's local or forwarding broker.
+
+        Calls that any node can serve go through `core` instead.
+        """
         self._broker = broker
         self._core = core
         self._settings = settings
@@ -102,14 +105,14 @@ class Messaging:
     async def enable_shipments(
         self, request: messaging_pb2.EnableShipmentsRequest, principal: Principal
     ) -> messaging_pb2.EnableShipmentsReply:
-        """Let relays publish shipments."""
+        """Enable shipments on the cluster, so that outbox shippers can publish them."""
         await self._core.forwarding.call(Sources.enable_shipments, principal)
         return messaging_pb2.EnableShipmentsReply()
 
     async def fence_source(
         self, request: messaging_pb2.FenceSourceRequest, principal: Principal
     ) -> messaging_pb2.FenceSourceReply:
-        """Take a topic over from the earlier relays of a source."""
+        """Make a topic reject a source's earlier shipments, and return the rows that the source last shipped."""
         token, rows = await self._core.forwarding.fence_source(principal, request.topic, request.source, request.token)
         return messaging_pb2.FenceSourceReply(token=token, rows=rows)
 
@@ -131,7 +134,7 @@ class Messaging:
     async def claim_filter(
         self, request: messaging_pb2.ClaimFilterRequest, principal: Principal
     ) -> messaging_pb2.ClaimFilterReply:
-        """Set a group's filter, unless a live consumer has another."""
+        """Set a group's filter, unless a live consumer has subscribed with a different filter."""
         wanted = decoding.claimed_filter(request)
         await self._core.forwarding.filter_holds.claim(principal, request.consumer_group, request.topic, wanted)
         return messaging_pb2.ClaimFilterReply()

@@ -35,7 +35,9 @@ _ACCEPTS_PIGGYBACK = messaging_pb2.ProduceReply(accepts_piggyback=True).Serializ
 
 
 class ProduceStream:
-    """Reads while fewer than `frames_max` frames are in flight, and `window` has room. One task writes the replies.
+    """Serves one Produce stream, with one task that reads frames and one task that writes replies.
+
+    The reader pauses while `frames_max` frames are in flight or `window` is full.
 
     A frame is in flight until its reply is written, so a client that reads no replies gets backpressure.
     """
@@ -61,7 +63,10 @@ class ProduceStream:
         self._bytes_in_flight = 0
         self._replies: deque[tuple[bytes, int]] = deque()
         self._piggybacks: deque[tuple[bytes, int]] = deque()
-        """The results of piggybacked decisions. Each joins another reply if one is ready."""
+        """The encoded results of piggybacked decisions.
+
+        Each result is merged into another reply if a reply is ready.
+        """
         self._changed = asyncio.Event()
         self._may_read = asyncio.Event()
         self._may_read.set()
@@ -70,7 +75,10 @@ class ProduceStream:
         self._waiting = Tasks()
 
     async def run(self, context: Context) -> None:
-        """Serve until the client ends the stream or loses its access, or the node drains. Answer open frames first."""
+        """Serve the stream until the client ends it or loses its access, or the node drains.
+
+        The frames in flight are answered before this returns.
+        """
         with Tasks() as tasks, self._waiting:
             reader, writer = tasks.start(self._read(context)), tasks.start(self._write(context))
             check = partial(self._broker.check_producer, self._principal)
@@ -99,7 +107,7 @@ class ProduceStream:
                 await self._turns.wait(self._principal.name)
             await self._broker.pace.wait(len(raw))
             self._take(raw)
-            # An idle stream would otherwise keep its last frame, outside the budget.
+            # Otherwise an idle stream would keep its last frame in memory, where no limit counts it.
             del raw
 
     async def _write(self, context: Context) -> None:
@@ -130,7 +138,7 @@ class ProduceStream:
             self._refuse(correlation, error, size)
 
     def _take_piggyback(self, carrier: frames_pb2.ProduceRequest) -> int:
-        """Submit the decisions that a request carries as a frame of their own. Return their share of its bytes."""
+        """Submit a request's piggybacked decisions as a separate frame, and return their size in bytes."""
         request = frames_pb2.ProduceRequest(correlation=carrier.piggyback_correlation, decide=carrier.piggyback)
         size = request.decide.ByteSize()
         self._count_in_flight(1, 0)

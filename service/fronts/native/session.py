@@ -27,7 +27,7 @@ async def serve_session(broker: AnyBroker, context: Context, principal: Principa
     hello = request.hello
     check_heartbeat(hello.heartbeat_ms)
     options = SessionOptions(hello.producer_group, hello.instance, hello.wants_records, hello.client, hello.checks_max)
-    # If both tasks fail, the client gets one error, and the other is not worth logging.
+    # If both tasks fail, the client gets one of the errors, and the other error is not worth logging.
     with broker.check_session(principal, options) as session, Tasks(on_error=lambda _: None) as tasks:
         reader = tasks.start(_read(session, context))
         writer = tasks.start(_write(broker, session, Writer(context), hello.heartbeat_ms))

@@ -47,7 +47,7 @@ class SubscribeStream:
         self._last_write_may_arrive = False
         self._joins_deliveries = False
         self._conflict: HandlerConflict | None = None
-        """The last one that was reported to the client, unless it has ended."""
+        """The last conflict that was reported to the client, or None if that conflict has ended."""
         self._is_conflict_queued = False
         self._writing = 0
         """How many items at the head of the outbox the current write contains."""
@@ -64,7 +64,7 @@ class SubscribeStream:
         check_heartbeat(request.start.heartbeat_ms)
         self._joins_deliveries = request.start.accepts_more_deliveries
         options = options_of(request.start, request.start.delivery_records_max)
-        # The first release's SDK is the only one that does not set this flag.
+        # Only the SDK of the first release leaves `accepts_more_deliveries` unset, so the flag identifies that SDK.
         options = replace(
             options,
             drops_unknown_queues=not request.start.accepts_more_deliveries,
@@ -95,7 +95,10 @@ class SubscribeStream:
         return watches.watch(self._principal, options.group, options.topic, handler, self._report_conflict)
 
     def _report_conflict(self, conflict: HandlerConflict | None) -> None:
-        """Queue a report of a conflict or of its end. At most one waits, so the outbox stays bounded."""
+        """Queue a report that a handler conflict exists or has ended.
+
+        At most one report is queued, to bound the outbox.
+        """
         if self._is_conflict_queued:
             return
         if conflict is not None:
@@ -191,14 +194,18 @@ class SubscribeStream:
                     elif written.HasField("handler_conflict"):
                         self._is_conflict_queued = False
                     elif not (written.open_leases or written.heartbeat):
-                        # Only now, so that a client that reads no replies is not read from and the outbox is bounded.
+                        # Free the request's slot only once its reply is written. A client that reads no replies then
+                        # gets backpressure, which bounds the outbox.
                         self._request_slots.release()
             self._flushed.set()
             self._changed.clear()
             await self._changed.wait()
 
     def _next_reply(self) -> frames_pb2.SubscribeReply:
-        """Return the head of the outbox as a message. Deliveries that wait together share it, if the client agreed."""
+        """Return the head of the outbox as a message.
+
+        Consecutive deliveries share the message if the client accepts that.
+        """
         first = self._outbox[0]
         if not isinstance(first, Delivered):
             return first

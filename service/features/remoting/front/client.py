@@ -16,15 +16,15 @@ from tallymq.service.features.remoting.front.codes import Code
 from tallymq.service.features.remoting.front.outgoing import Where, packed_host
 
 PROTOCOL = "remoting"
-"""As the list of connections shows it."""
+"""The protocol's name in the list of connections."""
 
 
 class Wire(Protocol):
-    """The connection."""
+    """The operations that a Client needs from its network connection."""
 
     @property
     def is_congested(self) -> bool:
-        """Whether the client has much left to read."""
+        """Whether too much output is waiting for the client to read it."""
 
     def tell(self, code: Code, fields: Mapping[str, str], body: bytes = b"") -> None:
         """Send a request that needs no reply."""
@@ -33,7 +33,7 @@ class Wire(Protocol):
         """Return once the connection is not congested."""
 
     def read_on(self) -> None:
-        """Take more requests if the limits allow it now."""
+        """Resume reading requests, if the connection's limits now allow it."""
 
     def finish(self) -> None:
         """Close the connection once the requests in progress are answered."""
@@ -53,7 +53,10 @@ class Consumer(NamedTuple):
 
 
 class Client:
-    """`address` is the client's, and `local` the one at which it has reached this server."""
+    """The state of one connection's client.
+
+    `address` is the client's address, and `local` is the address at which the client reached this server.
+    """
 
     def __init__(self, wire: Wire, caller: Caller, address: str, local: Address, cluster: str) -> None:
         self.wire = wire
@@ -62,26 +65,26 @@ class Client:
         self.local = local
         self.cluster = cluster
         self.token = secrets.randbits(62) + 1
-        """Tells this connection from all others, on any server."""
+        """A random number that identifies this connection among the connections of all servers."""
         self.id = ""
-        """Known from its first heartbeat on."""
+        """The client's own id. It is empty until the client's first heartbeat."""
         self.host = packed_host(local.host, local.port)
         self.principal: Principal | None = None
-        """That of the last request that was let in."""
+        """The principal of the last authorized request."""
         self.quota: Connection | None = None
         self.held = ExitStack()
-        """What the connection takes from the limits of `principal`."""
+        """Holds the connection's share of the limits of `principal`, and gives the share back when closed."""
         self.consumers: dict[str, Consumer] = {}
-        """By group."""
+        """The client's consumers, by group name."""
         self._commits: set[asyncio.Task[Any]] = set()
         self.on_close: dict[str, Callable[[], object]] = {}
-        """By the name of what it ends."""
+        """Cleanup callbacks that run when the connection closes, by the name of the resource that each releases."""
         self.is_closed = False
         self._waits: set[asyncio.Task[Any]] = set()
 
     @property
     def wait_count(self) -> int:
-        """How many of its requests are waiting for messages."""
+        """How many of the client's requests are waiting for messages."""
         return len(self._waits)
 
     def where(self, topic: str, queue: int = 0) -> Where:
@@ -95,23 +98,26 @@ class Client:
             self.quota.check()
 
     def end_with_connection(self) -> None:
-        """Have the current request cancelled when the client leaves. All others run to their end."""
+        """Cancel the current request when the client disconnects. Requests that do not call this run to completion."""
         if self.is_closed:
             raise asyncio.CancelledError
         _add_current(self._waits)
         self.wire.read_on()
 
     def add_commit(self) -> None:
-        """Let `wait_for_commits` cover the current request."""
+        """Make `wait_for_commits` wait for the current request too."""
         _add_current(self._commits)
 
     async def wait_for_commits(self) -> None:
-        """Return once the offsets that came earlier are stored. Clients send them without waiting for a reply."""
+        """Wait until the client's earlier offset commits are stored.
+
+        Clients send commits without waiting for a reply.
+        """
         if self._commits:
             await asyncio.wait(set(self._commits))
 
     def close(self) -> None:
-        """End what is registered or waiting."""
+        """Cancel the waiting requests, and run the cleanup callbacks."""
         self.is_closed = True
         for task in list(self._waits):
             task.cancel()
