@@ -2,9 +2,9 @@
 
 Design rules:
     - Every error says whether the operation certainly did not happen (`exceptions`).
-    - A transaction stores its half messages, writes marker rows, commits the database, and then sends the decision
-        (`_transactions.flows`).
-    - Concurrent callers are batched into frames (`_produce.batcher`).
+    - A transaction stores its half messages, writes marker rows, commits the database, and then sends the decision.
+      `_runtime.sending` implements these steps, and is the best place to start reading.
+    - The messages of concurrent callers are batched into frames, which are requests to one shard (`_produce.batcher`).
     - Importing this package is cheap: each name is imported on first use.
 """
 

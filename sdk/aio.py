@@ -156,7 +156,7 @@ class AsyncTally(Registry):
         timeout_s: float | None = None,
         **options: Unpack[MessageOptions],
     ) -> Coroutine[Any, Any, Receipt] | Awaitable[None]:
-        """Publish a message: `publish(topic, body)` at once, or `publish(db, topic, body)` with a commit.
+        """Publish a message: `publish(topic, body)` sends it at once, `publish(db, topic, body)` when `db` commits.
 
         With `db` the message is only queued, and awaiting is optional: see `Tally.publish`.
 
@@ -166,7 +166,8 @@ class AsyncTally(Registry):
             request_id: Stores the message once, however often it is published with this id within the topic's
                 deduplication window, also by other processes. At most 255 bytes, and not with `db`.
             immediate: Says that a message from inside a block or a handler's transaction is meant to go out at once,
-                even if that rolls back. Without it, each such call site logs a warning once. Not with `db`.
+                even if the transaction rolls back. Without this flag, each such call site logs a warning once. Not with
+                `db`.
             timeout_s: Overrides the client's timeout.
             **options: See `MessageOptions`.
 
@@ -287,7 +288,7 @@ class AsyncTally(Registry):
 
         Args:
             name: Up to 64 letters, digits, `-` and `_`.
-            steps: 1 to 16 steps. A running saga keeps those that it began with.
+            steps: 1 to 16 steps. A running saga keeps the steps that it began with.
             stuck_after: How long a command without a timeout may stay unanswered before the saga shows as stuck.
             **options: For the consumer of the replies: see `SagaOptions`.
 
@@ -410,7 +411,7 @@ class AsyncTally(Registry):
         try:
             await self._opened()
         except ConfigurationError as error:
-            # The block may begin with migrate(). Any other call raises this error again.
+            # The `async with` block may begin with migrate(). Any other call raises this error again.
             if not (self._may_migrate and is_missing_table(error.__cause__ or error)):
                 raise
             self._awaits_tables = True
@@ -476,7 +477,7 @@ class AsyncTally(Registry):
         return await run_async(flow, lambda call: call.on(runtime))
 
     def _drive_in_listener(self, flow: Flow[None]) -> None:
-        """SQLAlchemy runs its listeners in a greenlet, where waiting does not block the loop."""
+        """Run a flow from an SQLAlchemy listener. That runs in a greenlet, where waiting does not block the loop."""
         from sqlalchemy.util import await_only
 
         runtime = await_only(self._opened(begun=True))

@@ -41,14 +41,15 @@ class Tally(Registry):
     Args:
         url: One or more nodes, as `tally://host:port,host2:port`, or `memory://` for an in-process broker.
         service: The name of this service, the same in all of its processes. It is the default for `group` and for the
-            groups of consumers. If you rename it, give them their old `group`.
+            groups of consumers. If you rename the service, pass the old name as `group` to the client and to its
+            consumers.
         database: The service's database: a URL, an SQLAlchemy engine or session maker, a pool, or a function that
             connects. It is the default for `inbox` and, given a `service` or `group`, for `checker`.
         group: The producer group, needed for transactions. Its members answer checks for one another, so they must
             share one database.
         checker: The database that holds the marker rows: a URL, an SQLAlchemy engine, a pool, or a function that
             connects.
-        inbox: The database for handlers of `(message, db)`. It takes the same forms, or a session maker.
+        inbox: The database for handlers of `(message, db)`. It takes the same forms as `checker`, or a session maker.
         inbox_keep: How long the inbox rows of this client's consumers are kept, such as "30d"; at least a minute. By
             default they are never deleted. See docs/guides/inbox.md.
         timeout_s: The default timeout of each call, at most 600. If the shard that a call needs has no leader, the call
@@ -60,13 +61,14 @@ class Tally(Registry):
         tls: The certificate files, for a cluster that uses TLS.
         client: The name under which operators see this client.
         mode: How a database transaction sends its messages. "half" stores them in the service before COMMIT. "outbox"
-            only inserts them into a table and never waits for the service; a relay in the client ships them after
-            COMMIT, once each and in order per key. See docs/guides/modes.md.
+            only inserts them into a table and never waits for the service; the client's outbox shipper publishes them
+            after COMMIT, once each and in order per key. See docs/guides/modes.md.
         fallback: With "outbox", database transactions succeed while the service is unavailable. Their messages wait in
             a table of the same database, and are sent later, once each and in order per key.
         fallback_after_s: How long a transaction waits for the service before it uses the outbox.
-        on_rejected: If the service rejects a message of the outbox on a key-ordered topic, its key's later ones "wait"
-            until its row is retried or deleted, or they "skip" it.
+        on_rejected: What happens when the service rejects an outbox message of a key-ordered topic. With "wait", later
+            messages of the same key wait until the rejected row is retried or deleted. With "skip", they are sent
+            without the rejected message.
         compression: "zstd" or "lz4", which needs the extra of that name. Bodies of 1 KiB to 16 MiB are compressed if
             that makes them smaller. Consumers get the original.
         cluster: The expected cluster name; nodes of other clusters reject the client. By default it is the cluster of
@@ -78,8 +80,9 @@ class Tally(Registry):
             the token expires. It needs `tls`, except on loopback. "" sends none.
         credential_file: A file that holds the key or JWT instead, and may be replaced while the client runs. Without
             either argument, TALLYMQ_CREDENTIAL or TALLYMQ_CREDENTIAL_FILE is used.
-        guard: Whether a commit inside a block or a handler waits for its end. With False such a commit is real, so a
-            failure after it can separate a change from its message or its inbox row: see docs/guides/README.md.
+        guard: Whether a commit that the program makes inside a `transaction()` block or a handler is postponed until
+            the block or handler ends. With False such a commit is real, so a failure after it can separate a change
+            from its message or its inbox row: see docs/guides/README.md.
 
     Raises:
         ConfigurationError: An argument is invalid.
@@ -184,11 +187,12 @@ class Tally(Registry):
         timeout_s: float | None = None,
         **options: Unpack[MessageOptions],
     ) -> Receipt | None:
-        """Publish a message: `publish(topic, body)` at once, or `publish(db, topic, body)` with a commit.
+        """Publish a message: `publish(topic, body)` sends it at once, `publish(db, topic, body)` when `db` commits.
 
         `db` is a handler's `db`, the connection of an open `transaction()` block, or a bound SQLAlchemy session. The
-        message is then only queued. The commit stores its messages, within the shortest of their timeouts, and raises
-        any error in doing so. In a handler they commit with its effect and its inbox row, once.
+        message is then only queued. The commit stores the queued messages, within the shortest of their timeouts, and
+        raises the error if they cannot be stored. In a handler, the messages commit atomically with the handler's
+        changes and its inbox row.
 
         Args:
             *arguments: `db` (optional), the topic and the body, by position. The body is bytes, a string, or a
@@ -196,7 +200,8 @@ class Tally(Registry):
             request_id: Stores the message once, however often it is published with this id within the topic's
                 deduplication window, also by other processes. At most 255 bytes, and not with `db`.
             immediate: Says that a message from inside a block or a handler's transaction is meant to go out at once,
-                even if that rolls back. Without it, each such call site logs a warning once. Not with `db`.
+                even if the transaction rolls back. Without this flag, each such call site logs a warning once. Not with
+                `db`.
             timeout_s: Overrides the client's timeout.
             **options: See `MessageOptions`.
 
@@ -246,10 +251,12 @@ class Tally(Registry):
     ) -> Half:
         """Store a half message, which stays invisible until you commit it.
 
-        No check decides it while this process holds the undecided `Half`, however long that takes. Once the process
-        ends or drops the `Half`, the topic's `@check` decides. If this client has none, a client of the group that has
-        a `checker` may roll it back. A client with neither leaves the check to the others after it has ended. A `Half`
-        in a reference cycle of your own counts as held until Python collects that.
+        No check decides the half message while this process holds the undecided `Half`, however long that takes. Once
+        the process ends or drops the `Half`, the topic's `@check` function decides. If this client has no such
+        function, any client of the group that has a `checker` may roll the message back. A client with neither an
+        `@check` nor a `checker` leaves the decision to the group's other clients, which are asked once it has
+        disconnected. A `Half` that is part of a reference cycle in your program counts as held until Python collects
+        the cycle.
 
         Args:
             topic: The topic.
@@ -327,7 +334,7 @@ class Tally(Registry):
 
         Args:
             name: Up to 64 letters, digits, `-` and `_`.
-            steps: 1 to 16 steps. A running saga keeps those that it began with.
+            steps: 1 to 16 steps. A running saga keeps the steps that it began with.
             stuck_after: How long a command without a timeout may stay unanswered before the saga shows as stuck.
             **options: For the consumer of the replies: see `SagaOptions`.
 
@@ -454,7 +461,7 @@ class Tally(Registry):
         self.close()
 
     def _drive(self, flow: Flow[Result]) -> Result:
-        """Run a flow: engine calls on the engine's thread, database calls on this one."""
+        """Run a flow: its engine calls on the engine's thread, and its database calls on the caller's thread."""
         return run(flow, self._host.serve)
 
     def _drive_in_listener(self, flow: Flow[None]) -> None:
@@ -470,9 +477,9 @@ class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
         self._nested = self._savepoint() if work.is_of_handler else None
 
     def savepoint(self) -> AbstractContextManager[None]:
-        """Open a savepoint. An exception that leaves it undoes its changes and withdraws its messages, and goes on.
+        """Open a savepoint. An exception in the block undoes the block's changes and messages, and then propagates.
 
-        Savepoints may be nested, and mixed with those of the driver's or the ORM's own API.
+        Savepoints may be nested, and mixed with savepoints of the driver's or the ORM's own API.
 
         Raises:
             ConfigurationError: It was called outside the `with` block.

@@ -98,14 +98,15 @@ class Unavailable(TallyError):
 class OutcomeUnknown(TallyError):
     """The request was sent but not answered in time, so it may have taken effect.
 
-    A half message in this state is rolled back by its check. A decision can safely be repeated. A publish without a
-    `request_id` is not `retryable`: its repeat stores a new message, which may be a duplicate.
+    A half message whose prepare ended this way is rolled back by its check. A decision can safely be repeated. A
+    publish without a `request_id` is not `retryable`: repeating the call stores a new message, which may be a
+    duplicate.
     """
 
 
 @_row(CLIENT_BY_NAME["STALE_ATTEMPT"])
 class StaleAttempt(TallyError):
-    """A delivery reached its handler after one of the same key with a higher fencing token was handled.
+    """A delivery reached its handler after a delivery of the same key with a higher fencing token was handled.
 
     The consumer was paused or delayed past its lease. The database was not changed. Handlers never see this error: it
     is the reason recorded when the message is returned, if its lease turns out to be still valid.
@@ -198,10 +199,10 @@ def error_of_refusal(refusal: messaging_pb2.Refusal) -> TallyError:
         error.retry_after_s, error.topic = refusal.retry_after_ms / 1_000, refusal.topic
     if refusal.name not in BY_NAME:
         error.code, error.name, error.retryable = refusal.code, refusal.name, refusal.retryable
-    # A server that retried the call knows more than the table.
+    # A server that has retried the call may know that an earlier attempt arrived, whatever the error table says.
     error.definite &= refusal.definite
     if not error.definite:
-        # It also knows whether a repeat of this call is safe.
+        # The server also knows whether repeating this particular call is safe.
         error.retryable &= refusal.retryable
     return error
 

@@ -39,7 +39,7 @@ class MessageOptions(TypedDict, total=False):
         headers: Up to 128 headers, 32 KiB in total.
         priority: 0 to 9.
         deliver_at: The earliest delivery time. It must have a time zone and be at most 366 days ahead.
-        delay: The same, relative to the call. Give only one of the two.
+        delay: The earliest delivery time, relative to the call. Give either `deliver_at` or `delay`, not both.
 
     Example:
         tally.publish("reminders", "Call back", key="customer-7", delay=timedelta(hours=1))
@@ -69,7 +69,7 @@ class Decision(Enum):
 
 
 class DeliveryPath(Enum):
-    """How the messages of a database transaction were sent. OUTBOX occurs only with `fallback="outbox"`."""
+    """How the messages of a database transaction were sent. OUTBOX occurs only if the client has an outbox."""
 
     SERVICE = "service"
     """Stored in the service before the database committed."""
@@ -90,7 +90,8 @@ class Receipt:
         topic: The topic.
         queue: The queue within the topic.
         offset: The position in the queue. None while a delayed message waits for its delivery time.
-        duplicate: Whether an earlier call with the same `request_id` stored it. The other fields are that call's.
+        duplicate: Whether an earlier call with the same `request_id` stored the message. The other fields then describe
+            that earlier message.
     """
 
     id: str
@@ -350,12 +351,14 @@ class _Readable:
 
 
 class Repeat(NamedTuple):
-    """Why a message may have been handled before.
+    """Describes a redrive or a repair (`tallymq reconcile --repair`), after which a message may be handled again.
 
     Attributes:
-        is_redriven: Whether a redrive or a repair has appended it again.
-        repair_ms: Not 0 if a repair delivers it, or its sender ran for one: the earliest Unix time of the first run.
-        skip_held: Whether that repair leaves out what would take effect twice, instead of holding the message.
+        is_redriven: Whether a redrive or a repair has appended the message to its queue again.
+        repair_ms: Not 0 if a repair delivers the message, or if the handler that published it was running for a repair.
+            It is then the earliest time, in Unix milliseconds, at which the first run can have happened.
+        skip_held: What the repair does if the handler sends something that could take effect twice. If True, that is
+            left out and the handler commits. If False, nothing commits and the message becomes a dead letter.
     """
 
     is_redriven: bool = False
@@ -381,7 +384,7 @@ class Message(_Readable):
         visible_time: When it became visible to consumers.
         attempt_token: On a key-ordered topic, a fencing token that grows with every delivery of any message of the key
             to the group; otherwise 0. To be safe from a paused consumer, store the highest token per key and ignore
-            lower ones. A handler's `db` does this for you (see `StaleAttempt`).
+            deliveries with a lower token. A handler's `db` does this for you (see `StaleAttempt`).
         key_hash: XXH64 of the key's bytes.
         outbox_id: For a message from an outbox or a handler's transaction, 32 digits that stay the same if it is sent
             twice under two ids; otherwise empty. If set, deduplicate by it rather than `id`, as a handler's `db` does.
@@ -389,7 +392,7 @@ class Message(_Readable):
         replay_epoch: Not 0 if an operator has reset the group to apply this message again. `inbox_id` and `outbox_id`
             change with it.
         origin: The cluster that a mirror copied it from, with the same `id`; empty if it was published here.
-        repeat: Whether it comes from a redrive or a repair.
+        repeat: Whether the message comes from a redrive or a repair: see `Repeat`.
     """
 
     offset: int
