@@ -1,4 +1,4 @@
-"""Logs a remark about a line of the application once, however often that line runs."""
+"""Logs a warning about a line of the application once, however often that line runs."""
 
 from __future__ import annotations
 

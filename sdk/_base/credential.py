@@ -23,13 +23,13 @@ _BLANK = r"\s\u200b\ufeff"
 _PADDING = rf"[{_BLANK}\"'\u2018\u2019\u201c\u201d]*"
 _PASTED = re.compile(rf"{_PADDING}(?:(?i:bearer)[{_BLANK}]+)?([\w.:=+/-]+){_PADDING}")
 _PRINTED = re.compile(rf'(?:^Access key:|"access_key":) *"?({KEY_ID.pattern}:\w+)', re.MULTILINE)
-"""A key in the saved output of `tallymq user create`, as a table or as JSON."""
+"""Matches an access key in the saved output of `tallymq user create`, as a table or as JSON."""
 _FORM_HINT = "Give an access key as KEYID:SECRET, as `tallymq user create` prints it, or a JWT, and nothing else."
 
 
 @dataclass(frozen=True, slots=True)
 class CredentialSource:
-    """Exactly one of the fields is set."""
+    """The source of a credential. Exactly one of the fields is set."""
 
     value: str = field(default="", repr=False)
     file: Path | None = None

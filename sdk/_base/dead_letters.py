@@ -1,4 +1,4 @@
-"""A redrive or deletion of many dead letters, page by page. `tally.admin` makes its calls."""
+"""Pages through a redrive or a deletion of many dead letters. It does no I/O: `tally.admin` makes the calls."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ PAGE_MAX = 1_000
 PAGES_PER_S = 10
 RATE_MAX = 1_000_000
 SLOW_PLAN_S, SLOW_PLANS_MIN = 0.4, 5
-"""Pages grow after this many consecutive slow dry runs. A single one, as during an election, must cause no burst."""
+"""Pages grow after this many consecutive slow dry runs. One slow run, as during an election, must not cause a burst."""
 IDS_MAX = 10_000
-"""How many ids of overtaken dead letters a redrive keeps, and likewise of those that may be overtaken."""
+"""The most ids that a redrive keeps of overtaken dead letters, and also of dead letters that may be overtaken."""
 IDS_SHOWN_MAX = 8
 
 Request = pb.RedriveDeadLettersRequest | pb.RedriveUnlessOvertakenRequest | pb.DiscardDeadLettersRequest
@@ -22,7 +22,7 @@ Request = pb.RedriveDeadLettersRequest | pb.RedriveUnlessOvertakenRequest | pb.D
 
 @dataclass
 class Letters:
-    """A number of dead letters, and the ids of the first `IDS_MAX` whose ids are known."""
+    """A count of dead letters, with the first `IDS_MAX` of their ids that are known."""
 
     count: int = 0
     ids: list[str] = field(default_factory=list)
@@ -50,7 +50,7 @@ class Overtakings:
         return bool(self.certain.count or self.possible.count)
 
     def add(self, reply: pb.HandledDeadLetters) -> None:
-        """Count those of a redrive's reply. If an older server has not checked them, any may be overtaken."""
+        """Count the overtaken dead letters in a redrive's reply. If the server did not check, any may be overtaken."""
         self.certain.add(len(reply.overtaken_ids), map(bytes.hex, reply.overtaken_ids))
         possible = len(reply.maybe_overtaken_ids) if reply.checked else reply.count
         self.possible.add(possible, map(bytes.hex, reply.maybe_overtaken_ids))
@@ -62,20 +62,22 @@ class Overtakings:
 
 
 class Walk:
-    """Until `is_done`: wait `pause_s`, send `request`, and pass the reply to `answered`.
+    """The state of one redrive or deletion.
 
-    A dry run fixes each page before it is handled, so a call can be retried without handling more. Each page then waits
-    for its share of `rate` after the reply to the previous one, so the rate is not exceeded even to catch up.
-    A redrive adds what it learns about overtaken dead letters to `overtakings`.
+    Until `is_done`, the caller waits for `pause_s`, sends `request`, and passes the reply to `answered`.
+
+    A dry run first fixes which dead letters a page has, so a retry of the real call cannot handle further ones. Each
+    page then waits for its share of `rate` after the reply to the previous page, so the rate is not exceeded even to
+    catch up. A redrive adds what it learns about overtaken dead letters to `overtakings`.
     """
 
     def __init__(self, request: Request, rate: int | None = None, overtakings: Overtakings | None = None) -> None:
         self.request = request
         self.overtakings = Overtakings() if overtakings is None else overtakings
         self.left_out = 0
-        """The dead letters of the finished pages that stay, because they are or may be overtaken."""
+        """The number of dead letters in the finished pages that were left in place, because they may be overtaken."""
         self.count = 0
-        """The dead letters of the finished pages, including any that a lost call or another operator handled."""
+        """The number of dead letters in finished pages, even if a lost call or another operator handled them."""
         self.is_done = False
         self.time_ms = 0
         """The latest time at which a page was selected."""
@@ -107,7 +109,7 @@ class Walk:
         request.limit = self._page_size()
 
     def _page_size(self) -> int:
-        """Return a tenth of a second's share of the rate, or a whole second's while the checks are slow.
+        """Return the size of the next page: a tenth of `rate`, or all of `rate` while the dry runs are slow.
 
         Checking a page for overtaken letters can take seconds whatever its size, so small pages would not keep up.
         """
@@ -117,7 +119,7 @@ class Walk:
         return min(max(share, 1), PAGE_MAX)
 
     def _count_page(self, reply: pb.HandledDeadLetters) -> None:
-        """Count a finished page. `reply` may be that of a retry, which lacks the letters that a lost call handled."""
+        """Count a finished page. If `reply` answers a retry, it lacks the dead letters that the lost call handled."""
         plan = self._plan
         if isinstance(self.request, pb.RedriveUnlessOvertakenRequest):
             self.count += max(plan.count + _flagged(plan) - _flagged(reply), reply.count)

@@ -1,8 +1,9 @@
 """Flows: logic that is written once, as a generator, and runs in blocking and in async code.
 
-A flow makes a call and yields what it returned. The async runner awaits that, and gives the flow the result or the
-exception. In blocking code the call has already finished, and the flow gets its value back. A flow may also yield a
-`Request`, which the runner passes to `serve`.
+A flow makes a call and yields whatever the call returned. In async code that is an awaitable: the runner awaits it, and
+resumes the flow with the result or the exception. In blocking code the call has already finished, and the flow gets the
+yielded value back. So `rows = yield adapter.execute(...)` works with both kinds of driver. A flow may also yield a
+`Request`, which the runner passes to its `serve` function.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ Serve = Callable[[Any], object]
 
 
 class Request:
-    """A call that the flow cannot make itself, because only its runner knows how to get there."""
+    """A call that the flow cannot make itself, because only the runner knows how to reach the engine's loop."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""How times, durations, sizes and other people's text are shown, by the CLI, the console and the health checks."""
+"""Formats times, durations, sizes and untrusted text for the CLI, the console and the health checks."""
 
 from __future__ import annotations
 
@@ -53,5 +53,5 @@ def size_text(size_bytes: int) -> str:
 
 
 def plain_text(text: str) -> str:
-    """Return the text with control characters escaped, so that other people's text cannot control the terminal."""
+    """Return the text with control characters escaped, so that untrusted text cannot control the terminal."""
     return _CONTROLS.sub(lambda found: found["flag"] or found[0].encode("unicode_escape").decode("ascii"), text)

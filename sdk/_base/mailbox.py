@@ -1,8 +1,8 @@
 """Carries work from the program's threads and the handlers' threads to the client's event loop.
 
-Waking the loop costs a system call and two thread switches, which is more than most of the work. So a thread leaves its
-work here without waking the loop if the loop could not act on it before its next event anyway. With concurrent callers
-the loop then wakes once for a frame, instead of several times for each message.
+Waking the loop costs a system call and two thread switches, which is more than most pieces of work cost. So a thread
+leaves its work here without waking the loop if the loop could not act on it before its next event anyway. With
+concurrent callers the loop then wakes once for a frame, instead of several times for each message.
 
 Invariant: a `can_wait` function returns True only while the loop is certain to call `open` later, within a bounded
 time. A thread queues its work before it evaluates `can_wait`, and the loop changes the state that `can_wait` reads
@@ -27,10 +27,12 @@ log = logging.getLogger("tallymq")
 
 Result = TypeVar("Result")
 CanWait = Callable[[], bool]
-"""Runs on the posting thread, so it may only read the loop's state."""
+"""Returns whether posted work can wait for the loop's next event. It runs on the posting thread, so it may only read
+the loop's state.
+"""
 
 WAITING_MAX = 128
-"""This many callbacks wake the loop even if each of them can wait. They are enough to fill a frame."""
+"""Once this many callbacks are queued, the loop is woken even if each of them can wait. They fill a frame."""
 
 
 class Mailbox:
@@ -58,7 +60,7 @@ class Mailbox:
             self._is_waking = True
             self._loop.call_soon_threadsafe(self._on_wake)
         except BaseException as error:
-            # Also after Ctrl-C, or no later post would wake the loop.
+            # Reset the flag after any error, including Ctrl-C. Otherwise no later post would wake the loop.
             self._is_waking = False
             if not isinstance(error, RuntimeError):
                 raise
@@ -131,6 +133,6 @@ class _Call:
 
     def _finish(self, task: asyncio.Future[Any]) -> None:
         if not task.cancelled():
-            # Otherwise asyncio would log the error of a call whose caller was interrupted.
+            # Retrieve the exception. Otherwise asyncio would log the error of a call whose caller was interrupted.
             task.exception()
         self.is_done.release()

@@ -13,7 +13,11 @@ CONNECTIONS_MAX = 32
 
 
 def page_of(metrics: Mapping[str, tuple[str, str]], labels: Mapping[str, str], values: Sequence[float]) -> str:
-    """Return the first of these metrics, each a type and a help text, with one value each."""
+    """Return a page in Prometheus's text format.
+
+    `metrics` maps each name to its type and help text, and `values` has their values in the same order. Metrics beyond
+    the last value are left out.
+    """
     named = ",".join(f'{name}="{value}"' for name, value in labels.items())
     return "".join(
         f"# HELP {name} {meaning}\n# TYPE {name} {kind}\n{name}{{{named}}} {value}\n"
@@ -22,7 +26,10 @@ def page_of(metrics: Mapping[str, tuple[str, str]], labels: Mapping[str, str], v
 
 
 class MetricsServer:
-    """`page` returns the metrics in Prometheus's text format, and `problem` why the command is unhealthy, or ""."""
+    """A minimal HTTP server.
+
+    `page` returns the metrics in Prometheus's text format. `problem` returns why the command is unhealthy, or "".
+    """
 
     def __init__(self, page: Callable[[], str], problem: Callable[[], str]) -> None:
         self._page = page

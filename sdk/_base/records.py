@@ -33,7 +33,7 @@ NAME_BYTES_MAX = 255
 HEADER_BYTES_MAX = 32 * 1024
 PRIORITY_MAX = 9
 RECORD_BYTES_MAX = 4_128_768 - 8
-"""A batch's limit less the tag and length prefix of a batch with one record."""
+"""The size limit of a batch, less the protobuf tag and length prefix of its only record."""
 DELIVERY_AHEAD_MAX = timedelta(days=366)
 _NAME = re.compile(r"[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)?")
 
@@ -232,12 +232,15 @@ def with_header(message: Outgoing, name: str, value: str) -> Outgoing:
 
 
 def relayed(message: Outgoing) -> Outgoing:
-    """Add the outbox header, which makes the marker row decide. A message with no space for it is unchanged."""
+    """Add the outbox header, which tells checks that only the marker row may decide this half message.
+
+    A message that has no room for the header is returned unchanged.
+    """
     return _with_reserved_header(message, messaging_pb2.Record.FromString(message.record), "1")
 
 
 def numbered(message: Outgoing, number: str = "") -> Outgoing:
-    """Add the outbox header with an outbox id, which begins with the 16 digits of `number` or else random ones."""
+    """Add the outbox header with an outbox id: the 16 digits of `number`, or random digits, and a content hash."""
     record = messaging_pb2.Record.FromString(message.record)
     value = (number or secrets.token_hex(8)) + content_hash(message.topic, record)
     return _with_reserved_header(message, record, value)

@@ -64,11 +64,11 @@ class Settings:
     service: str = ""
     """The default of `group`, and of the groups of consumers."""
     guard: bool = True
-    """Whether commits in blocks and handlers wait for their end."""
+    """Whether a commit inside a block or a handler is postponed until the block or handler ends."""
 
     @property
     def has_relay(self) -> bool:
-        """Whether the client writes to the outbox, always or as a fallback, and so ships it too."""
+        """Whether the client writes to the outbox, always or as a fallback, and so runs an outbox shipper."""
         return self.fallback or self.mode == "outbox"
 
 
@@ -137,7 +137,7 @@ def check_cluster(name: object) -> None:
 
 
 def _forwarding_of(given: object) -> Forwarding:
-    """Return the given mode, or else that of the environment. Raises ConfigurationError."""
+    """Return the given forwarding mode, or else the mode in the environment. Raises ConfigurationError."""
     name, mode = "forwarding", given
     if given is None:
         name, mode = FORWARDING_VARIABLE, _trimmed(os.environ.get(FORWARDING_VARIABLE, "")).lower() or "auto"

@@ -1,7 +1,7 @@
 """Makes spans by OpenTelemetry's messaging conventions. Only `tracing.active` imports this module.
 
-The trace context is stored in the record's headers, so it survives whatever the record does: a half message, an outbox
-row, a delay, redelivery and a redrive. A flow is a generator that others resume, so its span is never made current.
+The trace context is stored in the record's headers, so it stays with the message through a half message, an outbox row,
+a delay, redelivery and a redrive. A flow is a generator that others resume, so its span is never made current.
 """
 
 from __future__ import annotations
@@ -119,9 +119,10 @@ class Spans:
         is_batch: bool = False,
         not_errors: tuple[type[Exception], ...] = (),
     ) -> Iterator[Span]:
-        """Make a process span current. It continues a single message's trace, and only links to those of several."""
+        """Make a process span current. It continues a single message's trace, or links to the traces of several."""
         contexts = [_context_of(each.headers) for each in messages[:LINKS_MAX]]
-        # Never the current context: a worker's task has inherited that of whichever call started the client.
+        # The parent is never the current context, which a worker's task has inherited from whichever call started the
+        # client.
         parent = contexts[0] if len(messages) == 1 else Context()
         name = "check" if isinstance(messages[0], HalfMessage) else "process"
         attributes = _delivery(messages, group, is_batch=is_batch)

@@ -45,7 +45,7 @@ async def stop_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
 def raise_if_cancelled() -> None:
     """Re-raise a cancellation of the current task that application code swallowed.
 
-    Before Python 3.12, `asyncio.wait_for` can swallow one too, and database drivers use it.
+    Before Python 3.12, `asyncio.wait_for` can swallow a cancellation too, and database drivers use it.
     """
     task = asyncio.current_task()
     if task is not None and task.cancelling():
@@ -53,7 +53,7 @@ def raise_if_cancelled() -> None:
 
 
 async def run_all(coroutines: Iterable[Coroutine[Any, Any, object]]) -> None:
-    """Run coroutines at once. If one fails, cancel the others, wait for them, and raise its error."""
+    """Run coroutines concurrently. If one fails, cancel the others, wait for them, and raise its error."""
     tasks = [asyncio.create_task(each) for each in coroutines]
     try:
         await asyncio.gather(*tasks)

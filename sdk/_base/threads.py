@@ -40,7 +40,7 @@ class DaemonThreads(Executor):
     The interpreter joins the threads of a ThreadPoolExecutor at exit, so with that class a handler that never returns
     would keep the program alive after close().
 
-    A thread whose work was cancelled while running may hang. Up to `left_max` such threads are replaced by new ones.
+    A thread whose work was cancelled while running may hang. Up to `left_max` such threads are replaced by new threads.
     """
 
     def __init__(self, thread_count: int, name: str, left_max: int = 0) -> None:

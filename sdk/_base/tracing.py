@@ -56,7 +56,7 @@ def _spans_of(provider: Any) -> Spans | None:  # noqa: ANN401 - a TracerProvider
 
 
 def created(message: Outgoing) -> Outgoing:
-    """Return a message that waits for a database commit, with the trace context of its creation."""
+    """Add the trace context of its creation to a message that waits for a database commit, and return the message."""
     spans = active()
     return message if spans is None else spans.created(message)
 

@@ -1,4 +1,7 @@
-"""What a client's address leads to. The rest of the client reads these properties, and never asks for the scheme."""
+"""Describes the kind of broker that a client's address names: a cluster on the network, or `memory://`.
+
+The rest of the client reads the properties of a `Transport`, and never looks at the URL's scheme.
+"""
 
 from __future__ import annotations
 
@@ -15,16 +18,16 @@ ADDRESS_HINT = "Write tally://host:port,host:port, or memory://."
 
 @dataclass(frozen=True, slots=True)
 class Transport:
-    """The defaults describe a cluster on the network."""
+    """The properties of one kind of broker. The defaults describe a cluster on the network."""
 
     addresses: tuple[str, ...] = ()
-    """Replaces the nodes of the URL."""
+    """If not empty, the addresses to use in place of the nodes in the URL."""
     channels: Callable[[], Any] | None = None
-    """Replaces the `Channels` of gRPC."""
+    """If set, creates the object to use in place of gRPC's `Channels`."""
     now_ms: Callable[[], int] | None = None
-    """Replaces the local clock for timers."""
+    """If set, the clock that timers use in place of the local clock."""
     owner: object = None
-    """What serves these, for the package that made it."""
+    """The broker behind this transport. Only the package that made the transport uses it."""
     has_nodes: bool = True
     """Whether TLS, credentials, forwarding and calls to single nodes apply."""
     lingers: bool = True
@@ -32,7 +35,7 @@ class Transport:
     creates_on_lookup: bool = False
     """Whether asking for a route may create the topic, with default options."""
     identifies_database: bool = True
-    """Whether half messages name their database."""
+    """Whether half messages are stamped with the identity of their database."""
     waits_for_probes: bool = False
     """Whether the database's probes may take a call's whole timeout, instead of going on in the background."""
 
