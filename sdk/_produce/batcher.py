@@ -1,11 +1,13 @@
 """Batches concurrent callers into frames, because the service's cost is mostly per frame.
 
+A frame is one request to one shard. It carries many items, each of which is one caller's message or decision.
+
 Each shard and frame kind has a batch accumulator. It sends at once when it has no frame in flight. Otherwise it
 collects items until a reply arrives or a frame is full, with at most WINDOW frames in flight. An accumulator knows
-nothing of streams: it calls `send`, and its `finished` is called.
+nothing of streams: it passes each frame to `send`, and the dispatcher calls `finished` when the frame is done.
 
-The service stores frames as they arrive, and any frame may be rejected and retried alone. So, to keep the order of a
-key, its messages are in at most one frame in flight.
+The service stores frames in the order in which they arrive, and any frame may be rejected and retried by itself. So the
+order of a key depends on this invariant: at most one frame in flight holds messages of that key.
 """
 
 from __future__ import annotations
@@ -23,11 +25,13 @@ from tallymq.proto import frames_pb2, messaging_pb2
 
 RECORDS_MAX = 1_024
 RECORDS_FULL = 128
-"""This many items count as a full frame. Many callers then share several frames, so client and node work at once."""
+"""This many items count as a full frame. With many callers several frames are then in flight, so that the client and
+the node work in parallel.
+"""
 BYTES_MAX = 256 * 1024
 BATCHES_MAX = 256
 SMALL_BYTES = BYTES_MAX // RECORDS_FULL
-"""Messages up to this size fill a frame by their number, before they do by their size."""
+"""Messages up to this size reach RECORDS_FULL before they reach BYTES_MAX."""
 WINDOW = 4
 RETRY_MARGIN_S = 0.25
 """A retry with less time left could end in a timeout, which would turn a definite error into an unknown outcome."""
@@ -91,11 +95,11 @@ class Item:
     handle: HalfHandle = field(init=False)
     commit: bool = False
     is_alone: bool = False
-    """Whether it needs a frame of its own, because a proxy has rejected a larger one."""
+    """Whether the item needs a frame of its own, because a proxy has rejected a larger frame."""
 
     @property
     def size(self) -> int:
-        """The bytes that it counts towards frame and buffer limits."""
+        """The number of bytes that the item counts towards frame and buffer limits."""
         return len(self.outgoing.record) + 16
 
 
@@ -117,7 +121,7 @@ class Frame:
         self.data = b""
         self.attempts = 0
         self.sent = False
-        """Whether it is written to a stream and unanswered."""
+        """Whether the frame has been written to a stream and is still unanswered."""
         self.maybe_stored = False
         """Whether an earlier attempt may have been stored."""
         self.problem: TallyError | None = None
@@ -127,7 +131,7 @@ class Frame:
         self.sent_time = 0.0
         self.address = ""
         self.wait: Wait | None = None
-        """Its wait for a retry or, while it is stuck, for another leader."""
+        """The frame's pending wait: for its next retry or, while it is unanswered, for a new leader."""
         self.cross_shard: CrossShardRole | None = None
         self.understood = True
         """False if an older node stored the frame and ignored `cross_shard`."""
@@ -135,7 +139,10 @@ class Frame:
 
     @property
     def is_divisible(self) -> bool:
-        """False for a shipment or a part of a cross-shard transaction, which only its sender may split or reroute."""
+        """Whether the engine may split or reroute the frame.
+
+        An outbox shipment or a part of a cross-shard transaction may be changed only by the code that built it.
+        """
         return self.cross_shard is None and self.shipment is None
 
     @property
@@ -153,7 +160,7 @@ class Hold:
         self._fail = fail
         self.rejected: list[Item] = []
         self.unsent: list[Item] = []
-        """They are newer than the rejected ones."""
+        """The items that were never sent. They are newer than the items in `rejected`."""
 
     @property
     def is_awaited(self) -> bool:
@@ -198,9 +205,9 @@ class BatchAccumulator:
         self._scheduled = False
         self.in_flight: set[Frame] = set()
         self._parked: set[Frame] = set()
-        """In-flight frames that block only messages of their own topics."""
+        """The in-flight frames that do not count against the window, and block only messages of their own topics."""
         self._blocked: list[Item] = []
-        """The messages that those frames block. They are older than all pending items."""
+        """The messages that wait behind parked frames. They are older than all pending items."""
         self.holds: dict[str, Hold] = {}
         """The topics that are shed, throttled or paused on this shard."""
         self.first_deadline = float("inf")
@@ -237,7 +244,11 @@ class BatchAccumulator:
 
     @property
     def is_idle(self) -> bool:
-        """Whether it has no items. It looks in the order in which they move, so that another thread misses none."""
+        """Whether the accumulator has no items.
+
+        The places are tested in the order in which items move through them, so that a caller on another thread cannot
+        miss an item.
+        """
         return not (len(self) or self._scheduled or self.in_flight)
 
     def finished(self, frame: Frame) -> None:
@@ -252,7 +263,7 @@ class BatchAccumulator:
     def park(self, frame: Frame) -> None:
         """Make a frame block only messages of its own topics, which must not overtake it.
 
-        An indivisible frame blocks nothing: its sender waits for each frame itself.
+        An indivisible frame blocks nothing: the code that built it waits for its reply before sending the next.
         """
         self.in_flight.add(frame)
         self._parked.add(frame)
@@ -351,7 +362,8 @@ class BatchAccumulator:
                 continue
             if busy_keys and (item.outgoing.topic, item.outgoing.key) in busy_keys:
                 break
-            # Before the holds, which would otherwise release the message ahead of a parked frame's rejected items.
+            # Test this before the holds. A hold would otherwise release the message ahead of the items of a parked
+            # frame, which are older.
             if blocked_topics and item.outgoing.topic in blocked_topics:
                 self._drop_first(item)
                 self._blocked.append(item)
@@ -370,7 +382,7 @@ class BatchAccumulator:
         return items
 
     def _keys_in_flight(self) -> set[tuple[str, bytes]]:
-        """Return the topics and keys of the frames that this accumulator has cut. A parked one blocks whole topics."""
+        """Return the (topic, key) pairs of the batched frames in flight. Parked frames block whole topics instead."""
         frames = [frame for frame in self.in_flight - self._parked if frame.is_divisible]
         return {(item.outgoing.topic, item.outgoing.key) for each in frames for item in each.items if item.outgoing.key}
 

@@ -6,7 +6,7 @@ import weakref
 
 
 class Claim:
-    """Held by the owner of an undecided half message. While it is alive, checks are answered UNKNOWN."""
+    """A token that the owner of an undecided half message holds. While it is alive, checks are answered UNKNOWN."""
 
     __slots__ = ("__weakref__",)
 
@@ -16,7 +16,10 @@ Claims = weakref.WeakValueDictionary[str, Claim]
 
 
 class Claimed:
-    """Records ids as open while a claim is alive. It references the claim, so it must be dropped with its item."""
+    """Records transaction ids as open for as long as a claim is alive.
+
+    This object refers to the claim, so it must be dropped once its item is done. Otherwise the claim would never end.
+    """
 
     def __init__(self, claims: Claims, claim: Claim) -> None:
         self._claims = claims

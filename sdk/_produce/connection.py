@@ -34,9 +34,9 @@ IDLE_S = 300.0
 PIGGYBACK_BYTES_MAX = 512 * 1024
 """The size limit of a frame of messages together with the decisions that it carries."""
 CUT_BYTES_MIN = 64 * 1024
-"""A stream that is reset before it has carried this much has failed for another reason than its size."""
+"""A stream that is reset after fewer bytes than this did not hit a proxy's size limit, but failed otherwise."""
 LIMIT_S = 60.0
-"""How long streams are kept short after one was too long. Then a long one is tried, since short ones are slower."""
+"""How long streams are kept short after a proxy has cut a stream. Then the faster long streams are tried again."""
 
 
 class ProduceLink:
@@ -135,7 +135,7 @@ class ProduceLink:
         return True
 
     def _shorten_streams(self) -> None:
-        """Halve the size of streams. A frame that is too large by itself ends up alone on one, and then fails."""
+        """Halve the size limit of streams. A frame that is too large by itself ends up alone on a stream, and fails."""
         log.info("A stream to %s was cut after %d bytes; using shorter streams", self.address, self._stream_bytes)
         self._stream_bytes_max = self._stream_bytes // 2
         self._limit_time = asyncio.get_running_loop().time() + LIMIT_S
@@ -170,7 +170,8 @@ class ProduceLink:
             await asyncio.gather(writer, reader, return_exceptions=True)
 
     async def _write(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> None:
-        # No frame is kept in a local here: it would keep its callers' claims alive for as long as this task waits.
+        # No frame is kept in a local variable here: it would keep the claims of its callers alive for as long as this
+        # task waits.
         while True:
             while self._outgoing and (self._stream_bytes_max == math.inf or self._has_room()):
                 if request := self._take_request():
@@ -193,7 +194,10 @@ class ProduceLink:
         return not self._stream_bytes or self._stream_bytes + len(self._outgoing[0].data) <= self._stream_bytes_max
 
     def _take_request(self) -> bytes:
-        """Return the next request, or b"" for a withdrawn frame. Decisions join a frame of messages that follows."""
+        """Return the next request to write, or b"" for a withdrawn frame.
+
+        A frame of decisions is merged into the frame of messages that follows it, if the node supports that.
+        """
         frame = self._outgoing.popleft()
         if not self._is_wanted(frame):
             return b""

@@ -81,7 +81,10 @@ class Dispatcher:
         self._retry_later(frame, problem, frame.topics, is_redirect=is_redirect)
 
     def _is_leaderless(self, frame: Frame) -> bool:
-        """Return whether the shard has been leaderless too long, by one reply per known node since the frame began."""
+        """Return whether the shard has been without a leader for too long.
+
+        Since the frame was created, there must also have been as many "no leader" replies as there are known nodes.
+        """
         known = self._routes.leaderless.get(frame.accumulator.shard)
         if known is None:
             return False
@@ -120,8 +123,9 @@ class Dispatcher:
         if problem.name == Error.BATCH_TOO_LARGE and not frame.sent:
             self._on_oversize(frame, problem)
             return
-        # A node of another cluster rejects the stream before it reads any frame. A node that ends a stream for its
-        # caller's access first answers the frames that it has read.
+        # In two cases a frame that was sent is certainly not stored. A node of another cluster rejects the stream
+        # before it reads any frame. And a node that ends a stream because access is denied first answers every frame
+        # that it has read.
         is_denied = problem.name in DENIED
         frame.maybe_stored |= (
             frame.sent and problem.name != Error.OTHER_CLUSTER and not (is_denied and problem.definite)
@@ -204,10 +208,10 @@ class Dispatcher:
             self._finish(frame)
             self._reroute(frame, rejection.name, error)
         elif frame.deadline <= until + RETRY_MARGIN_S or (frame.shipment is not None and not frame.maybe_stored):
-            # A relay goes on with its other topics.
+            # Fail the frame instead of waiting. An outbox shipper then goes on with its other topics.
             self._reject(frame, error)
         else:
-            # The frame must keep its identity.
+            # The frame must keep its identity, so it is parked and sent again unchanged.
             frame.accumulator.park(frame)
             self._unassign(frame, error)
             self._loop.call_at(until, self._dispatch, frame)
@@ -259,7 +263,7 @@ class Dispatcher:
         return any(shards is not None and shards[queue : queue + 1] != (shard,) for shards, queue in places)
 
     def _reroute_moved(self, frame: Frame) -> None:
-        """Reroute messages whose topic was recreated on other shards, with those queued behind them.
+        """Reroute messages whose topic was recreated on other shards, and the messages queued behind them.
 
         A plain retry would bounce until the deadline: the old shard's leader redirects to the topic's leader, and a
         route refresh points back at the old shard's leader.

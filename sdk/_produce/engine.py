@@ -58,15 +58,17 @@ class Engine:
         self.settings, self.loop, self.routes = cluster.settings, cluster.loop, cluster.routes
         self.instance = _new_instance()
         self.open_ids: set[str] = set()
-        """Transactions of this process whose database transaction has not ended."""
+        """The ids of this process's half messages whose database transaction has not ended."""
         self.claims = Claims()
         self.on_new_instance: Callable[[], None] = lambda: None
         """Called when the instance id changes, so that the check sessions register the new one."""
         self.frames_sent = 0
-        """Also the correlation of the latest frame."""
+        """The number of frames sent, which is also the correlation id of the latest frame."""
         self._sequence = 0
         self._shuffle = Shuffle() if self.settings.credential or self.settings.tls else None
-        """Without an identity there is nothing to protect, and ids in order are cheaper to index."""
+        """Hides the order of sequence numbers. A client without a credential or TLS has no identity to protect, and ids
+        in order are cheaper to index.
+        """
         self._accumulators: dict[tuple[int, Kind], BatchAccumulator] = {}
         self._lingers: dict[int, DecisionLinger] = {}
         self._dispatcher = Dispatcher(cluster.leaders, self._reroute)
@@ -102,9 +104,10 @@ class Engine:
         return handle
 
     def would_queue(self, kind: Kind, outgoing: Outgoing) -> bool:
-        """Return whether a message could only wait for the reply to a frame in flight. Thread-safe.
+        """Return whether a message would only queue behind a frame that is in flight. Thread-safe.
 
-        The mailbox is opened at that reply, and by each sweep before it.
+        A caller on another thread then need not wake the loop. The loop collects the mailbox when the reply to that
+        frame arrives, and at every sweep until then.
         """
         shards = self.routes.topics.get(outgoing.topic)
         if not shards or shards.count(shards[0]) < len(shards):
@@ -112,7 +115,7 @@ class Engine:
         return not outgoing.request_id and len(outgoing.record) <= SMALL_BYTES and self._awaits_reply(shards[0], kind)
 
     def would_linger(self, handle: HalfHandle) -> bool:
-        """Return whether `decide_soon` could only wait for the frame that follows the one in flight. Thread-safe."""
+        """Return whether `decide_soon` would only hold the decision for the next frame of messages. Thread-safe."""
         linger = self._lingers.get(handle.shard)
         return linger is not None and linger.expects_frame and self._awaits_reply(handle.shard, "prepare")
 
@@ -126,7 +129,8 @@ class Engine:
 
     async def decide(self, handle: HalfHandle, commit: bool, timeout_s: float) -> None:
         """Commit or roll back. Raises AlreadyDecided if it was decided the other way, and other TallyErrors."""
-        # A local that held the future would form a cycle with its exception, and so keep the caller's claim alive.
+        # Keep the future out of a local variable. It would form a reference cycle with its exception, and so keep the
+        # caller's claim alive.
         await self._decide_now(self._decision(handle, commit, self.loop.time() + timeout_s))
 
     def _decide_now(self, item: Item) -> asyncio.Future[None]:
@@ -194,7 +198,10 @@ class Engine:
             self._wake_waiter()
 
     async def _admit(self, item: Item) -> tuple[int, ...]:
-        """Wait for the route, the key's earlier messages and space. The caller must place the item without awaiting."""
+        """Wait for the topic's route, for the key's earlier messages, and for space in the send buffer.
+
+        The caller must then place the item without awaiting, or a later message of the key could overtake it.
+        """
         topic = item.outgoing.topic
         with self._admission.queued(item.outgoing) as is_first:
             shards = await self.routes.queue_shards(topic, item.deadline)
@@ -213,7 +220,10 @@ class Engine:
         return self.routes.topics.get(topic, shards)
 
     def _reject_if_on_hold(self, topic: str) -> None:
-        """Keep half of the send buffer from topics that the service makes wait, so that others can still be sent."""
+        """Fail a message whose topic the service has told to wait. Called once the send buffer is half full.
+
+        This keeps the other half of the buffer free for the topics that can be sent.
+        """
         for accumulator in self._accumulators.values():
             if topic in accumulator.holds:
                 raise copy_of(accumulator.holds[topic].error)
@@ -245,7 +255,7 @@ class Engine:
     def _place(self, kind: Kind, item: Item, shards: tuple[int, ...]) -> None:
         accumulator = self._accumulator(self._choose_queue(item, shards), kind)
         if kind == "idempotent":
-            # It shares its frame with no other message, so waiting for a batch would gain nothing.
+            # An idempotent message shares its frame with no other, so waiting for a batch would gain nothing.
             self._send_now(Frame(accumulator, [item]))
         else:
             self._add(accumulator, item)
@@ -315,7 +325,7 @@ class Engine:
         return handles, frame.understood
 
     async def ship(self, shard: int, items: list[Item], shipment: frames_pb2.Shipment) -> None:
-        """Publish a relay's items as a frame of their own. The relay bounds their size. Raises TallyError."""
+        """Publish an outbox shipment as a frame of its own. The outbox shipper bounds its size. Raises TallyError."""
         self._check_open()
         stored = self.loop.create_future()
         for item in items:
@@ -376,7 +386,8 @@ class Engine:
 
     def _reroute(self, frame: Frame, name: str, error: TallyError) -> None:
         """Split or reroute a rejected frame, so that only the items at fault fail. None of it was stored."""
-        # The topic was recreated on other shards. Send each queue separately until the routes are refreshed.
+        # SEVERAL_SHARDS means that the topic was recreated on other shards. Send each queue separately until the routes
+        # are refreshed.
         by_queue = name == Error.SEVERAL_SHARDS
         if by_queue:
             self.routes.refresh_soon(frame.topics)
@@ -404,7 +415,7 @@ class Engine:
             answers.fail(items, problem)
             return
         if len(shards) == items[0].queue_count:
-            # The route came from a node that lags the one that rejected the frame. Pause to avoid a busy loop.
+            # The route came from a node that lags behind the node that rejected the frame. Pause to avoid a busy loop.
             self.routes.refresh_soon([items[0].outgoing.topic])
             await asyncio.sleep(jitter(0.1))
         for item in items:

@@ -1,7 +1,7 @@
 """Lets decisions that no caller waits for travel with the next frame of messages, and so share its Raft entry.
 
-A decision lingers only if the previous one on its shard was still unanswered when a frame of messages followed. An idle
-client, or one that waits for each message to arrive, therefore sends every decision at once.
+A decision lingers only if the previous decision on its shard was still unanswered when a frame of messages followed. An
+idle client, or one that waits for each message to arrive, therefore sends every decision at once.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from tallymq._produce.batcher import BatchAccumulator, Item
 
 LINGER_S = 0.01
 LINGER_S_MAX = 0.1
-"""The limit while messages are queued behind a frame in flight, so that another frame is certain to follow."""
+"""The longest linger while messages are queued behind a frame in flight, when another frame is certain to follow."""
 
 
 class DecisionLinger:

@@ -1,6 +1,7 @@
 """Hides the order of a producer's sequence numbers.
 
-They are part of its message ids. A reader who could tell the next ones could send frames under them first.
+The sequence numbers are part of the producer's message ids. A consumer that could predict the next numbers could send
+frames under those identities before the producer does.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ class Shuffle:
         self._keys = [secrets.token_bytes(16) for _ in range(4)]
 
     def of(self, number: int) -> int:
-        """Return the number that stands for this one."""
+        """Return the image of `number` under the permutation."""
         left, right = divmod(number, 1 << 16)
         for key in self._keys:
             mixed = blake2b(key + right.to_bytes(2, "big"), digest_size=2).digest()

@@ -1,1 +1,1 @@
-"""What drives a client: registrations, the engine's thread, startup and shutdown, and the flows of its operations."""
+"""Runs a client: its registrations, the engine's thread, startup and shutdown, and the flows of its operations."""

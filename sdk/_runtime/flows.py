@@ -1,4 +1,8 @@
-"""The flows of the client's calls. They yield an `EngineCall` for what must run on the engine's loop."""
+"""The client's calls, written as flows: generators that both the blocking and the async client can run.
+
+The engine is the part of the client that talks to the nodes, and it runs on one event loop. A flow yields an
+`EngineCall` for each step that must run on that loop. `_base.flows` explains how flows are run.
+"""
 
 from __future__ import annotations
 
@@ -26,13 +30,15 @@ class EngineCall(Request):
     """A call to run on the engine's loop."""
 
     run: Callable[[Runtime], Any]
-    """Returns an awaitable, unless the call is a notice."""
+    """The function to call. It returns an awaitable, unless `is_notice` is set."""
     is_notice: bool = False
-    """Whether `run` is a plain function that another thread need not wait for. Later calls still start after it."""
+    """Whether the call only notifies the engine: `run` is a plain function, and a caller on another thread does not
+    wait for it. Calls that are made later still start after this call.
+    """
     is_needed: Callable[[Runtime], bool] | None = None
-    """A thread-safe test that lets a caller on another thread skip the call, and the switch to the loop."""
+    """A thread-safe test. If it returns False, a caller on another thread skips the call and the thread switch."""
     can_wait: Callable[[Runtime], bool] | None = None
-    """A thread-safe test that lets a caller on another thread leave the loop asleep. See `Mailbox`."""
+    """A thread-safe test. If it returns True, the call is queued without waking the loop. See `Mailbox`."""
 
     def on(self, runtime: Runtime) -> Any:  # noqa: ANN401 - the result of `run`
         """Start the call on the loop. Raises ClosedError, since a closed engine would retry until the timeout."""
@@ -55,7 +61,7 @@ class EngineCall(Request):
         return None
 
     async def _run_and_send(self, runtime: Runtime) -> object:
-        """Let the loop write the frames that the call has queued before its caller continues."""
+        """Run the call, then let the loop write the frames that the call has queued, before the caller continues."""
         result = self.run(runtime) if self.is_notice else await self.run(runtime)
         await asyncio.sleep(0)
         return result
@@ -67,7 +73,7 @@ def _require_open(runtime: Runtime) -> None:
 
 
 OPEN = EngineCall(lambda _runtime: asyncio.sleep(0), is_needed=lambda _runtime: False)
-"""Only makes sure that the runtime is open."""
+"""A call that does nothing. Yielding it makes sure that the client's runtime is open."""
 
 
 def on_engine(run: Callable[[Runtime], Awaitable[Result]]) -> Flow[Result]:
@@ -77,7 +83,7 @@ def on_engine(run: Callable[[Runtime], Awaitable[Result]]) -> Flow[Result]:
 
 
 def topic_exists(topic: str) -> Flow[None]:
-    """Have the relay, if there is one, ship the rows that were committed before their topic was created."""
+    """Tell the outbox shipper, if the client has one, to retry rows that committed before their topic existed."""
     yield EngineCall(lambda runtime: runtime.retry_topic(topic))
 
 
@@ -113,6 +119,7 @@ def decide(handle: HalfHandle, commit: bool, timeout_s: float) -> Flow[None]:
         return None
 
     if (failure := (yield EngineCall(attempt))) is not None:
-        # Futures and frames refer to the original. Raising it would make a cycle with the caller's frames, which would
-        # keep a dropped `Half` from its check.
+        # Raise a copy, because futures and frames refer to the original error. Raising the original would create a
+        # reference cycle with the caller's stack frames. The cycle would keep a dropped `Half` alive, and no check
+        # could decide its message.
         raise copy.copy(failure)

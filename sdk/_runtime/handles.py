@@ -98,7 +98,7 @@ class BaseTransaction(Forkable):
         if self._open:
             raise ConfigurationError("The transaction is open already.")
         if self._was_entered:
-            # It still holds the messages of its first block, and would send them again.
+            # The transaction still holds the messages of its first block, and would send them again.
             raise ConfigurationError("The transaction was used before.", hint="Call transaction() for each block.")
         self._open = self._was_entered = True
 

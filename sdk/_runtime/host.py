@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 _hosts: weakref.WeakSet[Any] = weakref.WeakSet()
-"""The owners of runtimes. Each is notified in a forked child; a Host is also closed at exit."""
+"""The objects that own a runtime. Each is notified in a forked child, and each Host is also closed at exit."""
 _abandoned: list[object] = []
 """Runtimes inherited from the parent process. Never freed, since their finalizers would touch the parent's resources.
 """
@@ -41,7 +41,7 @@ class Host:
         """Held briefly to create `_lock`."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._greenlet_loop: GreenletLoop | None = None
-        """The same loop, in a process that gevent has patched."""
+        """The same object as `_loop` in a process that gevent has patched, and otherwise None."""
         self._thread: threading.Thread | None = None
         self._runtime: Runtime | None = None
         self._closed = False
@@ -58,11 +58,11 @@ class Host:
         return runtime.cluster.mailbox.call(work(runtime))
 
     def serve(self, call: EngineCall) -> object:
-        """Serve a request of a flow."""
+        """Execute an engine call that a flow has yielded on the caller's thread."""
         return call.from_thread(self.runtime())
 
     def run_without_runtime(self, work: Awaitable[Result]) -> Result:
-        """Use a new host for one coroutine that must run before a runtime can open."""
+        """Start the loop, run one coroutine without opening a runtime, and stop the loop. Call this on a new Host."""
         mailbox = self._start_loop()
         try:
             return mailbox.call(work)
@@ -80,8 +80,9 @@ class Host:
     def _lifecycle_lock(self) -> threading.Lock:
         """Return the lock around starting and closing.
 
-        It is created on first use. gunicorn's gevent worker patches after the application was preloaded and forked,
-        and a lock from before that would block every greenlet, including the one that holds it.
+        The lock is created on first use, because gunicorn's gevent worker patches the standard library only after the
+        application was preloaded and forked. A lock that was created before the patch would block every greenlet,
+        including the greenlet that holds it.
         """
         with self._gate:
             self._lock = self._lock or threading.Lock()
@@ -174,7 +175,7 @@ def watch_fork(holder: object) -> None:
 
 
 async def _end_tasks(mailbox: Mailbox) -> None:
-    """Cancel the calls that were posted at the last moment too, so that their callers do not wait forever."""
+    """Cancel all remaining tasks, including calls posted at the last moment, so that no caller waits forever."""
     mailbox.close()
     await end_tasks([task for task in asyncio.all_tasks() if task is not asyncio.current_task()])
 

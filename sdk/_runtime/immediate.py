@@ -1,4 +1,7 @@
-"""Warns of `publish(topic, body)` inside a transaction: it is one word from the call that waits for the commit."""
+"""Warns when a program calls `publish(topic, body)` inside a database transaction.
+
+That call sends at once. It is easily written by mistake for `publish(db, topic, body)`, which waits for the commit.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from tallymq._base.call_sites import CallSite
 from tallymq._db.guard import current_guards
 
 in_transaction: list[Callable[[], object]] = [current_guards]
-"""The tests for whether the caller is in a block. The Django app adds its own."""
+"""Functions that return a true value if the caller is inside a transaction. The Django app adds one of its own."""
 
 
 def warn_in_transaction(topic: str) -> None:
@@ -21,7 +24,8 @@ def warn_in_transaction(topic: str) -> None:
     if not str(caller.f_globals.get("__name__")).startswith("tallymq."):
         CallSite(caller.f_code.co_filename, caller.f_lineno).log_once(
             logging.WARNING,
-            "%s:%d publishes to %s at once, inside a database transaction: the message stays if that rolls back, and "
-            "is repeated with it. Write publish(db, topic, body), or add immediate=True if this is meant",
+            "%s:%d publishes to %s at once, inside a database transaction: the message is sent even if the "
+            "transaction rolls back, and again if it is retried. Write publish(db, topic, body), or add immediate=True "
+            "if this is meant",
             topic,
         )

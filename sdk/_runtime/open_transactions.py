@@ -1,4 +1,7 @@
-"""The database transactions that a client has open, in blocks and in handlers, so that a connection finds its own."""
+"""Tracks the database transactions that a client has open, in `transaction()` blocks and in handlers.
+
+`publish(db, ...)` looks here for the transaction that is open on `db`.
+"""
 
 from __future__ import annotations
 
@@ -22,28 +25,28 @@ from tallymq.types import DeliveryPath
 
 
 class BoundSessions(Protocol):
-    """A class of an ORM's sessions that send messages with their own commit."""
+    """The binding of an ORM's session class by `bind()`. Its sessions send their messages when they commit."""
 
     session_class: type
 
     def covers(self, session: object, /) -> bool:
-        """Return whether this is such a session."""
+        """Return whether the binding applies to this session."""
 
     def pending_of(self, session: object, /) -> object:
-        """Return what waits for its commit."""
+        """Return the object that collects what the session will send when it commits."""
 
     def add(self, session: object, outgoing: Outgoing, timeout_s: float, /) -> None:
-        """Queue a message for its commit."""
+        """Queue a message until the session commits."""
 
     def add_failure(self, session: object, failure: FailedPublish, /) -> None:
-        """Have its commit report a failed publish."""
+        """Record a failed publish, which is logged if the session commits all the same."""
 
     def delivery_path_of(self, session: object, /) -> DeliveryPath | None:
-        """Return the delivery path of its last transaction."""
+        """Return the delivery path of the session's last transaction."""
 
 
 class OpenTransactions:
-    """One per client. Any thread may use it, each for its own connections."""
+    """The open transactions of one client. Any thread may use this object, each for its own connections."""
 
     def __init__(
         self,
@@ -89,7 +92,7 @@ class OpenTransactions:
 
     @contextmanager
     def publishing(self, connection: object) -> Iterator[None]:
-        """Have a connection's transaction report an error of the block if it commits all the same."""
+        """Wrap a publish. If it raises and the connection's transaction commits all the same, the error is logged."""
         try:
             yield
         except Exception as error:
@@ -120,7 +123,7 @@ class HandlerSender:
 
     @contextmanager
     def collect(self, adapter: Adapter, connection: object, guard: Guard) -> Iterator[UnitOfWork]:
-        """Take messages for a handler's transaction during the block."""
+        """Collect the messages that are published on a handler's connection during the `with` block."""
         work = self._transactions.new(adapter, connection)
         work.is_of_handler, work.guard, work.outgoing = True, guard, guard.messages
         self._transactions.add(work)

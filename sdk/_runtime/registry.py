@@ -61,7 +61,9 @@ class Registry(ABC):
         self, settings: Settings, checker: object, inbox: object, check_by: str = "marker", database: object = None
     ) -> None:
         self._saga_inbox: Source | None = None
-        """`database=` if the checker comes from it, so that callbacks get the same kind of `db` as handlers."""
+        """The source of `database=`, if the checker is derived from it. Saga callbacks use it, so that they get the
+        same kind of `db` as handlers.
+        """
         if database is not None:
             source = source_of(database)
             inbox = source if inbox is None else inbox
@@ -73,7 +75,9 @@ class Registry(ABC):
         self.functions: dict[str, CheckFunction] = {}
         self.consumers: list[ConsumerSpec] = []
         self._groups: dict[str, set[str]] = {}
-        """The consumers' groups by topic, also of those that a worker has taken out of `consumers`."""
+        """The groups of the registered consumers, by topic. It includes consumers that a worker command has removed
+        from `consumers`.
+        """
         self._topics: dict[str, CreateTopicRequest] = {}
         self._asked_to_start = 0
         """The length of `consumers` at the last start()."""
@@ -92,8 +96,9 @@ class Registry(ABC):
             option = 'fallback="outbox"' if settings.fallback else 'mode="outbox"'
             self._require_checker(option)
             if self.by_status:
-                # A half message stored despite a timeout must roll back, since the outbox has the message too. A
-                # missing marker does that; the PostgreSQL status would commit it.
+                # A half message that was stored despite a timeout must roll back, because its message is in the outbox
+                # too. With marker rows it does, since it has no marker. pg_xact_status would report the transaction as
+                # committed, and the message would be delivered twice.
                 raise ConfigurationError(f'{option} does not go together with check_by="{PG_XACT_STATUS}".')
 
     @abstractmethod
@@ -119,7 +124,9 @@ class Registry(ABC):
             )
 
     def _inbox_source(self, inbox: object) -> Source:
-        """Return the checker's own source for the same argument, which spares comparing the two databases."""
+        """Return the inbox's source. If `inbox` equals the `checker` argument, reuse the checker's source, so that the
+        two databases need not be compared later.
+        """
         return self.checker if self.checker is not None and inbox == self._checker_argument else source_of(inbox)
 
     async def _migrate(self, timeout_s: float | None) -> list[str]:
@@ -137,31 +144,37 @@ class Registry(ABC):
         return replace(subscribe_spec(topic, self.settings.service, **options), has_default_group=True)
 
     def _loop_subscription(self, topic: str, group: str, options: SubscribeOptions) -> ConsumerSpec:
-        """Validate the arguments of `receive()`. The function that has called that counts as the handler."""
+        """Validate the arguments of `receive()`. The function that has called `receive()` counts as the handler."""
         spec = self._subscription(topic, group, options)
         self._require_own_group(spec)
         return replace(spec, identify=identity_of_loop(sys._getframe(2)))
 
     def _require_own_group(self, spec: ConsumerSpec) -> None:
-        """Refuse to divide a topic's messages between different code, unless the program names the group for both."""
+        """Refuse a second handler of a topic in the same group, unless the program has named that group for both.
+
+        The two handlers would each get only some of the topic's messages.
+        """
         for other in self.consumers:
             is_shared = (other.group, other.topic) == (spec.group, spec.topic) and other.handler != spec.handler
             if is_shared and (spec.has_default_group or other.has_default_group):
                 raise ConfigurationError(
                     f"{name_of(other.handler)} already consumes {spec.topic!r} in group {spec.group!r}. With a second "
                     "consumer, each would get only some of the messages.",
-                    hint=f'Give the new one a group of its own, such as group="{spec.group}-audit".',
+                    hint=f'Give the new consumer a group of its own, such as group="{spec.group}-audit".',
                 )
 
     def _for_prepare(self, message: Outgoing) -> Outgoing:
-        """Keep clients that lack the topic's `@check` from rolling the message back because it has no marker."""
+        """Stamp the message of a `prepare()` with NO_DATABASE, if this client has an `@check` for its topic.
+
+        Such a message has no marker row, so a client without the `@check` would otherwise roll it back.
+        """
         return NO_DATABASE.put_on(message) if message.topic in self.functions else message
 
     def _sender(self, runtime: Runtime, inbox: Source | None) -> HandlerSender:
         return HandlerSender(self._transactions, runtime, inbox_is_checker=inbox is self.checker)
 
     def _interceptor(self, spec: ConsumerSpec) -> Interceptor:
-        """Any consumer may be the participant of a saga, unless it takes the replies of one."""
+        """Return a consumer's saga logic: the coordinator if it consumes a saga's replies, and else a participant."""
         from tallymq.sagas.participant import Participant
 
         return spec.interceptor or Participant(self, spec)
@@ -171,9 +184,9 @@ class Registry(ABC):
         self._require_checker("transaction()")
         adapter = adapter_of(connection)
         if adapter.is_async and not self._takes_async:
-            raise ConfigurationError("A Tally takes blocking connections.", hint="Use AsyncTally with this one.")
+            raise ConfigurationError("A Tally takes blocking connections.", hint="Use AsyncTally with an async one.")
         if self._takes_async and not adapter.is_async:
-            raise ConfigurationError("An AsyncTally takes async connections.", hint="Use Tally with this one.")
+            raise ConfigurationError("An AsyncTally takes async connections.", hint="Use Tally with a blocking one.")
         work = self._transactions.of(connection)
         if work is None or not work.is_of_handler:
             return self._transactions.new(adapter, connection, self._timeout(timeout_s))
@@ -217,7 +230,7 @@ class Registry(ABC):
         work.add(message)
 
     def _connection_of(self, transaction: object) -> object:
-        """Return the connection of a `tx`. Anything else is taken for a connection or a session."""
+        """Return the connection of a `Transaction`. Any other value is assumed to be a connection or a session."""
         if not isinstance(transaction, BaseTransaction):
             return transaction
         transaction._require_open()
@@ -246,7 +259,10 @@ class Registry(ABC):
         options: SagaOptions,
         current: Callable[[], Registry] | None = None,
     ) -> AnySaga:
-        """Declare a saga, and register the consumer of its replies. `current` gives this client or its successor."""
+        """Declare a saga, and register the consumer of its replies.
+
+        `current` returns the client that the saga should use: this client, or the client that has replaced it.
+        """
         from tallymq.sagas.coordinator import Coordinator
 
         coordinator = Coordinator(current or (lambda: self), name, steps, stuck_after)
@@ -264,7 +280,7 @@ class Registry(ABC):
         return saga
 
     def _require_check_source(self) -> None:
-        # A service's name does not say that it prepares messages.
+        # A group that only defaults to the service's name does not show that the program prepares messages.
         is_producer = self.settings.group and self.settings.group != self.settings.service
         if is_producer and self.checker is None and not self.functions:
             raise ConfigurationError(
@@ -384,29 +400,30 @@ class Registry(ABC):
     ) -> Callable[[AnyHandler], AnyHandler]:
         """Return a decorator that registers a handler of `(message)` or, with an inbox, `(message, db)`.
 
-        A handler that returns acknowledges its message. If it raises, the message is retried until `retry` is used up.
+        The message is acknowledged if the handler returns. If it raises, the message is retried until `retry` runs out.
 
-        If the first parameter is annotated with a dataclass or pydantic model (with `batch`, a list of one), it gets
-        the decoded body, and a further parameter annotated `Message` gets the message. A body that does not fit becomes
-        a dead letter at once, without a call.
+        If the first parameter is annotated with a dataclass or pydantic model (with `batch`, a list of one), that
+        parameter gets the decoded body, and a further parameter annotated `Message` gets the message. A body that does
+        not fit becomes a dead letter at once, and the handler is not called.
 
         Args:
             topic: The topic to consume.
             group: The consumer group, by default the client's `service`. Its consumers share the messages, so a second
                 handler of a topic needs a group of its own. Not with `broadcast`.
             concurrency: Concurrent handler calls, 1 to 1,024.
-            inbox: Where `db` comes from, in place of the client's. The handler's transaction is opened and committed
-                for it, and a duplicate message is acknowledged without a call. False says that the handler is meant to
-                have no `db`, and may run twice; a `service` with a database warns of that otherwise.
+            inbox: Where `db` comes from, in place of the client's `inbox`. The handler's transaction is opened and
+                committed for it, and a duplicate message is acknowledged without a call. False says that the handler is
+                meant to have no `db`, and may run twice; without False, a client with a `service` and a database warns
+                about such a handler.
             batch: Pass the handler lists of up to this many messages (1 to 1,000), in one transaction. If a call fails,
                 its messages are retried in lists of one.
             group_commit: Let up to this many messages (1 to 1,000) that have already arrived share one database
-                transaction. The handler still takes `(message, db)`. If one fails, all are rolled back and run again
-                singly, so whatever the handler does outside `db` may happen twice.
+                transaction. The handler still takes `(message, db)`. If one call fails, all are rolled back and run
+                again one at a time, so whatever the handler does outside `db` may happen twice.
             handler_timeout_s: Fail an attempt that takes longer. An async handler is cancelled; a blocking one goes on
                 in its thread, but its `db` is rolled back.
-            decode: Whether the handler gets a model. By default it does if it asks for one and has no decorator, which
-                might expect a `Message`.
+            decode: Whether the handler gets the decoded body instead of a `Message`. By default it does if its
+                annotation asks for a model and it has no other decorator, which might expect a `Message`.
             **options: `retry`, `ordered`, `start_at`, `tags`, `where`, `broadcast` and more: see `SubscribeOptions`.
 
         Raises:

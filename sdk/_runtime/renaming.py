@@ -1,4 +1,8 @@
-"""Keeps a consumer whose default group has changed from applying its topic a second time."""
+"""Keeps a renamed service from applying the messages of a topic a second time.
+
+A consumer's group defaults to the service's name. Under a new name the group would start at the beginning of the topic,
+and the inbox rows of the old group would not apply to it.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +34,9 @@ async def refuse_renamed(
     try:
         source = without_sessions(spec.source)
     except ConfigurationError:
-        # Sessions that span several databases have no engine to ask.
+        # Sessions that span several databases have no single engine to query.
         return
-    # The inbox has no index by topic, so it is read only for a new group.
+    # The inbox has no index by topic, so it is queried only if the group is new to the topic.
     if await _is_new(cluster, spec, min(ASK_S_MAX, timeout_s / 2)):
         await probe(Checker(source, executor).run(lambda _dialect: _compare(spec, own)), "tallymq_inbox", timeout_s / 2)
 

@@ -80,7 +80,7 @@ async def _probe_as_handler(spec: ConsumerSpec, timeout_s: float) -> None:
 
 
 async def _with_inbox_kind(spec: ConsumerSpec, timeout_s: float) -> ConsumerSpec:
-    """Let the inbox decide where a decorated async handler is called: an async connection needs the event loop."""
+    """Decide where a decorated async handler is called: on the event loop if the inbox gives async connections."""
     if spec.source is None or spec.is_async or not spec.async_client or not wraps_async(spec.handler):
         return spec
     on_loop = replace(spec, async_inbox=True)
@@ -92,7 +92,7 @@ async def _with_inbox_kind(spec: ConsumerSpec, timeout_s: float) -> ConsumerSpec
 
 
 class Runtime:
-    """The producer engine, check sessions, outbox relay and consumers of one client. Create it on its loop."""
+    """The engine, check sessions, outbox shipper and consumers of one client. Create it on the engine's loop."""
 
     def __init__(self, registry: Registrations, mailbox: Mailbox | None = None) -> None:
         self._registry = registry
@@ -101,12 +101,14 @@ class Runtime:
         )
         self.engine = Engine(self.cluster)
         self._topics: DeclaredTopics = DeclaredTopics(self.cluster, registry._topics, self.retry_topic)
-        # With a fallback, a half message whose reply is lost must roll back, because its message goes to the outbox. So
-        # the marker decides it. The application's check would see the committed work, but not the delivery path.
+        # With a fallback, a half message whose reply is lost must roll back, because its message goes to the outbox
+        # instead. So `_mark` adds a header that lets only the marker row decide the half message. The application's
+        # check function would see the committed work and answer COMMIT, because it cannot know that the outbox was
+        # used.
         self._mark = relayed if registry.settings.fallback else _unchanged
         self._cross_shard = CrossShardPreparer(self.engine, self._mark)
         self._executor = DaemonThreads(THREADS, "tallymq-check", left_max=HANGING_MAX)
-        # Check functions have their own pool, because a hung database may occupy every thread of the first.
+        # Check functions have their own pool, because a hung database may occupy every thread of `_executor`.
         self._for_functions = DaemonThreads(THREADS, "tallymq-function", left_max=HANGING_MAX)
         source = registry.checker
         kind = StatusChecker if registry.by_status else Checker
@@ -127,7 +129,8 @@ class Runtime:
         if source is not None and self._checker is not None and registry.settings.has_relay:
             self._reader = Checker(source.unpooled, self._reading, keeps_connection=True)
             self._outbox = Outbox(self.engine, self._reader)
-            # In outbox mode no transaction waits for the kept connection, and the relay is always at work.
+            # In outbox mode the shipper is always at work, and no transaction waits for the reader's kept connection,
+            # so the shipper uses that connection.
             shipper = self._reader if registry.settings.mode == "outbox" else self._checker
             self._relay = Relay(self.engine, shipper, self._outbox, self, self._cleaner)
         self._sessions: Sessions | None = None
@@ -171,7 +174,7 @@ class Runtime:
         deadline = self.engine.loop.time() + timeout_s
 
         def probe_s() -> float:
-            """A database that does not answer must leave time for the nodes."""
+            """Return a probe's timeout: half the time left, so that a hung database leaves time for the nodes."""
             return (deadline - self.engine.loop.time()) / 2
 
         self.open_sessions()
@@ -216,12 +219,15 @@ class Runtime:
         return puller
 
     async def retry_topic(self, topic: str) -> None:
-        """Note that a topic which is created on first use exists now. See `Relay.retry_topic`."""
+        """Tell the outbox shipper that a topic which is created on first use exists now. See `Relay.retry_topic`."""
         if self._relay is not None:
             self._relay.retry_topic(topic)
 
     async def keep_inbox(self, group: str, topic: str) -> None:
-        """Look after the inbox rows that a receiver writes to the checker's database. Raises ConfigurationError."""
+        """Start the upkeep of the inbox rows that a receiver writes to the checker's database.
+
+        Raises ConfigurationError.
+        """
         await self._upkeep.probe(source := self._registry.checker)
         if source is not None and self._closing is None:
             self._upkeep.add(source, group, topic)
@@ -235,17 +241,17 @@ class Runtime:
             await probe(Checker(source, self._executor).run(probe_inbox), "tallymq_inbox", timeout_s)
 
     async def admit(self, own: Identity, timeout_s: float) -> None:
-        """Raise ConfigurationError if a transaction's database is not that of the checks. See `Home.admit`."""
+        """Raise ConfigurationError if a transaction runs in another database than the checks. See `Home.admit`."""
         if self._home is not None:
             await self._home.admit(own, timeout_s)
 
     @property
     def is_relay_woken(self) -> bool:
-        """Whether the relay will look for new rows anyway. Thread-safe."""
+        """Whether the outbox shipper will look for new rows without being woken again. Thread-safe."""
         return self._relay is not None and self._relay.is_woken
 
     def wake_relay(self) -> None:
-        """Tell the relay that there may be new outbox rows."""
+        """Tell the outbox shipper that there may be new outbox rows."""
         if self._relay is not None:
             self._relay.wake()
             self._topics.ensure_soon()
@@ -264,7 +270,7 @@ class Runtime:
         )
 
     def would_queue(self, outgoing: Sequence[Outgoing]) -> bool:
-        """Return whether `prepare_all` could only wait for the reply to a frame in flight. Thread-safe."""
+        """Return whether `prepare_all` would only queue behind a frame that is in flight. Thread-safe."""
         return self._outbox is None and len(outgoing) == 1 and self.engine.would_queue("prepare", outgoing[0])
 
     async def prepare_now(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
@@ -308,7 +314,11 @@ class Runtime:
         self.cluster.channels.passed("prepared")
 
     async def prepare_claimed(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
-        """Store a claimed half message. Also open a check session, or the service would ask other clients about it."""
+        """Store a half message that no check may decide while `claim` is alive.
+
+        This also opens the check sessions. Without a session, the service would send the check to another client, which
+        knows nothing of the claim.
+        """
         self._has_claims = True
         self.open_sessions()
         handle = await self.engine.prepare(outgoing, self.engine.loop.time() + timeout_s, claim)
@@ -333,7 +343,7 @@ class Runtime:
         self.engine.decide_soon(handles, commit=False)
 
     async def leave_to_check(self, handles: Sequence[HalfHandle]) -> None:
-        """The database outcome is unknown here: leave it to the check and, for outbox rows, to the relay."""
+        """The database's outcome is unknown: leave half messages to the check, and outbox rows to the shipper."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
         if not handles:
             self.wake_relay()

@@ -1,12 +1,18 @@
 """The flows that commit a database transaction together with its messages.
 
-A marker row is reliable because of this order: store the half messages, write the markers as the last statements,
-COMMIT, send the decisions. The check resolves a failure at any step. If the half messages cannot be stored and the
-client has a fallback, outbox rows are written instead of markers. A half message that was stored after all then has no
-marker, and its check rolls it back. In outbox mode the rows are all that is written.
+A transaction takes four steps, in this order: (1) store the half messages in the service, (2) insert a marker row for
+each of them, as the last statements of the transaction, (3) COMMIT the database, (4) send the decisions. The invariant
+is that a marker row becomes visible if and only if the database transaction commits, and only after its half message is
+stored. So if the process fails at any step, the service's check finds the outcome in the marker table.
 
-Half messages are stamped with the expected database, and the INSERT confirms it. If the database is another one, as
-after a failover, they are rolled back and stored again, provided that checks look there too.
+If the half messages cannot be stored and the client has a fallback, step 2 inserts outbox rows instead of markers. A
+half message that was stored after all then has no marker, and its check rolls it back. In outbox mode, the transaction
+only inserts outbox rows.
+
+Each half message carries a stamp that names the database in which the transaction is expected to run, and the INSERT of
+step 2 verifies that expectation. If the transaction runs in another database, as after a failover, the half messages
+are rolled back and stored again with the right stamp. The transaction is refused instead if checks do not look in that
+database.
 """
 
 from __future__ import annotations
@@ -41,8 +47,10 @@ from tallymq.types import DeliveryPath
 log = logging.getLogger("tallymq")
 
 IDENTITY_AGE_S_MAX = 0.25
-"""How long half messages name a server without asking it again, which is less than a restart takes. To a check, a
-server that was named after its successor had started looks like the original of a copy."""
+"""How long a server's identity is used for stamps before the connection is asked again. It is shorter than a restart of
+the database takes. If a half message were stamped with the old server after the new server had started, a check would
+mistake the database for a clone of the old server, and leave the transaction in doubt.
+"""
 
 Result = TypeVar("Result")
 
@@ -62,22 +70,26 @@ class UnitOfWork:
     drive: Callable[[Flow[None]], None]
     """Runs a flow from a listener of an ORM."""
     expected: Expected | None = None
-    """None if the client's half messages name no database."""
+    """The database that the transaction is expected to run in. None if the client stamps no half messages."""
     checked_topics: Container[str] = ()
-    """The topics that a check function decides, in whatever database it likes."""
+    """The topics that have an `@check` function. Such a function may consult any database, so they need no stamp."""
     outgoing: list[Outgoing] = field(default_factory=list)
     opened: dict[int, HalfHandle] = field(default_factory=dict)
     delivery_path: DeliveryPath | None = None
     guard: Guard | None = None
-    """None in a transaction that an ORM has begun, and will commit."""
+    """The guard of the transaction. None if an ORM has begun the transaction and will commit it."""
     claim: Claim | None = None
-    """For a single message whose rollback nothing reports. Checks leave it undecided while this is alive."""
+    """Set for a single message of a transaction whose rollback the client may not be told of. While the claim is alive,
+    checks are answered UNKNOWN.
+    """
     xact_header: str = ""
-    """With `by_status`, what identifies the transaction."""
+    """With `by_status`, the header that identifies the PostgreSQL transaction: see `status.current`."""
     is_of_handler: bool = False
     """True for a handler's transaction. The inbox begins it, and checks that it has not been rolled back."""
     unawaited_starts: int = 0
-    """Calls of `AsyncSaga.start` that were not awaited. A commit would keep the work, but lose its saga."""
+    """The number of `AsyncSaga.start` calls that were not awaited. While it is not 0 the transaction must not commit,
+    because the application's changes would commit without their saga.
+    """
 
     def add(self, message: Outgoing) -> None:
         """Queue a message. Rolling back a savepoint that is open now withdraws it."""
@@ -86,7 +98,7 @@ class UnitOfWork:
 
     @property
     def is_stamped(self) -> bool:
-        """Whether its messages are tied to the database of `checker=`."""
+        """Whether the transaction has messages that must be stamped, and so must run in the database of `checker=`."""
         return self.expected is not None and any(each.topic not in self.checked_topics for each in self.outgoing)
 
     @property
@@ -106,7 +118,8 @@ def begin(work: UnitOfWork, *, intercepts: bool) -> Flow[None]:
             "The connection is in a transaction already.",
             hint="Commit or roll back first: the block must contain the whole transaction.",
         )
-    # The probes need a connection, and after BEGIN this block may hold the last one of a pooler.
+    # Open the runtime before BEGIN. Its startup probes need a connection, and after BEGIN this block may hold the last
+    # connection of a pooler.
     yield OPEN
     yield from begin_block(work.adapter, work.connection)
     try:
@@ -139,7 +152,10 @@ def end(work: UnitOfWork, error: BaseException | None) -> Flow[None]:
 
 
 def _report_early_end(work: UnitOfWork) -> Flow[None]:
-    """Log that a failed block cannot be undone. The block's own error is the one to raise."""
+    """Log an error if a stored procedure may have committed part of a block that then failed.
+
+    Nothing is raised here, because the caller must see the block's own error.
+    """
     try:
         yield from work.execute(undone.need_mark())
     except Exception as error:  # noqa: BLE001 - any driver's
@@ -178,7 +194,10 @@ class Savepoint:
 
 
 def require_checkers_database(work: UnitOfWork, own: Identity | None = None) -> Flow[Identity]:
-    """Return the transaction's database. Raises ConfigurationError if checks and the relay look elsewhere."""
+    """Return the identity of the transaction's database.
+
+    Raises ConfigurationError if checks and the outbox shipper look in another database.
+    """
     found = own or (yield from work.execute(identify(work.adapter.dialect, work.by_status)))
     if work.expected is None or found != work.expected.identity:
         try:
@@ -203,7 +222,8 @@ def store(work: UnitOfWork) -> Flow[None]:
     On an error the half messages are rolled back. Rolling back the database is left to the caller.
     """
     try:
-        # With guard=False a handler may have committed, and the inbox has confirmed its row.
+        # With guard=False a handler may have committed by itself. The inbox has already confirmed that its row is
+        # there, so `is_undone` need not be asked.
         is_confirmed = work.is_of_handler and work.guard is not None and work.guard.only_watches
         if not is_confirmed and (yield work.adapter.is_undone(work.connection)):
             raise undone.undone()
@@ -284,7 +304,7 @@ def _defer(work: UnitOfWork, group: str, database: Identity | None) -> Flow[None
 
 
 def _require_relay(work: UnitOfWork, expected: Expected, group: str, database: Identity) -> Flow[None]:
-    """Raise Unavailable if nothing shows that a relay reads this database's outbox."""
+    """Raise Unavailable if nothing shows that an outbox shipper reads this database's outbox."""
     if (yield from work.execute(lineage.is_relayed(work.adapter.dialect, group))):
         return
     yield EngineCall(lambda runtime: runtime.admit(database, work.timeout_s))
@@ -292,7 +312,7 @@ def _require_relay(work: UnitOfWork, expected: Expected, group: str, database: I
         raise Unavailable(
             f"database= (or checker=) cannot be reached, and no relay of group {group} has used this transaction's "
             "database. Its messages might never be sent, so it cannot commit.",
-            hint="Check that it leads to this database, and try again.",
+            hint="Check that database= (or checker=) leads to this database, and try again.",
         )
 
 
@@ -314,7 +334,8 @@ def finish(work: UnitOfWork) -> Flow[None]:
         try:
             yield from _roll_back(work)
         finally:
-            # Even if the rollback is cancelled: no check can decide a transaction that stays open in this process.
+            # Report the outcome even if the rollback is cancelled. Until then the transaction counts as open in this
+            # process, and no check can decide it.
             if work.outgoing:
                 yield from commit_failed(work, error)
         raise
@@ -334,7 +355,7 @@ def commit_failed(work: UnitOfWork, error: BaseException) -> Flow[None]:
 def committed(work: UnitOfWork) -> Flow[None]:
     """Send the commits, unless the session only joined an outer transaction that is still open."""
     if not work.adapter.is_joined(work.connection):
-        # Without half messages, the call only wakes the relay.
+        # Without half messages, the call only wakes the outbox shipper.
         handles = work.handles
         call = EngineCall(
             lambda runtime: runtime.committed(handles),
@@ -347,13 +368,14 @@ def committed(work: UnitOfWork) -> Flow[None]:
     if work.opened:
         work.adapter.after_outer_rollback(work.connection, partial(confirm_rollback, work))
     if work.by_status:
-        # A savepoint takes a marker back, but pg_xact_status knows only the whole transaction.
+        # Rolling back a savepoint removes a marker row, but pg_xact_status knows only the outcome of the whole
+        # transaction. So the half messages must be rolled back explicitly.
         work.adapter.on_savepoint_rollback(work.connection, lambda: work.drive(withdraw(work)))
     yield from leave_to_check(work)
 
 
 def withdraw(work: UnitOfWork) -> Flow[None]:
-    """Roll the half messages back, and wait for that. Raises TallyError."""
+    """Roll the half messages back, and wait until the service has confirmed the rollbacks. Raises TallyError."""
     for handle in work.handles:
         yield from decide(handle, False, work.timeout_s)
 
@@ -361,8 +383,9 @@ def withdraw(work: UnitOfWork) -> Flow[None]:
 def confirm_rollback(work: UnitOfWork, adapter: Adapter, connection: object) -> None:
     """Report a rollback that the program has just run on a blocking connection. Never raises a driver's error.
 
-    An earlier statement may have committed unseen, as DDL does on MySQL. So the database is asked first, which begins
-    a transaction that the caller must end.
+    An earlier statement may have committed without the client's knowledge, as DDL does on MySQL. So the rollbacks are
+    sent only if the database confirms that the transaction did not commit. That query begins a new transaction, which
+    the caller must end.
     """
     identity = work.handles[0].id
     try:
@@ -387,7 +410,8 @@ def report_rollback(work: UnitOfWork) -> None:
     try:
         work.drive(send())
     except TallyError:
-        # Where half messages name no database, any later client can answer their check.
+        # The client is closed. Half messages without a stamp can be left to the check, which any later client can
+        # answer. Stamped ones need their database, which may be dropped next.
         if work.settings.transport.identifies_database:
             roll_back_after_close(work.settings, work.handles)
 

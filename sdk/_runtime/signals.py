@@ -57,6 +57,6 @@ def is_cancelled() -> bool:
 
 
 def _remove_ended_handlers() -> None:
-    """Restore the newest handler that is still in use. One that the program installed in the meantime stays."""
+    """Restore the newest handler that is still in use. A handler that the program has installed meanwhile stays."""
     while isinstance(current := signal.getsignal(signal.SIGTERM), _Handler) and current.stop is None:
         signal.signal(signal.SIGTERM, current.previous)

@@ -30,7 +30,9 @@ RETRY_S = 30.0
 
 
 class DeclaredTopics:
-    """Runs on the engine's loop. Each topic is looked for until it is found, so one that is deleted later stays so.
+    """Finds or creates the declared topics. Runs on the engine's loop.
+
+    Each topic is looked for only until it is found once, so a topic that is deleted later is not created again.
 
     Any thread may add to `declared`. `on_found` is awaited once for each topic.
     """
@@ -54,7 +56,8 @@ class DeclaredTopics:
         if topic not in self._declared or topic in self._found:
             return
         await self._look_for(topic, deadline)
-        # A relay's rows have committed already, and an error would hold up those of other topics too.
+        # With an outbox, only log a mismatch: the rows have committed already, and an error would also hold up the rows
+        # of other topics.
         self._check(topic, raises=not self._cluster.settings.has_relay)
 
     async def ensure_all(self, deadline: float) -> None:
@@ -64,7 +67,10 @@ class DeclaredTopics:
             self._check(topic, raises=True)
 
     def ensure_soon(self) -> None:
-        """Create them in the background. This client's outbox rows may be shipped by one that declares nothing."""
+        """Create the missing topics in the background.
+
+        This client's outbox rows may be shipped by another client, which may not declare their topics.
+        """
         if len(self._found) < len(self._declared) and not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.create_task(self._keep_trying())
 
@@ -111,7 +117,7 @@ class DeclaredTopics:
         except Refused as error:
             if error.retryable:
                 raise Unavailable(f"The topic {request.name!r} cannot be created now: {error.message}") from error
-            # Another client may have been faster, with other settings.
+            # Another client may have created the topic first, with other settings.
             with suppress(UnknownTopic):
                 return await self._describe(request, deadline)
             problem = f"There is no topic {request.name!r}, and this client cannot create it: {error.message}"
@@ -124,7 +130,10 @@ class DeclaredTopics:
         return reply.topic.settings
 
     def _check(self, topic: str, *, raises: bool) -> None:
-        """Compare the settings that programs rely on and that cannot be changed. The others are the operator's."""
+        """Verify that the existing topic has the declared `order` and `priority`.
+
+        Programs rely on these two settings, and they cannot be changed. The other settings are left to the operator.
+        """
         declared, found = self._declared[topic].settings, self._found[topic]
         lacks_order = declared.order == pb.TOPIC_ORDER_KEY and found.order != pb.TOPIC_ORDER_KEY
         if lacks_order or (declared.priority and not found.priority):

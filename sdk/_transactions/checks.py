@@ -1,4 +1,4 @@
-"""Answers the service's checks of transactions in doubt.
+"""Answers the service's checks. A check asks for the outcome of a transaction whose decision has not arrived.
 
 The first rule that applies gives the answer:
     1. A transaction that is still open or claimed in this process is UNKNOWN. No database is queried.
@@ -6,7 +6,8 @@ The first rule that applies gives the answer:
     3. The application's check function for the topic decides, if there is one.
     4. The marker row decides, or pg_xact_status if that is configured.
 
-A missing marker means a rollback only in the database that the half message names. Elsewhere it is UNKNOWN.
+A missing marker row means a rollback only in the database that the half message's stamp names. A client of any other
+database answers UNKNOWN.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class Checks:
 
     @property
     def wants_records(self) -> bool:
-        """Whether checks must include the messages, for check functions or for the database that they name."""
+        """Whether checks must include the messages: check functions read them, and the checker reads their stamps."""
         return bool(self._functions) or self._checker is not None
 
     def is_for_function(self, check: messaging_pb2.Check) -> bool:
@@ -73,7 +74,10 @@ class Checks:
         )
 
     async def answer(self, check: messaging_pb2.Check) -> tuple[int, int]:
-        """Return the bits to commit and to roll back. Never raises: a failure is logged and answered as UNKNOWN."""
+        """Return the bit sets of the messages to commit and to roll back. A message in neither set is UNKNOWN.
+
+        Never raises: a failure is logged and answered as UNKNOWN.
+        """
         try:
             decisions = await self._decisions(check)
         except Exception:
@@ -84,11 +88,15 @@ class Checks:
         return commit, roll_back
 
     def confirm(self, check: messaging_pb2.Check, commit: int) -> None:
-        """Follow a COMMIT answer with an explicit decision. Answers get no reply, and deleting a marker needs one."""
+        """Follow a COMMIT answer with an explicit commit decision.
+
+        A marker row may be deleted only after the service has confirmed the commit. The service replies to a decision,
+        but not to the answer to a check.
+        """
         if self._cleaner is None or self._checker is None or check.topic in self._functions or not commit:
             return
         handles = [_handle(check, bit) for bit in bit_positions(bits_of(commit))]
-        # Delay it, so that the service records the check as what decided the transaction.
+        # Delay the decision, so that the service records that the check decided the transaction.
         self._engine.loop.call_later(CONFIRM_S, self._cleaner.commit_soon, handles)
 
     async def _decisions(self, check: messaging_pb2.Check) -> dict[int, Decision]:
@@ -99,8 +107,8 @@ class Checks:
                 log.warning("Half message %s of %s stays in doubt while this process holds it", each, check.topic)
         closed = {bit: each for bit, each in ids.items() if not self._engine.is_open(each)}
         records = dict(zip(bits, check.records.records, strict=False))
-        # A check of several messages carries the first one's topic, and a check function cannot know whether the relay
-        # sent them. So only the marker decides outbox messages.
+        # A check of several messages carries only the first message's topic, and a check function cannot know whether
+        # the messages went to the outbox instead. So only the marker row decides a half message with the outbox header.
         relayed = {bit for bit in closed if bit in records and header_of(records[bit], RELAYED_HEADER)}
         others = {bit: each for bit, each in closed.items() if bit not in relayed}
         by_marker = await self._by_marker(check, {bit: closed[bit] for bit in relayed}, records)

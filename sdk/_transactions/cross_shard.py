@@ -2,7 +2,8 @@
 
 The participant frames are stored first, each naming the coordinator frame. The coordinator frame is stored last and
 lists the participants. Only the coordinator is decided, checked and given a marker row. Messages that fit one frame on
-one shard need only the coordinator. The service rolls back a sequence that is interrupted.
+one shard need only the coordinator. If the client stops before it has stored the coordinator, the service rolls the
+participants back.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ class CrossShardPreparer:
             )
             _require_support(engine, stored, is_supported=is_supported)
             if handles and stored[0].shard != home:
-                # Its topic was recreated on another shard, so the participants name the wrong coordinator shard.
+                # The topic was recreated on another shard, so the participants name the wrong coordinator shard.
                 engine.decide_soon(stored[:1], commit=False)
                 raise refusal_error(
                     Error.QUEUE_COUNT_CHANGED, "A topic of the transaction was recreated on another shard."

@@ -1,9 +1,12 @@
 """Watches the home database, that of `checker=`, and refuses transactions that run in another one.
 
-A caller may hold the last connection of a pooler, so the probes run in the background and are awaited only briefly. A
-transaction that cannot be compared in time goes on: its half messages name the database that it really runs in. Outbox
-rows name none, so where tenants have outboxes too, the transaction is refused. So it is if `checker=` has only
-ever failed, unless the group has been relayed from that database.
+The caller may hold the last connection of a pooler, so the home database is probed in the background, and callers wait
+only briefly for the result. If the two databases cannot be compared in time, the transaction goes on. That is safe for
+half messages, because their stamps name the database in which the transaction really runs.
+
+Outbox rows carry no stamp, so a transaction that writes them is refused in two more cases. The first is that the home
+database is still unknown and several schemas have an outbox. The second is that `checker=` has never been reachable,
+and no outbox shipper of the group has ever worked in the transaction's database.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from tallymq.types import jitter
 log = logging.getLogger("tallymq")
 
 WAIT_S_MAX = 2.0
-"""The longest wait of a caller that may hold a connection."""
+"""The longest time that a caller waits for the home database, since the caller may be holding a connection."""
 RETRY_S = 10.0
 FORMER_MAX = 64
 _HINT = (
@@ -39,17 +42,23 @@ _HINT = (
 
 @dataclass(slots=True)
 class Expected:
-    """The database that the next transaction is taken to run in. Any thread reads it; `Home` writes it."""
+    """The database in which the next transaction is expected to run. Any thread may read it; `Home` writes it."""
 
     identity: Identity | None = None
     is_unreachable: bool = False
-    """Whether `checker=` has failed, and has never answered."""
+    """Whether connecting to `checker=` has failed, and has never succeeded in this process."""
     confirmed_at: float = -math.inf
-    """The monotonic time at which a sender last asked its connection. Senders write it."""
+    """The monotonic time at which a transaction last verified `identity` on its own connection.
+
+    Unlike the other fields, this one is written by the transactions' threads.
+    """
 
 
 class Home:
-    """Runs on the engine's loop. `probe` raises ConfigurationError if a table or a right is missing."""
+    """Tracks the identity of the home database. Runs on the engine's loop.
+
+    `probe` raises ConfigurationError if a table or a privilege is missing.
+    """
 
     def __init__(
         self,
@@ -68,7 +77,7 @@ class Home:
         self._has_lineage = settings.transport.identifies_database and not by_status
         self._identity: Identity | None = None
         self.former: deque[Stamp] = deque(maxlen=FORMER_MAX)
-        """The servers that held this database earlier in the life of this process."""
+        """The stamps of the servers that held this database earlier in the life of this process."""
         self._unverified: Identity | None = None
         self._error: ConfigurationError | None = None
         self._has_warned = False
@@ -91,15 +100,17 @@ class Home:
         await stop_tasks([each for each in (self._watching, self._looking) if each is not None])
 
     async def admit(self, own: Identity, timeout_s: float) -> None:
-        """Raise ConfigurationError if no check or relay would find what a transaction writes to `own`.
+        """Raise ConfigurationError if no check or outbox shipper would find what a transaction writes.
 
-        Raises Unavailable if `checker=` does not say in time which of several outboxes it reads.
+        `own` is the identity of the transaction's database.
+
+        Raises Unavailable if several schemas have an outbox, and `checker=` does not answer in time which it reads.
         """
         loop = asyncio.get_running_loop()
         needs_answer = self._identity is None and self._settings.has_relay and own.has_other_outboxes
         deadline = loop.time() + (timeout_s / 2 if needs_answer else self._brief_s(timeout_s))
         is_current = False
-        # The first look may have begun before a failover.
+        # Look twice, because the first look may have begun before a failover.
         for _ in range(2):
             if not self._is_home(own):
                 is_current = await self._wait(self._look(), deadline - loop.time())
@@ -108,13 +119,14 @@ class Home:
             if home is not None and (is_current or self._tables(own) != self._tables(home)):
                 raise ConfigurationError(
                     "The transaction runs in another database or schema than database= (or checker=): "
-                    f"{self._difference(own)}. No check or relay would find its messages, so it cannot commit.",
+                    f"{self._difference(own)}. No check or outbox shipper would find its messages, so it cannot "
+                    "commit.",
                     hint=_HINT,
                 )
             if home is None and needs_answer:
                 raise Unavailable(
                     "Several schemas have an outbox, and database= (or checker=) has not answered yet which one the "
-                    "relay reads. The transaction cannot commit. Try it again."
+                    "outbox shipper reads. The transaction cannot commit. Try it again."
                 )
             self._unverified = own
         self._expected.identity = own
@@ -151,7 +163,10 @@ class Home:
             self._look()
 
     def _look(self, *, identifies: bool = True) -> asyncio.Task[bool]:
-        """Return the running look at the database, or start one. Its result is whether the database answered."""
+        """Return the running task that probes and identifies the home database, or start such a task.
+
+        The task's result is whether the database answered.
+        """
         if self._looking is None or self._looking.done():
             self._looking = asyncio.create_task(self._probe_and_identify(identifies))
         return self._looking

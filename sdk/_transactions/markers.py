@@ -1,8 +1,9 @@
 """Sends the commits of database transactions, and deletes each marker row only after the service confirms its commit.
 
 A producer that dies in between leaves its marker behind, so old markers are swept periodically. The sweep asks the
-service about each, sends the commit if it is still in doubt, and deletes only markers of committed transactions. A
-marker that the service does not know (expired an hour after the decision, or of another cluster) is harmless and stays.
+service about each marker, sends the commit if the transaction is still in doubt, and deletes only the markers of
+committed transactions. The service may not know a marker's transaction, because it forgets decisions after an hour or
+because the marker belongs to another cluster. Such a marker is harmless, and stays.
 """
 
 from __future__ import annotations
@@ -33,19 +34,22 @@ PAUSE_S = 10.0
 HELD_MAX = 50_000
 """The most confirmed markers queued for deletion. Further ones stay in the table, where they only take space."""
 FENCE_KEPT_MS = 7 * 86_400_000
-"""A fence must outlive the longest database transaction, which could otherwise commit after its messages rolled back.
+"""How long fence rows are kept. A fence row must outlive the longest database transaction, which could otherwise commit
+after a check has rolled its messages back.
 """
 SWEEP_S = 600.0
-"""Shorter than the service's retention of decisions, so that leftover markers are found while it still knows them."""
+"""The interval between sweeps. It is shorter than the time for which the service remembers decisions, so that a
+leftover marker is found while the service still knows its transaction.
+"""
 SWEEP_DELAY_S = 1.0
 """The delay before the first sweep, to keep it out of the way of startup."""
 LEFT_AFTER_MS = 60_000
-"""The age at which a marker is swept. If its commit is still in flight, the query does no harm."""
+"""The age at which a marker is swept. If its commit decision is still in flight, the sweep does no harm."""
 ASK_TIMEOUT_S = 5.0
 
 
 class MarkerCleaner:
-    """Runs on the engine's loop. Without a `checker` it sends commits but deletes no markers."""
+    """Sends commits and deletes their markers, on the engine's loop. Without a `checker` it only sends the commits."""
 
     def __init__(self, engine: Engine, checker: Checker | None) -> None:
         self._engine = engine
@@ -98,7 +102,7 @@ class MarkerCleaner:
             await self._delete(checker)
 
     async def _sweep(self, checker: Checker) -> None:
-        """Periodically clean up old fences and markers. A separate task, so that deletions never wait for it."""
+        """Periodically delete old fence rows and markers. A separate task, so that `_run` never waits for it."""
         await asyncio.sleep(SWEEP_DELAY_S)
         while True:
             await self._sweep_fences(checker)
@@ -117,7 +121,7 @@ class MarkerCleaner:
             del self._confirmed[: len(chunk)]
 
     async def sweep_markers(self, checker: Checker, left_after_ms: int = LEFT_AFTER_MS) -> None:
-        """Resolve one page of markers left by dead producers. The next call continues after it."""
+        """Resolve one page of the markers that dead producers have left. The next call continues with the next page."""
         try:
             before_ms = steps.now_ms() - left_after_ms
             page = await checker.run_in_time(partial(steps.old_markers, after=self._swept, before_ms=before_ms))
@@ -163,7 +167,7 @@ class MarkerCleaner:
         try:
             await checker.run_in_time(partial(steps.clean_fences, kept_ms=FENCE_KEPT_MS))
         except Exception as error:  # noqa: BLE001 - any driver error is retried
-            log.info("Old fences could not be deleted now: %s: %s", type(error).__name__, error)
+            log.info("Old fence rows could not be deleted now: %s: %s", type(error).__name__, error)
 
 
 def handle_of(found: admin_pb2.Transaction, identity: str) -> HalfHandle:

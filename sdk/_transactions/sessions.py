@@ -79,7 +79,8 @@ class Sessions:
                         self._changed.set()
                     elif reply.HasField("check"):
                         if self._checks.wants_records and not hello.wants_records:
-                            # A check function was registered since. It needs the messages, so open a new session.
+                            # A check function was registered after this session began. It needs the messages, so open a
+                            # new session.
                             return
                         await self._take(stream, reply.check, waiting)
             finally:
@@ -106,7 +107,8 @@ class Sessions:
     async def _answer(self, stream: Stream, check: messaging_pb2.Check) -> None:
         asked = self._engine.loop.time()
         async with self._function_slots if self._checks.is_for_function(check) else self._database_slots:
-            # A stale check will be repeated and may already be queued again. Skip it in favour of newer ones.
+            # A check that has waited this long will be repeated, and may already be queued again. Skip it in favour of
+            # newer checks.
             is_late = self._engine.loop.time() - asked > LATE_S
             commit, roll_back = (0, 0) if is_late else await self._checks.answer(check)
         # The reader notices a broken stream, and the service repeats the check.

@@ -1,4 +1,9 @@
-"""Keeps checks from rolling back the half messages of other databases."""
+"""Keeps checks from rolling back the half messages of other databases.
+
+A half message carries a stamp that names the database in which its transaction runs. Clients of one producer group may
+use different databases, for example if a staging system is a copy of production. A missing marker row proves a rollback
+only in the stamped database or its successor.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +24,14 @@ log = logging.getLogger("tallymq")
 REPORT_S = 60.0
 """The shortest interval between two reports of another database."""
 REPORTS_MAX = 16
-"""How many databases are reported in one interval. Only one that was reported can be adopted."""
+"""The most foreign databases that are reported in one interval. An operator can adopt only a reported database."""
 
 
 class Ownership:
     """Selects the transactions that a client may decide.
 
-    `former` are servers that it has seen replaced. Their stamps outlast them, until each sender has noticed.
+    `former` holds the stamps of servers that this client has seen replaced by a restart or a failover. Producers go on
+    using such a stamp until each has noticed the change, so it still counts as this database.
     """
 
     def __init__(self, checker: Checker, group: str, former: Container[Stamp]) -> None:
@@ -36,7 +42,11 @@ class Ownership:
         self._reported: set[Stamp] = set()
 
     async def decidable(self, stamp: Stamp, prepared_ms: int, ids: Sequence[str]) -> list[str]:
-        """Return all ids if they are of this database. Otherwise return those with a marker, which proves a commit."""
+        """Return the ids that this client may decide.
+
+        If the stamp names this database, that is all of `ids`. Otherwise it is only the ids that have a marker row
+        here, because a marker proves a commit wherever it is found.
+        """
         if stamp in self._former:
             return list(ids)
         chosen: list[str] = []
@@ -60,8 +70,8 @@ class Ownership:
         self._reported.add(stamp)
         log.error(
             "Transaction %s of group %s ran in another database than database= (or checker=), and waits for a client "
-            "of that one. Give each database and each copy its own group. If this database has replaced that one, "
-            "as after a restore or a failback, run `tallymq transaction adopt %s DATABASE_URL`",
+            "of that database. Give each database and each copy its own group. If this database has replaced the "
+            "other, as after a restore or a failback, run `tallymq transaction adopt %s DATABASE_URL`",
             transaction_id,
             self._group,
             stamp.text,
