@@ -1,1 +1,1 @@
-"""Runs statements on the application's database: sources of connections, adapters, and the SQL of sending."""
+"""Runs statements on the application's database: sources of connections, driver adapters, the guard, and checks."""

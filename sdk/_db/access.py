@@ -23,14 +23,14 @@ CLOSE_S = 2.0
 
 
 class OwnConnection:
-    """One connection of its own, for steps that may be repeated."""
+    """A connection outside the application's pool, for steps that are safe to repeat."""
 
     def __init__(self, source: Source, name: str = "The inbox's database") -> None:
         self._name = name
         self._checker = Checker(source, DaemonThreads(1, "tallymq-inbox"), keeps_connection=True)
 
     async def run(self, make: Make[Result]) -> Result:
-        """Run steps, again after a lock timeout or a lost connection. Raises ConfigurationError, Unavailable."""
+        """Run steps, and retry after a lock timeout or a lost connection. Raises ConfigurationError or Unavailable."""
         for retry in range(RETRIES_MAX):
             try:
                 return await self._run(make)

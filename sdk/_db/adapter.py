@@ -38,8 +38,8 @@ _PACKAGES = DRIVERS | {"sqlalchemy", "django"}
 """The packages that have an adapter. The adapters of the ORMs are extensions."""
 
 _OF_CONNECTIONS = {"asyncpg": "is_in_transaction", "sqlalchemy": "in_transaction"}
-"""An attribute that connections and sessions have, but engines, pools, session makers and cursors lack. For other
-packages it is `commit`.
+"""For each package, an attribute that its connections and sessions have, but that its engines, pools, session makers
+and cursors lack. For all other packages that attribute is `commit`.
 """
 
 
@@ -49,10 +49,13 @@ class Adapter(ABC):
     dialect: str
     is_async: bool
     needs_mark = False
-    """Whether a block always looks for its first savepoint, because the driver may hide an early end."""
+    """Whether the driver may hide that a transaction has ended early.
+
+    If so, a block begins by setting a savepoint, the *mark*, and verifies before COMMIT that the mark still exists.
+    """
 
     def mark(self) -> Statement | None:
-        """Return the statement with which a block begins, if it needs one."""
+        """Return the statement that a block runs right after BEGIN, if it needs one: see `needs_mark`."""
         # Under an ORM too, a stored procedure of MySQL can end the transaction unseen.
         return undone.MARK if self.needs_mark or self.dialect == "mysql" else None
 
@@ -77,11 +80,11 @@ class Adapter(ABC):
         """Begin a transaction for the application."""
 
     def commit(self, connection: Any) -> Any:
-        """Commit it."""
+        """Commit the open transaction."""
         return connection.commit()
 
     def rollback(self, connection: Any) -> Any:
-        """Roll it back."""
+        """Roll the open transaction back."""
         return connection.rollback()
 
     def close(self, connection: Any) -> Any:
@@ -94,14 +97,20 @@ class Adapter(ABC):
 
     @abstractmethod
     def hook(self, connection: Any, guard: Any) -> Hooks:
-        """Route commits, rollbacks and statements through a `Guard`, or for a driver any `Observer`. It does no I/O."""
+        """Route the connection's commits, rollbacks and statements through a `Guard`. This does no I/O.
+
+        The adapter of a driver also accepts any other `Observer`.
+        """
 
     def is_undone(self, connection: Any) -> Any:
-        """Return whether the database has rolled back a transaction that an ORM still takes for open."""
+        """Return whether the database has rolled back a transaction that an ORM still considers open."""
         return False
 
     def is_intact(self, connection: Any) -> bool:
-        """After a guard has seen no rollback: return True if it takes no query to know that COMMIT will keep all."""
+        """Return True if it is known without a query that COMMIT will keep all of the transaction's work.
+
+        Call this only if the guard has seen no rollback. False means that the caller must ask the database.
+        """
         return False
 
     def savepoint(self, connection: Any) -> Any:
@@ -117,7 +126,7 @@ class Adapter(ABC):
         return
 
     def is_joined(self, connection: Any) -> bool:
-        """After `commit`, return whether that has left an outer transaction open."""
+        """After `commit`, return whether the session had only joined an outer transaction, which is still open."""
         return False
 
     def after_outer_rollback(self, connection: Any, action: Callable[[Adapter, Any], None]) -> None:
@@ -134,13 +143,13 @@ class Adapter(ABC):
 
 
 def packages_of(value: object) -> set[str]:
-    """Return the top-level packages of a value's class and its bases. Programs subclass those of libraries."""
+    """Return the top-level packages of a value's class and of its bases, since programs subclass library classes."""
     return {each.__module__.partition(".")[0] for each in value.__class__.__mro__}
 
 
 def adapter_of(connection: object) -> Adapter:
     """Return the adapter for a connection or session. Raises ConfigurationError for an unsupported one."""
-    # Not type(): the proxies of instrumentation libraries forward only this.
+    # Use __class__ and not type(), because the proxies of instrumentation libraries forward only __class__.
     for each in connection.__class__.__mro__:
         package = each.__module__.partition(".")[0]
         if package in _PACKAGES and hasattr(connection, _OF_CONNECTIONS.get(package, "commit")):
@@ -200,7 +209,11 @@ def _begin(adapter: Adapter, connection: object) -> Flow[None]:
 
 
 async def _begin_shielded(adapter: Adapter, connection: object) -> None:
-    """Do not interrupt BEGIN: the database might still begin, unknown to some drivers, while others disconnect."""
+    """Run BEGIN, and let it finish even if the caller is cancelled.
+
+    If BEGIN were interrupted, the database might still open a transaction that some drivers do not know of. Other
+    drivers would disconnect.
+    """
     opening = asyncio.ensure_future(flows.run_async(_begin(adapter, connection)))
     try:
         await asyncio.shield(opening)

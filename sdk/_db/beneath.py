@@ -23,7 +23,9 @@ def watch_beneath(guard: Guard, connection: object) -> Stop:
 
 
 class _Beneath:
-    """An `Observer` that replaces no statement, since the ORM would not know of the checkpoint.
+    """An `Observer` of the driver's connection beneath an ORM.
+
+    It never replaces a statement by a checkpoint, since the ORM would not know of that checkpoint.
 
     The ORM's own statements pass here too, after the guard has checked them. Recording them twice changes nothing.
     """
@@ -33,7 +35,11 @@ class _Beneath:
         self.run: Run = flows.run_async if adapter.is_async else flows.run
         self._guard = guard
         self._was_open = self._has_ended = False
-        """The driver may begin as late as the first write. After an end, a write might commit by itself."""
+        """Whether the driver's transaction was seen open, and whether it was seen to end after that.
+
+        The driver may begin the transaction as late as the first write, so "not open" alone does not mean "ended".
+        After the end, a write might commit by itself, and is refused.
+        """
         self._hooks = adapter.hook(connection, self)
 
     def stop(self) -> None:
@@ -43,7 +49,7 @@ class _Beneath:
                 self._guard.note_rollback()
         finally:
             self._hooks.stop()
-            # They refer to this object, and such a cycle would keep a dropped connection open.
+            # The hooks refer to this object, and such a reference cycle would keep a dropped connection open.
             del self._hooks
 
     def _look(self) -> None:
@@ -78,7 +84,7 @@ class _Beneath:
         return result
 
     def note(self, sql: object) -> Callable[[], None]:
-        """Record writes, and refuse what commits."""
+        """Record the writes in a text of SQL, and refuse a statement that would commit."""
         guard = self._guard
         self._look()
         if not guard.is_running_own:
@@ -88,7 +94,8 @@ class _Beneath:
                 guard.is_broken = True
                 raise undone()
             if Kind.ROLLBACK in kinds and len(parts) == 1:
-                # The guard knows of a ROLLBACK that has passed the ORM, and has it begin the next transaction.
+                # If the ROLLBACK came through the ORM, the guard knows of it, and has replaced it by ROLLBACK AND
+                # CHAIN, which begins the next transaction.
                 self._has_ended = "AND CHAIN" not in parts[0].text or not guard.is_rolled_back
             elif kinds != {Kind.BEGIN} or guard.dialect != "sqlite":
                 # The ORMs send BEGIN to SQLite themselves, where it commits nothing.

@@ -27,7 +27,7 @@ Result = TypeVar("Result")
 Make = Callable[[str], Generator[Statement, Rows, Result]]
 
 FENCE_IDS_MAX = 20
-"""The most ids fenced in one transaction. One locked id makes all of them wait."""
+"""The most fence rows that one transaction inserts. If one of the ids is locked, all of them wait."""
 LOCKED_MAX = 3
 """After this many lock timeouts in one check, the remaining ids are answered UNKNOWN."""
 ANSWER_S = 20.0
@@ -43,9 +43,10 @@ HANGING_MAX = 16
 RECOVERY_PROBE_S = 60.0
 """The base interval between recovery probes while too many connections hang.
 
-It is added once more for each hung connection that is no longer counted (forgotten, or of a probe). If the database
-answers reads but hangs on writes, each probe lets more connections hang, so probes must become rarer. They never stop:
-some connections hang until the program ends, and the database would then never be tried again.
+The interval is added once more for each hung connection that is no longer counted (one that was forgotten, or that
+belongs to a probe). If the database answers reads but hangs on writes, each probe lets more connections hang, so probes
+must become rarer. They never stop: some connections hang until the program ends, and the database would then never be
+tried again.
 """
 
 
@@ -56,11 +57,13 @@ class _Kept:
         self.executor = executor
         self.connection: Any = None
         self.used_time = 0.0
-        """When it last answered, in loop time."""
+        """When the connection last answered, in loop time."""
 
 
 class Checker:
-    """Runs steps on one database, each on a fresh connection: checks are rare, and a used one may see an old snapshot.
+    """Runs steps on one database, by default each time on a fresh connection.
+
+    Checks are rare, and a connection that was used before may see an old snapshot.
 
     With `keeps_connection`, one connection is kept for frequent queries. They run outside transactions and so always
     see the latest commits. `executor` must then have one thread and no other user, and calls are serialized. A
@@ -129,10 +132,13 @@ class Checker:
         try:
             return await self.run(lambda dialect: steps.fence(dialect, ids))
         except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
-            # A lock timeout is normal, so it is logged at a lower level.
+            # A lock timeout is normal while the transaction is still running, so it is logged at a lower level.
             level = logging.WARNING if is_refusal(error) else logging.INFO
             log.log(
-                level, "A fence could not be written; the check will be repeated: %s: %s", type(error).__name__, error
+                level,
+                "A fence row could not be written; the check will be repeated: %s: %s",
+                type(error).__name__,
+                error,
             )
             return None
 
@@ -145,7 +151,7 @@ class Checker:
         await self.run(steps.probe_fence)
 
     def _hanging(self) -> int:
-        """Return the number of abandoned connections that still hang, async or on a thread."""
+        """Return the number of abandoned connections that still hang, whether async or on a thread."""
         executor = self._kept.executor
         return len(self._closing - self._forgotten) + (executor.hanging if isinstance(executor, DaemonThreads) else 0)
 
@@ -184,7 +190,7 @@ class Checker:
     async def run_in_time(self, make: Make[Result]) -> Result:
         """Like `run`, within WORK_S. Raises TimeoutError, and abandons a connection that hangs."""
         if self._hanging() >= HANGING_MAX // 2:
-            # The other half is reserved for checks.
+            # The other half of HANGING_MAX is reserved for checks.
             self._start_recovery_probe()
             raise TimeoutError(f"{self._hanging()} connections hang.")
         async with asyncio.timeout(WORK_S):
@@ -227,7 +233,8 @@ class Checker:
         if old.connection is not None and adapter_of(old.connection).is_async:
             self._track_abandoned(asyncio.create_task(self._close_kept(old)))
         else:
-            # Close it on its own thread, after the running call, which may be about to keep a new connection.
+            # Close the connection on its own thread, after the running call, which may be about to keep a new
+            # connection.
             with contextlib.suppress(RuntimeError):
                 old.executor.submit(self._close_blocking, old)
         old.executor.shutdown(wait=False)

@@ -1,4 +1,4 @@
-"""Checkpoints: the savepoints that stand for the application's commits inside one of the client's transactions."""
+"""Checkpoints: the savepoints that the guard sets in place of the application's commits."""
 
 from __future__ import annotations
 
@@ -21,9 +21,11 @@ class Checkpoints:
         self._dialect = dialect
         self._execute = execute
         self.name = ""
-        """Empty if there is none. No name is used twice, so going back to a checkpoint that is gone fails."""
+        """The name of the checkpoint's savepoint, or "" if there is no checkpoint. No name is used twice, so a rollback
+        to a checkpoint that no longer exists fails.
+        """
         self.is_innermost = False
-        """Whether it can be released without releasing a savepoint of the application."""
+        """Whether the checkpoint can be released without also releasing a savepoint of the application."""
 
     @property
     def is_set(self) -> bool:
@@ -51,20 +53,20 @@ class Checkpoints:
         """Keep the real commit from repeating what `flush` has done."""
 
     def set(self) -> Flow[None]:
-        """Move the checkpoint here."""
+        """Set a new checkpoint at the current point of the transaction, in place of the previous one."""
         yield from self.release()
         name = self.next_name()
         yield self._execute(Statement(f"SAVEPOINT {name}"))
         self.adopt(name)
 
     def release(self) -> Flow[None]:
-        """Give the checkpoint up. PostgreSQL holds a lock for each savepoint that stays open."""
+        """Release the checkpoint if that is possible. PostgreSQL holds a lock for each savepoint that stays open."""
         if self.name and self.is_innermost:
             yield self._execute(Statement(f"RELEASE SAVEPOINT {self.name}"))
         self.forget()
 
     def forget(self) -> None:
-        """Leave the checkpoint where it is, and never go back to it."""
+        """Forget the checkpoint without releasing its savepoint. No rollback will return to it."""
         self.name = ""
 
     def restore(self) -> Flow[None]:
@@ -73,7 +75,7 @@ class Checkpoints:
         self.is_innermost = True
 
     def restart(self) -> Flow[None]:
-        """Without a checkpoint: roll the whole transaction back, and begin another."""
+        """Roll the whole transaction back and begin another. This serves a rollback when there is no checkpoint."""
         if self._dialect != "sqlite":
             yield self._execute(Statement("ROLLBACK AND CHAIN"))
             return

@@ -1,8 +1,9 @@
-"""Does on PostgreSQL what COMMIT does and a savepoint does not.
+"""Imitates the side effects of PostgreSQL's COMMIT, for a commit that the guard has replaced by a savepoint.
 
-That is to check deferred constraints, to end `SET LOCAL`, and to empty or drop temporary tables. PostgreSQL tells
-neither a table's ON COMMIT clause nor the value beneath a local setting, so both are noted as the statements pass.
-What cannot be known is listed in `unknown`, and the guard then refuses the next statement.
+COMMIT checks deferred constraints, ends `SET LOCAL`, and empties or drops temporary tables. A savepoint does none of
+these. PostgreSQL reveals neither a table's ON COMMIT clause nor the value that a local setting hides, so both are
+recorded as the application's statements pass. An effect that cannot be imitated is listed in `unknown`, and the guard
+then refuses the application's next statement.
 """
 
 from __future__ import annotations
@@ -65,16 +66,18 @@ class CommitEffects:
     def __init__(self, execute: Callable[[Statement], object], *, has_queried: bool) -> None:
         self._execute = execute
         self._has_queried = has_queried
-        """Whether the transaction has its snapshot. Until then a query of ours would fix the isolation level."""
+        """Whether the transaction has taken its snapshot. Until it has, the client must run no query, because the
+        application could then no longer choose the isolation level.
+        """
         self._beneath: dict[str, object] = {}
         """For each local setting, the value that a commit brings back."""
         self._on_commit: dict[str, str] = {}
         """For each temporary table whose CREATE was seen: DELETE, DROP, or "" if it keeps its rows."""
         self.unknown: dict[str, str] = {}
-        """Describes what the last commit could not do, by the name of the setting or the table."""
+        """The effects that the last commit could not imitate, as error texts by setting or table name."""
 
     def note(self, part: Part) -> Flow[bool]:
-        """Read what a commit will need to know of a statement, before that runs. Return whether it sets a setting."""
+        """Before a statement runs, record what a later commit needs to know. Return whether it changes a setting."""
         if setting := _SET.match(part.text):
             name = setting["name"].replace('"', "").lower()
             yield from self._note_setting(_SETTING_NAMES.get(name, name), is_local=bool(setting["local"]))
@@ -101,7 +104,11 @@ class CommitEffects:
             self._beneath[name] = yield from self._read(name)
 
     def _read(self, name: str) -> Flow[object]:
-        """SHOW takes no snapshot, but fails for an application's own setting that was never set."""
+        """Return a setting's current value, or _UNREAD if it cannot be read now.
+
+        SHOW takes no snapshot, but fails for a custom setting (a name with a dot) that was never set. Such a setting
+        needs a SELECT, which is allowed only once the transaction has its snapshot.
+        """
         if name == _UNNAMED or ("." in name and not self._has_queried):
             return _UNREAD
         query = Statement("SELECT current_setting(?, true)", [name]) if "." in name else Statement(f'SHOW "{name}"')
@@ -141,7 +148,8 @@ class CommitEffects:
             if name in self._on_commit:
                 tables[self._on_commit[name]].append(table)
                 continue
-            # An empty table needs nothing, and one with a row of an earlier transaction keeps its rows.
+            # The table's ON COMMIT clause is unknown. That does not matter if the table is empty. And if it has a row
+            # of an earlier transaction, it evidently keeps its rows at a commit.
             age = (yield self._execute(Statement(f"SELECT max(age(xmin)) FROM {table}"))).rows[0][0]  # noqa: S608
             if age is not None and number(age) <= 0:
                 self.unknown[name] = (

@@ -1,6 +1,7 @@
 """Splits the application's SQL into statements, and recognises those that control the transaction.
 
-Only what is recognised for certain is reported as a control or as a read. Any other statement counts as a write.
+Only what is recognised for certain is reported as transaction control or as a read. Any other statement counts as a
+write.
 """
 
 from __future__ import annotations
@@ -38,13 +39,13 @@ UNKNOWN_WRITE = "write"
 
 
 class Part(NamedTuple):
-    """One statement of a text."""
+    """One statement of a text of SQL, which may hold several."""
 
     kind: Kind
     name: str
-    """The name of its savepoint, or else its first words. Empty for a read or a write."""
+    """The name of the statement's savepoint, or else its first words. Empty for a read or a write."""
     text: str
-    """With its comments and its semicolon, so that the parts add up to the whole text."""
+    """The statement with its comments and its semicolon, so that the parts add up to the whole text."""
 
 
 _FLAGS = re.IGNORECASE | re.VERBOSE | re.DOTALL
@@ -101,10 +102,14 @@ class _Syntax:
                 (True, r"""'(?:[^'\\]++|\\.)*+' | "(?:[^"\\]++|\\.)*+" """),
             )
         }
-        """What may contain or be a semicolon, by whether a backslash escapes the next character of a string."""
+        """Patterns for semicolons, and for the strings, quoted names and comments that may contain a semicolon.
+
+        The key is whether a backslash escapes the next character of a string.
+        """
 
 
-# What has no end runs to the end of the text. Otherwise each of its repeats would be searched to there.
+# An unterminated comment matches up to the end of the text. Otherwise the search would run to the end again for every
+# further comment opener, which takes quadratic time.
 _COMMENT = r"/\*.*?(?:\*/|\Z)|--[^\n]*+"
 _SYNTAX = {
     "postgresql": _Syntax(
@@ -125,14 +130,17 @@ BACKSLASH_ESCAPES = {
 
 
 def parts_of(dialect: str, sql: object) -> list[Part]:
-    """Return the statements of a text. If it has two readings, return the one with fewer controls."""
+    """Return the statements of a text. Of two `readings`, return the reading with fewer control statements."""
     return min(readings(dialect, sql).values(), key=lambda parts: len(_controls(parts)))
 
 
 def readings(dialect: str, sql: object) -> dict[bool, list[Part]]:
-    """Return the statements of a text, by whether the session lets a backslash escape a quote.
+    """Return the possible ways to split a text into statements.
 
-    There are two readings only if the text is valid either way and they differ in their controls, which is rare.
+    The key is whether the session lets a backslash escape a quote, which the client does not know without asking.
+
+    There are two readings only if the text is valid either way and the readings differ in their control statements,
+    which is rare.
     """
     text = sql.decode(errors="surrogateescape") if isinstance(sql, bytes | bytearray) else sql
     if not isinstance(text, str):
@@ -168,7 +176,7 @@ def _controls(parts: list[Part]) -> list[Part]:
 
 
 def _split(dialect: str, text: str, escapes: bool) -> list[Part]:
-    """Return nothing if a string has no end."""
+    """Split a text into statements. Return an empty list if a string literal is unterminated."""
     syntax, ends, previous = _SYNTAX[dialect], [0], 0
     for token in syntax.tokens[escapes].finditer(text):
         if token[0] in {"'", '"'}:

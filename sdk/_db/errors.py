@@ -8,7 +8,7 @@ _MYSQL_NOT_COMMITTED = {1062, 1205, 1213}
 """Duplicate key, lock wait timeout and deadlock."""
 SQLITE_BUSY, SQLITE_READONLY = 5, 8
 _SQLITE_NOT_COMMITTED = {SQLITE_BUSY, 6, 13, 19}
-"""Also a locked table, a full disk and a violated constraint."""
+"""A busy database, a locked table, a full disk and a violated constraint."""
 _TIMEOUTS = {"55P03", "57014", 1205, 1969, 3024}
 """Lock and statement timeouts."""
 _DUPLICATE_KEYS = {"23505", 1062, 1586}
@@ -33,7 +33,7 @@ def sqlite_code(error: BaseException) -> int:
 
 
 def first_line(error: BaseException) -> str:
-    """Describe an error. Later lines may quote rows that the reader must not see."""
+    """Return the first line of an error's text. Later lines may quote rows that the reader must not see."""
     return str(error).partition("\n")[0] or type(error).__name__
 
 
@@ -76,7 +76,7 @@ def is_conflict(error: BaseException) -> bool:
 
 
 def is_ambiguous(dialect: str, error: BaseException) -> bool:
-    """Tell whether a failed COMMIT may have happened. Constraint violations and serialization failures rule it out."""
+    """Tell whether a failed COMMIT may have committed. A constraint or serialization error rules that out."""
     if dialect == "sqlite":
         return sqlite_code(error) not in _SQLITE_NOT_COMMITTED
     if dialect == "mysql":

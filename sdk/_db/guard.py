@@ -1,13 +1,18 @@
-"""Moves the application's commits to the end of the transaction of a block, a handler or a task.
+"""The guard: it moves the application's commits to the end of the transaction of a block, a handler or a task.
 
-A commit only sets a checkpoint, and a rollback goes back to the last one. That holds for the connection's methods, for
-`with connection:` and for the statements. Any other statement that would commit is refused before it is sent. Once the
-database reports that the transaction is over, every statement is refused, because it might commit by itself.
+The invariant is that the application's changes commit together with the client's marker, outbox or inbox rows, or not
+at all. An early commit by the application would break it.
 
-A rollback before the first checkpoint is real, and the owner of the transaction learns of it. So code that never rolls
-back pays for no savepoint.
+So a commit only sets a savepoint, called a checkpoint, and a rollback goes back to the last checkpoint. That holds for
+the connection's methods, for `with connection:` and for COMMIT and ROLLBACK statements. Any other statement that would
+commit is refused before it is sent. Once the database reports that the transaction is over, every statement is refused,
+because it might commit by itself.
 
-The guard runs statements of its own only where the application runs one, commits or rolls back, or has returned.
+A rollback before the first checkpoint is real, and the owner of the transaction (the block, the inbox or the task
+worker) is told of it. So code that never rolls back pays for no savepoint.
+
+The guard runs statements of its own only at points where the application runs a statement, commits or rolls back, and
+after the application's code has returned.
 """
 
 from __future__ import annotations
@@ -43,12 +48,12 @@ Run = Callable[[Flow[Any]], Any]
 
 _DUPLICATE = (
     "%s:%d rolls back all of a handler's work because a key exists already, and the message counts as done. If that "
-    "does not mean that the work was done before, let the error out"
+    "does not mean that the work was done before, let the error propagate out of the handler"
 )
 _CLEANUPS = {Kind.ROLLBACK, Kind.ROLLBACK_TO, Kind.RELEASE}
 
 _guards: dict[int, Guard] = {}
-"""By the id() of the connection, because not every connection can be hashed."""
+"""The active guards, by the id() of their connection, because not every connection can be hashed."""
 _current: ContextVar[tuple[weakref.ref[Guard], ...]] = ContextVar("tallymq guards", default=())
 _running_own = ContextVar("tallymq guard that runs its own statements", default=0)
 
@@ -59,12 +64,12 @@ class Hooks:
 
     stop: Stop
     is_open: Callable[[], bool]
-    """False if the database has said that the transaction is over. It does no I/O."""
+    """Returns False if the database has reported that the transaction is over. It does no I/O."""
     checkpoints: Checkpoints | None = None
 
 
 class Observer(Protocol):
-    """What a driver's hooks report to: a `Guard`, or the `Beneath` of an ORM's guard."""
+    """What a driver's hooks report to: a `Guard`, or the `_Beneath` that watches the driver for an ORM's guard."""
 
     run: Run
 
@@ -72,10 +77,10 @@ class Observer(Protocol):
         """Return the replacements of the methods that end a transaction."""
 
     def statement(self, sql: Any, send: Callable[[Any], object]) -> Flow[Any]:
-        """Check a text, and `send` it or its replacement."""
+        """Check a text of SQL, and pass the text or its replacement to `send`."""
 
     def note(self, sql: object) -> Callable[[], None]:
-        """Check a text that cannot be replaced, without I/O. Return a function to call once it has succeeded."""
+        """Check SQL that cannot be replaced, without I/O. Return a function to call once the SQL has succeeded."""
 
 
 class Guardable(Protocol):
@@ -92,13 +97,15 @@ class Guardable(Protocol):
 
 
 class Checked(NamedTuple):
-    """A text that the guard has let pass."""
+    """A text of SQL that the guard has allowed, with any COMMIT or ROLLBACK replaced."""
 
     sql: Any
     parts: list[Part]
     """The statements of `sql`."""
     from_commit: tuple[Part, ...] = ()
-    """If a savepoint replaces a COMMIT: that savepoint and the later statements, which count once the text succeeds."""
+    """If a savepoint replaces a COMMIT, that savepoint and the statements after it. They are recorded only once the
+    whole text has succeeded.
+    """
 
 
 def guard_of(connection: object) -> Guard | None:
@@ -112,7 +119,11 @@ def current_guards() -> list[Guard]:
 
 
 def call_for_effect(db: object, call: Callable[[], object]) -> Flow[Any]:
-    """Call code of a saga. It cannot roll back what the client wrote before it, nor count as done without its work."""
+    """Call the application's code for a saga, under the guard of `db` if it has one.
+
+    The code cannot roll back what the client wrote before the call. If it rolls back all its own work, the attempt
+    fails, even after a duplicate-key error.
+    """
     guard = guard_of(db)
     return (yield call()) if guard is None else (yield from guard.call(call, needs_effect=True))
 
@@ -132,7 +143,7 @@ def checking(guard: Observer) -> Callable[..., Any]:
 
 
 def noting(guard: Observer) -> Callable[..., Any]:
-    """Return an override for a method that may write, but shows no statement."""
+    """Return an override for a method that may write but has no SQL text to check, such as COPY."""
 
     def override(plain: Callable[..., object], /, *arguments: object, **named: object) -> Any:
         return guard.run(guard.statement(control.UNKNOWN_WRITE, lambda _sql: plain(*arguments, **named)))
@@ -141,13 +152,13 @@ def noting(guard: Observer) -> Callable[..., Any]:
 
 
 class Guard:
-    """Guards an open transaction until `stop`, and withdraws from `messages` what a savepoint takes back.
+    """Guards an open transaction until `stop`. Rolling back a savepoint withdraws its messages from `messages`.
 
     Args:
         intercepts: False for the client's `guard=False`. Commits are then real, and the guard only watches.
         expects_rollbacks: Whether each call begins with a checkpoint.
         is_shared: Whether the transaction holds the inbox rows of several messages. A real commit would mark them all
-            as done, so whatever may cause one is refused.
+            as done, so whatever may cause a commit is refused.
         has_queried: Whether the owner has run a query in the transaction.
     """
 
@@ -169,21 +180,23 @@ class Guard:
         self.savepoints = Savepoints.over(messages)
         self.only_watches = not intercepts and not is_shared
         self.is_rolled_back = False
-        """Whether all of the transaction was rolled back, with what the client wrote at its start."""
+        """Whether the whole transaction was rolled back, including the rows that the client wrote at its start."""
         self.is_broken = False
         """Whether work is lost that the application counts on. The transaction must not commit."""
         self.has_given_up = False
-        """Whether a call has returned although it needs another attempt."""
+        """Whether a call has rolled back its work and returned normally. The attempt must fail, and be retried."""
         self.duplicates: set[str] = set()
-        """The duplicate-key errors for which calls have rolled back all their work, and returned."""
+        """The duplicate-key errors after which a call has rolled back all its work and returned normally."""
         self.cannot_share = False
-        """Whether the calls need a transaction for each message."""
+        """Whether the handler has done something that requires a separate transaction for each message."""
         self.may_have_committed = self.only_watches
         """Whether the application may have committed out of the guard's reach."""
         self.is_in_call = self._lacked_checkpoint = self._has_messages_elsewhere = False
         self._has_flushed_last = False
         self.is_idle = False
-        """Whether no statement has followed the application's commit or rollback, so that it expects no transaction."""
+        """Whether no statement has followed the application's last commit or rollback. If so, the application believes
+        that no transaction is open.
+        """
         self.has_ended = False
         """Whether the transaction was seen to be over."""
         self._refusal: Callable[[], Exception] | None = None
@@ -203,7 +216,7 @@ class Guard:
         self._checkpoints = self._hooks.checkpoints or Checkpoints(self.dialect, self.execute)
         self.history = History(self._checkpoints)
         _guards[self._key] = self
-        # Never reset: a framework may leave the block in another context.
+        # The variable is never reset, because a framework may leave the block in another context.
         _current.set(tuple(map(weakref.ref, (*current_guards(), self))))
 
     # For the owner of the transaction
@@ -214,7 +227,7 @@ class Guard:
         self.messages.append(message)
 
     def note_message(self) -> None:
-        """Record a message that a bound session or Django keeps for the commit."""
+        """Record a message that is queued elsewhere than in `messages`: by a bound session or by Django."""
         self._has_messages_elsewhere = True
         for failure in last_failures(self.messages):
             failure.is_excused = True
@@ -226,10 +239,11 @@ class Guard:
             self._warnings.append((len(self.messages) - 1, self.messages[-1], text))
 
     def call(self, function: Callable[[], object], *, needs_effect: bool = False) -> Flow[Any]:
-        """Call a handler or a task, whose rollbacks go back no further than this."""
+        """Call a handler or a task. A rollback inside the call is meant to undo only the call's own work."""
         with self._own_statements():
             if self._effects is not None:
-                # In a group, the previous call would have had a commit of its own.
+                # In a group commit, the previous call would have had a commit of its own, which ends its local
+                # settings.
                 yield from self._effects.end(with_tables=False)
             if self._expects_rollbacks:
                 yield from self._checkpoints.set()
@@ -237,7 +251,7 @@ class Guard:
                 yield from self._checkpoints.release()
         self.history, self.is_in_call, self.is_idle = History(self._checkpoints), True, False
         result = yield function()
-        # The messages of the next call excuse none of them.
+        # Keep this call's failed publishes now, so that a message of the next call does not excuse them.
         self._failures += [copy.copy(each) for each in last_failures(self.messages)]
         if self.history.has_no_effect:
             cause = self.history.cause
@@ -251,8 +265,9 @@ class Guard:
     def needs_repeat(self, earlier_duplicates: set[str]) -> bool:
         """Return whether to run the calls again at once, with `expects_rollbacks`.
 
-        That is so if a call lacked its checkpoint. It is also so for a duplicate key that the previous run did not
-        meet: only a key that is taken each time shows that the work is done, and not that a race for it was lost.
+        They run again if a call rolled back when it had no checkpoint to return to. They also run again after a
+        duplicate-key error that the previous run did not meet. Only a key that is taken in both runs shows that the
+        work was done before. A key that is taken once may mean that the call lost a race for it.
         """
         lacked_checkpoint = self._lacked_checkpoint and not self._expects_rollbacks and self._intercepts
         return not self.has_given_up and (lacked_checkpoint or not self.duplicates <= earlier_duplicates)
@@ -268,7 +283,7 @@ class Guard:
             self._checkpoints.skip_next_flush()
 
     def explain(self, error: BaseException) -> None:
-        """Tell of `guard=False` in an error that leaves the application, if a real commit would have avoided it."""
+        """Add a note about `guard=False` to an error of the application, if a real commit would have avoided it."""
         if self.history.has_committed:
             explain_open_transaction(error)
 
@@ -280,7 +295,7 @@ class Guard:
                 self.note_rollback()
         finally:
             self._hooks.stop()
-            # They refer to the guard, and such a cycle would keep a dropped connection open.
+            # The hooks refer to the guard, and such a reference cycle would keep a dropped connection open.
             del self._hooks
 
     def uses_temporary_tables(self) -> Flow[bool]:
@@ -302,11 +317,12 @@ class Guard:
         for failure in failures:
             failure.report()
         if self._checkpoints.is_set:
-            # Releasing would flush a session's last objects before its listeners have seen them.
+            # Flush first. Releasing the checkpoint would flush a session's last objects before its listeners have seen
+            # them.
             yield from self.flush(is_last=True)
         yield from self._checkpoints.release()
         if self.history.has_committed and self.dialect == "postgresql":
-            # After an error that the application caught, COMMIT would roll back silently.
+            # After an error that the application caught, COMMIT would roll back silently. This query fails instead.
             yield self.execute(Statement("SELECT 1"))
 
     def _is_open(self) -> bool:
@@ -317,12 +333,13 @@ class Guard:
     def _ended(self) -> Exception:
         if self._refusal is not None:
             return self._refusal()
-        # No error ends a transaction of PostgreSQL, and the guard sees the rollbacks.
+        # On PostgreSQL no error ends a transaction, and the guard sees the rollbacks. So a transaction that has ended
+        # there may have committed.
         return ended_unseen() if self.has_ended and self.dialect == "postgresql" else undone()
 
     @contextmanager
     def _own_statements(self) -> Iterator[None]:
-        """Let the guard's statements pass its own checks. Threads that share the connection take turns."""
+        """Exempt the guard's own statements from its checks. Threads that share the connection take turns."""
         before = _running_own.get()
         _running_own.set(id(self))
         try:
@@ -365,7 +382,7 @@ class Guard:
         yield from self.set_checkpoint()
 
     def set_checkpoint(self) -> Flow[None]:
-        """Keep the work so far from later rollbacks."""
+        """Set a checkpoint, so that a later rollback by the application keeps the work done so far."""
         self._require_usable()
         with self._own_statements():
             yield from self._checkpoints.set()
@@ -378,7 +395,7 @@ class Guard:
         self.is_idle = True
 
     def _imitate_commit(self) -> Flow[bool]:
-        """Return whether that has changed anything, or should have."""
+        """Imitate the side effects of COMMIT. Return whether there were any, even if they cannot be imitated."""
         if self._effects is None:
             return False
         with self._own_statements():
@@ -394,8 +411,12 @@ class Guard:
             return (yield from self._effects.end(with_tables=True))
 
     def rollback(self) -> Flow[None]:
-        """Go back to the last checkpoint. A failure is raised later, so that it hides no error of the application."""
-        # A handler's transaction begins with its inbox rows. A block's may have only read so far.
+        """Go back to the last checkpoint.
+
+        If that fails, the error is raised later, so that it does not hide an error of the application.
+        """
+        # A handler's transaction begins with its inbox rows, so a real rollback always loses something. A block's
+        # transaction may have only read so far.
         loses_work = self.is_in_call or self.history.has_uncommitted_work or self.history.has_committed
         self._note_own_rollback()
         try:
@@ -422,13 +443,16 @@ class Guard:
             self._effects.forget_settings()
 
     def _close(self) -> Flow[None]:
-        """Drop what followed the last commit, as closing would, but no change or message in silence."""
+        """Imitate close(): undo what followed the last commit. If that loses any work, nothing may commit."""
         drops_work = self.history.has_uncommitted_work
         yield from self.rollback()
         self.is_broken |= drops_work
 
     def refuse(self, what: str) -> Exception:
-        """Return the error for an early end. A program that catches it may repeat its work, so nothing may commit."""
+        """Return the error for an attempt to end the transaction early, and forbid the transaction to commit.
+
+        A program that catches the error may repeat its work, which would then be applied twice.
+        """
         return self._break(functools.partial(early_end, what))
 
     def refuse_imitation(self, what: str) -> Exception:
@@ -436,7 +460,7 @@ class Guard:
         return self._break(functools.partial(cannot_imitate, what))
 
     def require_single(self, what: str) -> None:
-        """Raise if the transaction is shared by several messages, which then run singly."""
+        """Raise if several messages share the transaction. The inbox then runs each in a transaction of its own."""
         if self._is_shared:
             self.cannot_share = True
             raise self.refuse(what)
@@ -446,7 +470,7 @@ class Guard:
         return refusal()
 
     def note_ignored_commit(self) -> None:
-        """Record a commit that could set no checkpoint. A rollback would now undo more than the application means."""
+        """Record a commit that could set no checkpoint. A later rollback would undo more than intended."""
         self._committed()
         self._checkpoints.forget()
 
@@ -484,7 +508,7 @@ class Guard:
         return functools.partial(self.savepoints.executed, parts)
 
     def check(self, sql: Any) -> Flow[Checked]:
-        """Return what to send for a text. Raises ConfigurationError."""
+        """Check a text of SQL, and return what to send in its place. Raises ConfigurationError."""
         found = control.readings(self.dialect, sql)
         parts = next(iter(found.values()))
         if self.is_running_own:
@@ -510,7 +534,7 @@ class Guard:
             self.refuse_imitation("A script has failed, and it is unknown whether before or after its COMMIT")
 
     def succeeded(self, checked: Checked) -> Flow[None]:
-        """Complete the commits of a text."""
+        """After a text of SQL has succeeded, complete the commits in it that savepoints have replaced."""
         if not checked.from_commit:
             return
         if (yield from self._imitate_commit()):
@@ -555,7 +579,8 @@ class Guard:
     def _note_effects(self, effects: CommitEffects, parts: list[Part]) -> Flow[None]:
         with self._own_statements():
             for part in parts:
-                # Setting it again makes the leftover of a local setting harmless.
+                # A statement that changes a setting is allowed, because it overwrites a local value that the last
+                # commit could not end.
                 is_setting = yield from effects.note(part)
                 if effects.unknown and not is_setting and not part.name:
                     raise self.refuse_imitation(next(iter(effects.unknown.values())))
@@ -573,7 +598,8 @@ class Guard:
             else:
                 sent.append(part)
             if part.kind is Kind.BEGIN and len(sent) == 1:
-                # Nothing before it can fail, so a rollback after a failure goes back to here.
+                # This BEGIN is the first statement, so nothing before it can fail. Its checkpoint counts at once, and a
+                # rollback after a later failure goes back to it.
                 self._checkpoints.adopt(sent[0].name)
                 self._committed()
             elif from_commit or part.kind in COMMITS:

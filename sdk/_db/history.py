@@ -1,7 +1,9 @@
 """Judges whether the application's own rollbacks have undone more than it can have meant.
 
-The application's commits and rollbacks divide its work into units. The judgements about them only ever make a
-transaction fail or run again. They never decide which messages are sent.
+The application's commits and rollbacks divide its work into units. A message is said to *report* the change that it
+tells its consumers about, and the two must commit together. Which change that is can only be guessed from the order of
+statements. So these judgements only ever make a transaction fail or run again. They never decide which messages are
+sent.
 """
 
 from __future__ import annotations
@@ -33,14 +35,14 @@ class History:
         self._checkpoints = checkpoints
         self._unit = _Unit()
         self._writes_first: bool | None = None
-        """Whether a change came before the first message. None until there is either."""
+        """Whether a change came before the first message. None until there is a change or a message."""
         self._has_announcement = False
-        """Whether a committed message came before any change that it could report, so that its change may follow."""
+        """Whether a message was committed before any change that it could report. Its change may still follow."""
         self._has_kept_work = self._has_kept_messages = self._has_unreported_work = False
         self.has_lost_work = self._has_met_conflict = self._has_recent_changes = False
         self.has_committed = self.has_rolled_back = False
         self.cause: BaseException | None = None
-        """The error that the last rollback answered."""
+        """The error that led to the last rollback."""
         self.rollback_site: CallSite | None = None
 
     @property
@@ -66,7 +68,7 @@ class History:
             self._writes_first = True
 
     def take_recent_changes(self) -> bool:
-        """Return whether changes were made since the last call of this."""
+        """Return whether changes were made since the last call of this method."""
         found, self._has_recent_changes = self._has_recent_changes, False
         return found or self._checkpoints.has_unflushed
 
@@ -102,12 +104,17 @@ class History:
         return separates
 
     def _withdraws_report(self, *, is_forced: bool) -> bool:
-        """Whether the unit's messages may be about a change that stays, as in "debit, commit, publish, roll back"."""
+        """Return whether the rollback withdraws messages that may report a change which stays.
+
+        An example is "debit, commit, publish, roll back".
+        """
         follows_change = self._unit.begins_with_message and self._has_kept_work and bool(self._writes_first)
         return follows_change or (is_forced and self._has_unreported_work)
 
     def _undoes_report(self) -> bool:
-        """Whether a message that stays may be about the unit's changes, as in "publish, commit, debit, roll back".
+        """Return whether the rollback undoes changes that may be reported by a message which stays.
+
+        An example is "publish, commit, debit, roll back".
 
         A message that followed a change is taken to report that change, which is likely but not certain.
         """
@@ -121,5 +128,8 @@ class History:
 
     @property
     def has_no_effect(self) -> bool:
-        """After a call has returned: whether it had rolled back work, and kept none. A conflict always counts."""
+        """After a call has returned, whether it has rolled back work and kept none.
+
+        A rollback after a conflict or a timeout always counts, because a retry may succeed.
+        """
         return self._has_met_conflict or (self.has_lost_work and not (self._has_kept_work or self.has_uncommitted_work))

@@ -19,7 +19,9 @@ from tallymq.proto import messaging_pb2
 Result = TypeVar("Result")
 
 _STARTED = "CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000 AS bigint)"
-"""Unlike the system identifier and the timeline, it differs between a server and a snapshot of its disk."""
+"""The start time of a PostgreSQL server. Unlike the system identifier and the timeline, it differs between a server and
+another server that was started from a snapshot of its disk.
+"""
 _SCHEMA = "(SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('{}'))"
 _OUTBOXES = "(SELECT COUNT(*)::text FROM pg_class WHERE relname = 'tallymq_outbox')"
 _TABLE_IDS = "to_regclass('tallymq_txn')::oid, to_regclass('tallymq_outbox')::oid"
@@ -27,7 +29,7 @@ _KEYS = {
     "postgresql": f"concat_ws('/', {_STARTED}, current_database(), {_TABLE_IDS})",
     "mysql": "HEX(CONCAT_WS('/', @@hostname, @@port, @@server_id, DATABASE()))",
 }
-"""Expressions that change with the identity, and are cheap enough for every transaction."""
+"""For each dialect, an SQL expression that changes with the identity and is cheap enough for every transaction."""
 _MYSQL_VARIABLES = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('server_uuid', 'server_uid', 'wsrep_on', "
     "'group_replication_single_primary_mode', 'group_replication_group_name')"
@@ -38,20 +40,20 @@ _INSERTS = ("INSERT INTO tallymq_txn ", "INSERT INTO tallymq_outbox ")
 
 
 class Stamp(NamedTuple):
-    """The hashes by which a half message names its database."""
+    """The two hashes by which a half message names its database: of `Identity.name` and of `Identity.server`."""
 
     database: int
     server: int
 
     def put_on(self, message: Outgoing) -> Outgoing:
-        """Return the message with the stamp. A message with no space for it is unchanged."""
+        """Return the message with this stamp. A message that has no room for the stamp is returned unchanged."""
         # Concatenated protobuf messages merge, so the record need not be parsed.
         record = message.record + _encoded(self)
         return message if len(record) > RECORD_BYTES_MAX else replace(message, record=record)
 
     @property
     def text(self) -> str:
-        """The 32 digits by which an operator names it."""
+        """The 32 hexadecimal digits by which an operator names the stamp."""
         return f"{self.database:016x}{self.server:016x}"
 
 
@@ -75,18 +77,18 @@ class Identity:
 
     dialect: str
     name: str
-    """The database and the schema of the marker table, or the file. A failover keeps it."""
+    """The database and the schema of the marker table, or SQLite's file. It stays the same after a failover."""
     server: str
-    """Differs between a database and its copy, but a failover changes it too: see `lineage`."""
+    """Identifies the server. It differs between a database and its copy, but also after a failover: see `lineage`."""
     outbox_schema: str = ""
     key: str = ""
-    """What `only_in` compares. Empty where asking again costs no round trip."""
+    """The value of `_KEYS` that `only_in` compares. It may be empty, as on SQLite, where a query is cheap."""
     has_other_outboxes: bool = field(default=False, compare=False)
     """Whether several schemas of a PostgreSQL database have an outbox."""
 
     @property
     def stamp(self) -> Stamp:
-        """Its hashes, which are never 0."""
+        """The stamp of this database. Its hashes are never 0."""
         return _stamp_of(self.name, self.server)
 
     def stamped(self, message: Outgoing) -> Outgoing:
@@ -103,16 +105,19 @@ class Moved(Exception):
 
 
 def stamp_of(record: messaging_pb2.Record) -> Stamp | None:
-    """Return a half message's stamp. Those of `prepare()` without an `@check` and of older clients have none.
+    """Return a half message's stamp, or None. Older clients stamp nothing, nor does `prepare()` without an `@check`.
 
-    One that may have had no space for its stamp gets one that matches no database.
+    A message that may have had no room for its stamp gets a stamp that matches no database.
     """
     is_full = record.ByteSize() + _STAMP_BYTES > RECORD_BYTES_MAX
     return Stamp(record.database, record.database_server) if record.database or is_full else None
 
 
 def identify(dialect: str, by_status: bool = False) -> Generator[Statement, Rows, Identity]:
-    """Return what a check depends on: the marker table, or with `by_status` only the PostgreSQL cluster."""
+    """Identify the connection's database by what a check depends on.
+
+    That is the marker table and its server, or with `by_status` only the PostgreSQL cluster.
+    """
     if dialect == "sqlite":
         return (yield from _sqlite())
     if dialect == "mysql":
@@ -129,7 +134,7 @@ def identify(dialect: str, by_status: bool = False) -> Generator[Statement, Rows
 
 
 def leads_to(expected: Identity) -> Generator[Statement, Rows, bool]:
-    """Make the test of `only_in` without an INSERT."""
+    """Return whether the connection leads to the expected database. It is `only_in`'s test, without an INSERT."""
     found = yield Statement(f"SELECT {_KEYS[expected.dialect]} FOR UPDATE")
     return text(found.rows[0][0]) == expected.key
 
@@ -163,7 +168,7 @@ def _sqlite() -> Generator[Statement, Rows, Identity]:
 def only_in(expected: Identity, steps: Generator[Statement, Rows, Result]) -> Generator[Statement, Rows, Result]:
     """Run steps, but insert markers and outbox rows only into the expected database. Raises Moved.
 
-    The INSERT itself tests that, so it takes no further round trip.
+    The INSERT itself compares the identity, so the test takes no further round trip.
     """
     try:
         statement = next(steps)
@@ -192,16 +197,20 @@ def _insert_on_postgresql(expected: Identity, insert: Statement) -> Generator[St
         selected = f"* FROM (VALUES ({types}), {values} OFFSET 1) AS given"
     sql = f"{head} SELECT {selected} WHERE {_KEYS['postgresql']} = ?"
     rows = yield Statement(sql, [*insert.parameters, expected.key])
-    # A pipeline, or a trigger that redirects rows, reports none either.
+    # No row was reported. That also happens in pipeline mode, or if a trigger redirects rows, so identify the database
+    # to be sure.
     if rows.count <= 0 and (found := (yield from identify("postgresql"))).key != expected.key:
         raise Moved(found)
     return rows
 
 
 def _insert_on_mysql(expected: Identity, insert: Statement) -> Generator[Statement, Rows, Rows]:
-    """Elsewhere the last value, a time, overflows, which undoes only this statement, in any SQL mode.
+    """Insert so that the statement fails in any database but the expected one.
 
-    INSERT ... SELECT would take the table's AUTO-INC lock.
+    In another database the last value, a time, is multiplied until it overflows. In every SQL mode that error undoes
+    only this statement.
+
+    INSERT ... SELECT, as used on PostgreSQL, would take the table's AUTO-INC lock.
     """
     sql = f"{insert.sql.removesuffix(')')} * IF({_KEYS['mysql']} = ?, 1, {2**63 - 1}))"
     try:

@@ -24,13 +24,15 @@ _IMMUTABLE_TYPE = 1 << 8
 """CPython's flag of a class whose attributes cannot be assigned."""
 
 _overrides: dict[int, Overrides] = {}
-"""By the id() of the connection, because not every connection can be hashed."""
+"""The active overrides, by the id() of their connection, because not every connection can be hashed."""
 _routed: set[type] = set()
 _routing = threading.Lock()
 
 
 def intercept(connection: object, overrides: Overrides, base: type | None = None) -> Stop:
-    """Override methods, and those of `with` that the class has. Return how to undo that.
+    """Override methods of one connection. Return a function that removes the overrides.
+
+    The special methods of `with` are overridden only if the driver's class has them.
 
     `base` is the driver's class. The methods of an application's subclass still run, and reach the overrides with
     their calls of super().
@@ -38,7 +40,8 @@ def intercept(connection: object, overrides: Overrides, base: type | None = None
     target: Any = unwrapped(connection)
     original: Any = type(target)
     if id(target) in _overrides:
-        # A block on a session that has joined a guarded connection. The outer overrides stay.
+        # The connection has overrides already: this is a block on a session that has joined a guarded connection. The
+        # outer overrides stay.
         return lambda: None
     if base not in _routed:
         target.__class__ = _subclass(original, base or original, tuple(overrides))
@@ -100,7 +103,7 @@ def _assign(kind: type, name: str, value: object) -> None:
     if not kind.__flags__ & _IMMUTABLE_TYPE:
         setattr(kind, name, value)
         return
-    # The dictionary behind the read-only view. The C API requires PyType_Modified after a change to it.
+    # Change the dictionary behind the class's read-only view. The C API requires PyType_Modified afterwards.
     (attributes,) = gc.get_referents(vars(kind))
     attributes[name] = value
     ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyType_Modified", ctypes.pythonapi))(kind)
@@ -125,7 +128,8 @@ def _subclass(original: Any, base: Any, names: tuple[str, ...]) -> Any:
         return made
 
     own = [name for name in names if "." not in name and (hasattr(base, name) or not name.startswith("__"))]
-    # A method that calls the driver's class by name would pass a layer beneath it, so it is overridden itself.
+    # A subclass's method that calls the driver's class by name, without super(), would bypass a layer beneath the
+    # subclass. Such a method is overridden on top of the subclass instead.
     on_top = [name for name in own if not _reaches(original, base, name)]
     layer = derive((base,), [name for name in own if name not in on_top])
     return layer if original is base else derive((original, layer), on_top)

@@ -1,8 +1,12 @@
-"""Records in a database which servers have been its primary, to tell a failover from a copy.
+"""Records in a database which servers have been its primary, so that a check can tell a failover from a copy.
 
-Each server has a row, with the first and the last time that a client saw it. Replication, upgrades and dumps carry the
-rows along. A successor holds the old server's heartbeats up to a transaction, and was first seen after it. A copy lacks
-those heartbeats, or was in use already while the old server still ran the transaction.
+After a failover, the new server must decide the transactions that are stamped with the old server. A copy, such as a
+staging system, must not decide them, because their marker rows are written to the original.
+
+Each server has a row with the first and the last time at which a client's heartbeat reached it. Replication, upgrades
+and dumps carry the rows along. A server is the successor for a transaction if it holds the stamped server's heartbeats
+up to about the time of the transaction, and was itself first seen after that time. A copy either lacks those
+heartbeats, or was already in use while the stamped server ran the transaction.
 
 A PostgreSQL server gets a new row whenever it starts. A MySQL server keeps its row, so when it becomes the primary
 again after a failback, its first time is reset.
@@ -10,7 +14,8 @@ again after a failback, its first time is reset.
 The rows are in `tallymq_relay`, which every release has created, under names that no producer group can have. `token`
 is the first time and `until_ms` the last. SQLite has no failover, and no such rows.
 
-Where that proves nothing, a check notes the stamp as *foreign*, and an operator may *adopt* it.
+If the rows do not prove that this server is the successor, the check leaves the transaction in doubt and records its
+stamp as *foreign*. An operator may then *adopt* the stamp, which lets checks in this database decide its transactions.
 """
 
 from __future__ import annotations
@@ -26,7 +31,9 @@ from tallymq.databases import schema
 
 HEARTBEAT_S = 60.0
 GAP_MS_MAX = 300_000
-"""How long before a transaction its server's last heartbeat may be. It allows for missed ones and replication lag."""
+"""The longest time by which a server's last heartbeat may precede a transaction that its successor decides. It allows
+for missed heartbeats and for replication lag.
+"""
 
 _CLOCK_MS = schema.CLOCK_MS | {"mysql": "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)"}
 _SERVER = "server"
@@ -63,7 +70,7 @@ def heartbeat(dialect: str) -> Generator[Statement, Rows, Identity]:
 
 
 def holds(dialect: str, stamp: Stamp, prepared_ms: int) -> Generator[Statement, Rows, bool]:
-    """Return whether this database is the one that a half message names, or its successor."""
+    """Return whether this database is the database that a half message's stamp names, or its successor."""
     own = (yield from identify_primary(dialect)).stamp
     adopted = "SELECT 1 FROM tallymq_relay WHERE producer_group = ? AND until_ms >= ?"
     if own == stamp or (yield Statement(adopted, [f"{_ADOPTED} {stamp.text}", prepared_ms])).rows:
@@ -81,7 +88,7 @@ def holds(dialect: str, stamp: Stamp, prepared_ms: int) -> Generator[Statement, 
 
 
 def ran_beside(own: Stamp, stamp_text: str) -> Generator[Statement, Rows, bool]:
-    """Return whether another server's heartbeats reached this one after its own had begun.
+    """Return whether heartbeats of the stamped server reached this database after this server's own had begun.
 
     Either this database is a copy that logical replication keeps current, or a failback was not recorded.
     """
@@ -95,9 +102,10 @@ def ran_beside(own: Stamp, stamp_text: str) -> Generator[Statement, Rows, bool]:
 def _has_returned(dialect: str, own: Stamp) -> Generator[Statement, Rows, bool]:
     """Return whether this MySQL server is the primary again, and no heartbeat has recorded that yet.
 
-    The evidence is that of a first promotion: another server took over after this one's last heartbeat, and this one
-    has stopped replicating. Without the second condition, two primaries that replicate each other would each count as
-    the other's successor in turn. A server that has run beside an older one is a copy, and never returns.
+    The evidence is the same as for a first promotion: another server took over after this server's last heartbeat, and
+    this server has stopped replicating. Without the second condition, two primaries that replicate each other would
+    each count as the other's successor in turn. A server whose heartbeats overlap those of an older server is a copy,
+    and never counts as having returned.
     """
     sql = (
         "SELECT 1 FROM tallymq_relay AS own, tallymq_relay AS later WHERE own.producer_group = ? "
@@ -110,7 +118,10 @@ def _has_returned(dialect: str, own: Stamp) -> Generator[Statement, Rows, bool]:
 
 
 def _may_be_replicating() -> Generator[Statement, Rows, bool]:
-    """Return whether the server applies another one's binary log. MySQL tells that only to a role with the right."""
+    """Return whether the server may be applying another server's binary log.
+
+    MySQL reveals that only to a role with the privilege. For any other role the answer is True.
+    """
     on_mariadb = yield Statement("SHOW GLOBAL STATUS LIKE 'Slaves_running'")
     if on_mariadb.rows:
         return number(on_mariadb.rows[0][1]) > 0
@@ -140,7 +151,10 @@ def foreign_ages_ms(dialect: str, group: str = "") -> Generator[Statement, Rows,
 
 
 def adopt(dialect: str, stamp_text: str) -> Generator[Statement, Rows, bool]:
-    """Let checks here decide what another database has prepared until now. Return False if none was about it."""
+    """Let checks in this database decide the transactions that another database has prepared until now.
+
+    Return False, and adopt nothing, if no check has recorded that database's stamp as foreign.
+    """
     yield from begin(dialect)
     name = f"{_ADOPTED} {stamp_text}"
     sql = "DELETE FROM tallymq_relay WHERE producer_group LIKE ? OR producer_group = ?"
@@ -151,7 +165,7 @@ def adopt(dialect: str, stamp_text: str) -> Generator[Statement, Rows, bool]:
 
 
 def is_relayed(dialect: str, group: str) -> Generator[Statement, Rows, bool]:
-    """Return whether a relay of this group has ever taken its lease here."""
+    """Return whether an outbox shipper of this group has ever taken its lease in this database."""
     lease = Statement("SELECT 1 FROM tallymq_relay WHERE producer_group = ?", [group])
     return (yield from is_readable(dialect, "tallymq_relay")) and bool((yield lease).rows)
 
@@ -165,7 +179,7 @@ def _foreign_row_of(group: str) -> str:
 
 
 def _touch(dialect: str, kind: str, name: str) -> Plain:
-    """Insert a row or renew it. Of many clients, only the first in each interval writes."""
+    """Insert a row, or renew its time if that is half a heartbeat old. Of many clients, only the first then writes."""
     now = _CLOCK_MS[dialect]
     found = yield Statement(f"SELECT {now} - until_ms FROM tallymq_relay WHERE producer_group = ?", [name])  # noqa: S608 - constants
     if not found.rows:

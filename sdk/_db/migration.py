@@ -19,7 +19,9 @@ from tallymq.types import jitter
 
 RETRY_S = 0.5
 LOCK = int.from_bytes(b"tallymq")
-"""The key of PostgreSQL's advisory lock. It is held by the transaction, because a pooler shares sessions."""
+"""The key of PostgreSQL's advisory lock. The lock is held by the transaction and not by the session, because a pooler
+shares sessions.
+"""
 
 _CREATES = re.compile(r"CREATE (?:TABLE|(?:UNIQUE )?INDEX) IF NOT EXISTS (\w+)")
 _CATALOG = {
@@ -31,7 +33,7 @@ _BESIDE_MARKERS = (
     "SELECT set_config('search_path', relnamespace::regnamespace::text || ', ' || current_setting('search_path'), "
     "true) FROM pg_class WHERE oid = to_regclass('tallymq_txn')"
 )
-"""New tables join the old ones, although the search path may begin with a tenant's schema."""
+"""Makes new tables go into the schema of `tallymq_txn`, even if the search path begins with a tenant's schema."""
 _CREATED_MEANWHILE = {"23505", "42P07", "42710"}
 """PostgreSQL's errors when another tool, which does not take the lock, creates the same table."""
 _NO_PLACE = {"3F000", 1044, 1046}
@@ -54,7 +56,7 @@ async def migrate(sources: Iterable[Source], timeout_s: float) -> list[str]:
 
 
 async def _retried(checker: Checker) -> list[str]:
-    """Wait for locks in short attempts, since the application's writers queue behind a waiting CREATE INDEX."""
+    """Create what is missing. Wait for locks only briefly, since writers queue behind a waiting CREATE INDEX."""
     while True:
         try:
             return await checker.run(_create_missing)
@@ -69,7 +71,8 @@ async def _retried(checker: Checker) -> list[str]:
 
 
 def _create_missing(dialect: str) -> Generator[Statement, Rows, list[str]]:
-    # IF NOT EXISTS alone would need the right to create, and would hide a table further along the search path.
+    # Ask the catalog first. IF NOT EXISTS alone would need the privilege to create tables, and could create a table
+    # that hides another further along the search path.
     if not (pending := (yield from _pending(dialect))):
         return []
     try:

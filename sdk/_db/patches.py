@@ -1,6 +1,7 @@
 """Every use of a driver's private API in transactions.
 
-An adapter calls `require` when it is imported, so a version that these do not fit is refused before any transaction.
+An adapter calls `require` when it is imported, so a driver version that these functions do not support is refused
+before any transaction begins.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ _NEEDS = {
         ],
     ),
 }
-"""By package: the first version that fits, the first that is not known to, and the private names that are used."""
+"""By package: the oldest supported version, the first version not known to work, and the private names in use."""
 
 
 def require(package: str) -> None:
@@ -62,7 +63,10 @@ def require(package: str) -> None:
 
 
 def aiosqlite_call(connection: Any, function: Callable[..., object], *arguments: object) -> Any:
-    """Call `function(sqlite3_connection, *arguments)` on the connection's thread. No other may read `autocommit`."""
+    """Call `function(sqlite3_connection, *arguments)` on the connection's thread.
+
+    No other thread may use the sqlite3 connection, not even to read `autocommit`.
+    """
     return connection._execute(function, connection._conn, *arguments)
 
 
@@ -85,7 +89,10 @@ def asyncpg_connection(connection: Any) -> Any:
 
 
 def asyncpg_disable_cache(connection: Any) -> None:
-    """Turn the statement cache off after connecting. prepare(name="") would not parse a statement again as it runs."""
+    """Turn the statement cache off after connecting.
+
+    prepare(name="") is no substitute, because it would not parse the statement again when it runs.
+    """
     if hasattr(connection, "_stmt_cache_enabled"):
         connection._stmt_cache_enabled = False
 
@@ -100,7 +107,7 @@ def asyncpg_prepared_calls(statement_class: type, override: Callable[..., object
 
 
 def psycopg_command(connection: Any, sql: str) -> Any:
-    """Run a command without the BEGIN that a cursor would send first. Hold the connection's lock."""
+    """Run a command without the BEGIN that a cursor would send first. The caller must hold the connection's lock."""
     return connection.wait(connection._exec_command(sql))
 
 
@@ -116,7 +123,7 @@ def psycopg_calls(command: Callable[..., object], start: Callable[..., object]) 
 
 @contextlib.contextmanager
 def sqlalchemy_listeners(session: Any, **listeners: Callable[[Any], None]) -> Iterator[None]:
-    """Make each of these the session's only listener of its event during the block."""
+    """Make each of `listeners` the session's only listener for its event during the block."""
     others = {name: getattr(session.dispatch, name) for name in listeners}
     for name, listener in listeners.items():
         setattr(session.dispatch, name, listener)
@@ -128,7 +135,10 @@ def sqlalchemy_listeners(session: Any, **listeners: Callable[[Any], None]) -> It
 
 
 def patch_sqlalchemy_errors(connection_class: Any, note: Callable[[Any, BaseException, Any], None]) -> None:
-    """Report each driver error. A `handle_error` listener would miss it after an application's listener that raises."""
+    """Call `note` for each driver error.
+
+    A `handle_error` listener would not do: it is skipped if an earlier listener of the application raises.
+    """
     plain = connection_class._handle_dbapi_exception
 
     def handle(connection: object, error: BaseException, statement: object, *others: object, **named: object) -> None:

@@ -19,7 +19,7 @@ _PROCESS = "SELECT pg_backend_pid()"
 
 
 def preparing(connection: psycopg.Connection[Any]) -> psycopg.Connection[Any]:
-    """Enable prepared statements on a connection that has them off, if it is a direct one. Return it."""
+    """Enable prepared statements on a connection, unless it goes through PgBouncer. Return the connection."""
     found = connection.execute(_PROCESS).fetchone()
     connection.rollback()
     if found == (connection.info.backend_pid,):
@@ -38,7 +38,10 @@ async def preparing_async(opening: Awaitable[psycopg.AsyncConnection[Any]]) -> p
 
 
 async def preparing_asyncpg(connect: Callable[..., Awaitable[Any]]) -> Any:  # noqa: ANN401 - asyncpg ships no types
-    """Return an asyncpg connection. Its statement cache is set on connecting, so a direct one is opened twice."""
+    """Return an asyncpg connection, with a statement cache unless it goes through PgBouncer.
+
+    The cache can be enabled only when connecting, so a direct connection is opened twice.
+    """
     connection = await connect(statement_cache_size=0)
     if await connection.fetchval(_PROCESS) != connection.get_server_pid():
         return connection

@@ -1,4 +1,8 @@
-"""Checks that a relay's connection shows all committed rows. A read that finds nothing does not prove that."""
+"""Verifies that the connection of an outbox shipper or of the relay shows all committed rows.
+
+A read that finds nothing does not prove that there are no rows: the server may be a replica or a former primary, or
+row-level security may hide them.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,10 @@ class Demoted(Exception):
 
 
 def require_primary(dialect: str) -> Plain:
-    """Raise Demoted, or the error of `begin` on a replica. A proxy sends a transaction where the writes go."""
+    """Raise unless the server is the primary: Demoted, or on a replica the error of `begin`.
+
+    The test runs in a transaction, because a proxy sends a transaction to the server that gets the writes.
+    """
     if dialect == "sqlite":
         return
     yield from begin(dialect)
@@ -47,9 +54,10 @@ def require_all_rows(dialect: str, table: str, *, allow_filter: bool = False) ->
 
 
 class Reach:
-    """Repeats both checks on a checker's connection, and logs what they find.
+    """Repeats `require_primary` and `require_all_rows` on a checker's connection, and logs what they find.
 
-    A checker replaces a kept connection on which steps raise. So a check also moves it to the new primary.
+    A checker replaces its kept connection when a step raises. So after a switchover, a failed check also moves the
+    checker to the new primary.
     """
 
     def __init__(self, database: Checker, tables: Sequence[str]) -> None:
@@ -58,7 +66,7 @@ class Reach:
         self._check_time = 0.0
         self._log_time = 0.0
         self.problem = ""
-        """What the last check found. The rows that the connection does show can still be sent."""
+        """The problem that the last check found, or "". The rows that the connection does show can still be sent."""
 
     async def check(self) -> None:
         """Check, if that is due. Raises TimeoutError or a driver error, as on a replica."""

@@ -15,7 +15,7 @@ REVISION = "tallymq_0001"
 """The id of the first revision."""
 _LEGAL = re.compile(r"[A-Za-z0-9_]{1,32}")
 _SYMBOLIC = ("head", "heads", "base", "current")
-"""Alembic's commands take these, but a revision file that names one breaks them all."""
+"""Names that Alembic's commands accept, but that break every command if a revision file uses them as an id."""
 _TEXT = '''"""The tables of TallyMQ: markers of transactions, and the inbox of consumers.
 
 In env.py, pass tallymq.databases.alembic.include_object to context.configure(), or autogenerate will drop them.

@@ -1,7 +1,8 @@
 """Follows the savepoints of a database transaction, so that rolling one back withdraws the messages published in it.
 
 Messages wait in a list until COMMIT. A savepoint is a position in that list, and a rollback cuts the list there.
-Following may begin as late as the first message: an unknown savepoint is older than that, so its position is 0.
+Tracking may begin as late as the first message. A savepoint that was not seen is then older than every message, so its
+position is 0.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class Savepoints:
                     self._withdraw(self._named[-1][1] if self._named else 0)
 
     def failed(self, parts: list[Part]) -> None:
-        """Record a text that failed. In `SAVEPOINT a; INSERT ...`, the savepoint is set all the same."""
+        """Record a text of SQL that failed. If `SAVEPOINT a; INSERT ...` fails, the savepoint has still been set."""
         self.executed([each for each in parts[:-1] if each.kind is Kind.SAVEPOINT])
 
     def reset(self) -> None:

@@ -29,7 +29,7 @@ _INCARNATION = (
     "coalesce((SELECT extract(epoch FROM stats_reset)::text FROM pg_stat_bgwriter), '')"
 )
 _WRITE = Statement("SELECT CAST(pg_logical_emit_message(true, 'tallymq', CAST('' AS text)) AS text)")
-"""Writes to the WAL without a table."""
+"""Writes to the WAL without touching a table."""
 
 
 def current() -> Generator[Statement, Rows, str]:
@@ -39,7 +39,7 @@ def current() -> Generator[Statement, Rows, str]:
 
 
 def statuses(headers: Mapping[str, str]) -> Generator[Statement, Rows, dict[str, bool]]:
-    """Return True or False for each transaction whose outcome is known, given each half message's header.
+    """Return whether each transaction has committed, given the header of each half message. Unknown ones are omitted.
 
     A half message without the header came from prepare(). Its owner is gone and cannot commit it any more.
     """
@@ -66,7 +66,10 @@ def statuses(headers: Mapping[str, str]) -> Generator[Statement, Rows, dict[str,
 
 
 def durable_statuses(dialect: str, headers: Mapping[str, str]) -> Generator[Statement, Rows, dict[str, bool]]:
-    """Like `statuses`, for transactions whose COMMIT may never have returned."""
+    """Like `statuses`, but report a commit only once a synchronous replica has it: see `replicate_reads`.
+
+    This is needed for a transaction whose COMMIT may never have returned to the application.
+    """
     outcomes = yield from statuses(headers)
     if committed := {each: headers[each] for each, has_committed in outcomes.items() if has_committed}:
         yield from begin(dialect)

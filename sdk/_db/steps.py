@@ -1,6 +1,11 @@
 """Database operations as generators of statements ("steps"), shared by blocking and async adapters.
 
-A fence is correct only with all of these: a separate connection, a fresh READ COMMITTED transaction, the INSERT first,
+A check decides a transaction that has no marker row by inserting a *fence row* into `tallymq_txn` under the same id.
+The invariant is that the primary key admits only one of the two rows. If the fence row commits, the transaction can no
+longer insert its marker, and so can no longer commit. If the transaction has already inserted its marker, the INSERT of
+the fence row waits until that transaction ends.
+
+`fence` is correct only with all of these: a separate connection, a fresh READ COMMITTED transaction, the INSERT first,
 then a locking SELECT, and no answer before COMMIT has returned. A lock timeout, a missing row or any warning means
 UNKNOWN. The isolation level matters on MySQL, where REPEATABLE READ sees an old snapshot.
 """
@@ -20,11 +25,12 @@ from tallymq.databases import schema
 log = logging.getLogger("tallymq")
 
 LOCK_TIMEOUT_S = 1
-"""How long a fence waits for a running transaction. MySQL accepts only whole seconds."""
+"""How long the INSERT of a fence row waits for a running transaction. MySQL accepts only whole seconds."""
 
 ASKED_MS = 86_400_000
-"""The age range of the markers that a sweep looks up. The service forgets a transaction an hour after its decision and
-checks those in doubt itself. So older markers stay, and would only delay the sweep of newer ones.
+"""The age range of the markers that a sweep looks up. The service forgets a transaction an hour after its decision, and
+itself checks the transactions that are in doubt. So older markers are left in the table: asking about them would only
+delay the sweep of newer markers.
 """
 
 DUPLICATE_ENTRY = 1062
@@ -92,8 +98,9 @@ def begin(dialect: str) -> Generator[Statement, Rows, None]:
         yield Statement(f"SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {seconds}")
         yield Statement("SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
         yield Statement("START TRANSACTION")
-        # read_only does not stop an administrator, whose fence on a lagging replica would roll back a committed
-        # transaction. Ask inside the transaction, so that a proxy sends the question where the writes go.
+        # read_only does not stop an administrator, whose fence row on a lagging replica would roll back a committed
+        # transaction. Ask inside the transaction, so that a proxy sends the question to the server that gets the
+        # writes.
         found = yield Statement("SELECT @@GLOBAL.read_only")
         if text(found.rows[0][0]) not in {"0", "OFF"}:
             yield Statement("ROLLBACK")
@@ -114,7 +121,7 @@ def _read_committed(dialect: str) -> Plain:
 
 
 def committed(dialect: str, ids: Sequence[str], *, locking: bool = False) -> Steps:
-    """Return True for each id that has a commit marker, and omit the others. A marker is final and needs no fence.
+    """Return True for each id that has a marker row, and omit the others. A marker is final and needs no fence row.
 
     `locking` makes proxies that split reads from writes use the primary. A replica lags right after a commit.
     """
@@ -128,7 +135,8 @@ def replicate_reads(dialect: str, write: Statement, undo: Statement | None = Non
     """Make the open transaction's COMMIT wait until a synchronous replica has all that the transaction has read.
 
     A restarted primary shows commits that its replica never got, and only a COMMIT that follows a write waits for the
-    replica. So this writes and takes that back. A later transaction would not do: it may reach another primary.
+    replica. So this function makes a write and undoes it. A write in a later transaction would not do, because that
+    transaction may reach another primary.
     """
     if dialect == "postgresql":
         # The write stays in the WAL, and logical decoding never shows it.
@@ -147,14 +155,17 @@ def replicate_reads(dialect: str, write: Statement, undo: Statement | None = Non
 
 
 def replicate_by_fence(dialect: str) -> Plain:
-    """`replicate_reads` with the rights of a producer."""
+    """Run `replicate_reads` with a fence row for an unused id as its write, which a producer's role may insert."""
     unused = [secrets.token_hex(16)]
     undo = Statement(*schema.delete_named(dialect, schema.ABORTED, unused))
     yield from replicate_reads(dialect, Statement(*schema.insert_fences(dialect, unused)), undo)
 
 
 def durably_committed(dialect: str, ids: Sequence[str]) -> Steps:
-    """Like `committed`, for markers whose COMMIT may never have returned."""
+    """Like `committed`, but report a marker only once a synchronous replica has it: see `replicate_reads`.
+
+    This is needed for a transaction whose COMMIT may never have returned to the application.
+    """
     found = yield from committed(dialect, ids)
     if found and dialect != "sqlite":
         yield from begin(dialect)
@@ -165,7 +176,10 @@ def durably_committed(dialect: str, ids: Sequence[str]) -> Steps:
 
 
 def fence(dialect: str, ids: Sequence[str]) -> Steps:
-    """Fence the ids. Return True for those that committed and False for those that never can; omit unknown ones."""
+    """Insert a fence row for each id that has no row yet, and return the outcomes.
+
+    The outcome is True if the transaction has committed, and False if it never can. Unknown outcomes are omitted.
+    """
     yield from begin(dialect)
     inserted = yield Statement(*schema.insert_fences(dialect, ids))
     warned = False
@@ -190,12 +204,12 @@ def clean_markers(dialect: str, ids: Sequence[str]) -> Plain:
 
 
 def clean_fences(dialect: str, kept_ms: int) -> Plain:
-    """Delete fences older than `kept_ms` by the database's clock, which also dated them.
+    """Delete fence rows older than `kept_ms` by the database's clock, which also dated them.
 
-    A client clock that is days ahead would delete a fence whose transaction can still commit.
+    A client clock that is days ahead would delete a fence row whose transaction can still commit.
 
-    The fences are found without locks and then deleted by id. On MySQL a searching DELETE locks every row and gap that
-    it scans. It would wait at the marker of an open transaction and meanwhile block all other commits.
+    The fence rows are found without locks and then deleted by id. On MySQL a searching DELETE locks every row and gap
+    that it scans. It would wait at the marker of an open transaction and meanwhile block all other commits.
     """
     clock = yield Statement(f"SELECT {schema.CLOCK_MS[dialect]}")
     before_ms = number(clock.rows[0][0]) - kept_ms

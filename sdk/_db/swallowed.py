@@ -1,7 +1,8 @@
 """Reports a transaction that commits although a `publish()` in it has failed, because the program caught the error.
 
-The failure waits among the transaction's messages, so that rolling back a savepoint withdraws it with the changes
-before it. A later message excuses it: the program may have published a fallback.
+The failure is kept in the list of the transaction's messages, so that rolling back a savepoint withdraws the failure
+together with the changes made before it. A failure that is followed by a message is not reported, because the program
+may have published that message as a fallback.
 """
 
 from __future__ import annotations
@@ -14,13 +15,16 @@ from tallymq._base.call_sites import call_site
 
 
 class FailedPublish:
-    """Made while the error is being raised. It keeps only the error's class, since the text may quote the body."""
+    """Records a failed publish, and must be created while the error is being raised.
+
+    It keeps only the error's class, since the error's text may quote the body.
+    """
 
     def __init__(self, error: BaseException) -> None:
         self._error = type(error).__name__
         self._site = call_site()
         self.is_excused = False
-        """Set by a later message that waits in another list."""
+        """Whether a later message follows in another list, such as a bound session's. If so, nothing is logged."""
 
     def report(self) -> None:
         """Log an error, once for each call site."""

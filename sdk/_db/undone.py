@@ -4,8 +4,9 @@ MySQL rolls back the whole transaction on a deadlock, and SQLite with ON CONFLIC
 error continues in a new transaction, and COMMIT reports nothing. PostgreSQL accepts only ROLLBACK after an error, but
 the program may send that itself, with the same result.
 
-The guard sees most of this as it happens. On MySQL and SQLite, a savepoint that is set at the start confirms it, since
-it ends with the transaction. With SQLAlchemy and Django the client sees each error, which costs no statement.
+The guard sees most such rollbacks as they happen. On MySQL and SQLite, a block also sets a savepoint at its start
+(`MARK`). A savepoint ends with its transaction, so if it still exists at the end, the transaction is intact. With
+SQLAlchemy and Django the client sees each error instead, which costs no statement.
 """
 
 from __future__ import annotations
@@ -29,10 +30,12 @@ _WITHOUT_GUARD = "With the client's guard=False, commits are real."
 _NEEDS_NEW_TRANSACTION = {"25001", "42P03", 1568}
 """An active transaction and a duplicate cursor on PostgreSQL, and a transaction in progress on MySQL."""
 _NEEDS_NEW_TRANSACTION_TEXT = re.compile("(inside|within) a transaction|transaction status INTRANS")
-"""The errors of psycopg2, SQLite and psycopg, which have no code."""
+"""Matches the same kind of error from psycopg2, SQLite and psycopg, where it has no code."""
 _MYSQL_LOCK_TIMEOUT = 1205
 _SQLITE_MAY_GIVE_UP = {7, 9, 10, 13, 19}
-"""NOMEM, INTERRUPT, IOERR, FULL and CONSTRAINT, by number: Python may be built without sqlite3."""
+"""The errors with which SQLite may roll back a transaction: NOMEM, INTERRUPT, IOERR, FULL and CONSTRAINT. They are
+given by number, because Python may be built without sqlite3.
+"""
 
 
 def need_mark() -> Plain:
@@ -49,8 +52,8 @@ def need_mark() -> Plain:
 def forbid_commit(cursor: str) -> str:
     """Return a statement after which PostgreSQL's COMMIT fails, until this cursor is closed.
 
-    COMMIT runs the cursor's query; random() keeps the planner from running it earlier. A block cannot begin with this,
-    because the isolation level could then no longer be chosen.
+    COMMIT runs the cursor's query, which fails on purpose; random() keeps the planner from running it earlier. A block
+    cannot begin with this statement, because the isolation level could then no longer be chosen.
     """
     text = "concat('COMMIT is left to TallyMQ', left(CAST(random() AS text), 0))"
     return f"DECLARE {cursor} CURSOR WITH HOLD FOR SELECT CAST({text} AS integer)"

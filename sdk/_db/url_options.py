@@ -28,7 +28,7 @@ _LIBPQ_VALUES = {
     "port": "[0-9,]*",
     "connect_timeout": "[-0-9.]*",
 }
-"""libpq checks these only when it connects, which would look like an outage."""
+"""The valid values of some options. libpq checks them only when it connects, so a typo would look like an outage."""
 _ONLY_LIBPQ = re.compile("connect_timeout|keepalives.*|tcp_user_timeout")
 _ASYNCPG_DSN = re.compile("ssl.+|options|application_name")
 _MYSQL_FILES = ("ssl_ca", "ssl_cert", "ssl_key")
@@ -74,7 +74,7 @@ def for_asyncpg(given: Options) -> tuple[tuple[str, str], ...]:
 
 
 def needs_asyncpg_dsn(name: str) -> bool:
-    """Return whether asyncpg takes this option in a URL, but not as the keyword argument that SQLAlchemy makes it."""
+    """Return whether asyncpg takes this option only in a URL, not as the keyword argument that SQLAlchemy passes."""
     return _ASYNCPG_DSN.fullmatch(name) is not None
 
 

@@ -32,7 +32,7 @@ class DatabaseUrl:
 
     family: str
     driver: str
-    """The one that an SQLAlchemy URL names."""
+    """The driver that an SQLAlchemy URL names, or ""."""
     login: str
     """USER or USER:PASSWORD."""
     hosts: str
@@ -53,7 +53,7 @@ class DatabaseUrl:
 
     @property
     def secrets(self) -> set[str]:
-        """Its passwords, encoded and decoded."""
+        """The URL's passwords, both encoded and decoded."""
         found = [self.login.partition(":")[2]]
         found += [quote(value, safe="") for name, value in self.options if name.endswith(("password", "passwd"))]
         return {*found, *map(unquote, found)} - {""}
@@ -89,7 +89,8 @@ def _of_server(family: str, driver: str, rest: str, is_jdbc: bool) -> DatabaseUr
     assert parts is not None
     login, hosts, path, query = parts.groups("")
     is_libpq = family == "postgresql" and not driver
-    # A driver would take a piece of such a password for the host, the port or the database, and quote it in its error.
+    # With an unencoded special character in the password, a driver would take a piece of the password for the host, the
+    # port or the database, and quote that piece in its error.
     if (is_libpq and ("@" in login or _BAD_ESCAPE.search(rest))) or ("@" in path and not login and ":" in hosts):
         raise invalid("it has a special character that is not encoded")
     for each in map(_HOST.fullmatch, hosts.split(",")):
@@ -102,7 +103,7 @@ def _of_server(family: str, driver: str, rest: str, is_jdbc: bool) -> DatabaseUr
 
 
 def _options(query: str, *, has_plus: bool) -> tuple[tuple[str, str], ...]:
-    """`has_plus` says that + is a space. For libpq it is not."""
+    """Decode a query string. `has_plus` says that + stands for a space, which it does not for libpq."""
     decode = unquote_plus if has_plus else unquote
     pairs = (each.partition("=") for each in query.split("&") if each)
     return tuple((decode(name), decode(value)) for name, _, value in pairs)

@@ -13,7 +13,9 @@ TRUSTS_POLICIES = (
     "EXISTS (SELECT FROM pg_settings WHERE name = 'row_security' AND setting = 'on' "
     "AND source IN ('user', 'database user', 'client', 'session'))"
 )
-"""Setting row_security for the role or the connection declares that its policies hide nothing that it needs."""
+"""An SQL condition that holds if row_security was set explicitly for the role or the connection. That is how an
+operator declares that the role's policies hide no row that the client needs.
+"""
 POLICY_HINT = (
     "Give the role BYPASSRLS. If its policies show all rows that it needs, say so: "
     "ALTER ROLE the_role SET row_security = on"
@@ -30,13 +32,13 @@ _ACCESS = (
 
 
 class Unreadable(ConfigurationError):
-    """A table may have rows that this role cannot see. A consumer's messages wait until it can."""
+    """A table may have rows that this role cannot see. A consumer's messages wait until the role can see them."""
 
 
 def may_have_rows(dialect: str, table: str) -> Generator[Statement, Rows, bool]:
     """Return True if an optional table can be queried, and False if it certainly has no rows. Raises Unreadable.
 
-    It leaves an open transaction usable.
+    Unlike a failed query of the table, this function leaves an open transaction usable.
     """
     if dialect == "postgresql":
         return (yield from _ask_catalog(table))

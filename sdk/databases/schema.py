@@ -14,9 +14,11 @@ from tallymq.exceptions import ConfigurationError
 DIALECTS = ("sqlite", "postgresql", "mysql")
 
 COMMITTED = 1
-"""A marker: the application's transaction committed."""
+"""The state of a marker row: the application's transaction has committed."""
 ABORTED = 2
-"""A fence: a check came first. The application's transaction cannot commit, since its marker collides with this row."""
+"""The state of a fence row, which a check inserts if it finds no marker. The application's transaction can then no
+longer commit, because its marker row would have the same primary key.
+"""
 
 IDS_MAX = 500
 """The most rows named in one statement. Older SQLite versions allow only 999 parameters."""
@@ -47,7 +49,7 @@ _OUTBOX_INDEXES = {
     "tallymq_outbox_key": "(key_hash, row_id)",
 }
 _WAITING_INDEX = {"tallymq_outbox_waiting": "(producer_group, txn_id, row_id) WHERE refusal IS NULL"}
-"""Omits rejected rows. They stay in the table, and every shipment would otherwise scan them."""
+"""An index without the rejected rows. They stay in the table, and every shipment would otherwise scan them."""
 _GROUP_INDEX = {"tallymq_outbox_group": "(producer_group, txn_id, refusal, row_id)"}
 """The equivalent for MySQL, which has no partial indexes."""
 _INDEX = "CREATE INDEX IF NOT EXISTS {name} ON tallymq_outbox {columns}"
@@ -55,7 +57,7 @@ _INDEX_WHERE_MISSING = (
     "DO $$BEGIN IF NOT EXISTS (SELECT FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid "
     f"WHERE indrelid = to_regclass('tallymq_outbox') AND relname = '{{name}}') THEN {_INDEX}; END IF; END$$"
 )
-"""PostgreSQL's CREATE INDEX IF NOT EXISTS waits for all writers of the table even when the index exists."""
+"""Asks the catalog first: PostgreSQL's CREATE INDEX IF NOT EXISTS waits for all writers even if the index exists."""
 _RELAY = (
     "CREATE TABLE IF NOT EXISTS tallymq_relay (producer_group {name} NOT NULL PRIMARY KEY, owner {id} NOT NULL, "
     "token {big} NOT NULL, until_ms {big} NOT NULL){end}"
@@ -64,7 +66,7 @@ _MESSAGES = (
     "CREATE TABLE IF NOT EXISTS tallymq_messages (id {serial}, topic {text} NOT NULL, message_key {text}, tag {text}, "
     "headers {text}, deliver_at {time}, created_at {time} DEFAULT {now}, body {text}, body_bytes {bytes}){outbox_end}"
 )
-"""Applications insert into it, and `tallymq relay` drains it. Only that command needs this table and the next two."""
+"""Applications insert into this table, and the relay drains it. Only the relay needs it and the next two tables."""
 _INTAKE = (
     "CREATE TABLE IF NOT EXISTS tallymq_intake (source_table {name} NOT NULL PRIMARY KEY, "
     "producer_group {name} NOT NULL, token {big} NOT NULL){end}"
@@ -82,13 +84,13 @@ _SAGA = (
     "progress {text} NOT NULL, record {bytes} NOT NULL, "
     "CONSTRAINT tallymq_saga_state UNIQUE (state, changed_ms, saga_key)){outbox_end}"
 )
-"""Only those who start sagas need it. Its constraint is there for the index, too."""
+"""Only services that start sagas need this table. Its constraint, too, exists only for its index."""
 _BARRIER = (
     "CREATE TABLE IF NOT EXISTS tallymq_barrier (step_id {name} NOT NULL PRIMARY KEY, "
     "consumer_group {name} NOT NULL DEFAULT '', topic {name} NOT NULL DEFAULT '', state {turn} NOT NULL, "
     "detail {text}){end}"
 )
-"""Only the participants of sagas need it."""
+"""Only the participants of sagas need this table."""
 _PRUNED = (
     "CREATE TABLE IF NOT EXISTS tallymq_pruned (consumer_group {name} NOT NULL, topic {name} NOT NULL, "
     "queue INTEGER NOT NULL, before_ms {big} NOT NULL, before_offset {big} NOT NULL, "
@@ -110,7 +112,8 @@ _TYPES = {
         "bytes": "BLOB",
         "text": "TEXT",
         "time": "TEXT",
-        # The clock has milliseconds. Three random digits tell equal rows of two databases apart, as microseconds would.
+        # SQLite's clock has only milliseconds. Three random digits distinguish otherwise equal rows of two databases,
+        # as microseconds would.
         "now": "(strftime('%Y-%m-%d %H:%M:%f', 'now') || substr('00' || (random() & 1048575), -3))",
         "serial": "INTEGER PRIMARY KEY AUTOINCREMENT",
         "keys": "",
@@ -158,7 +161,7 @@ CLOCK_MS = {
     "postgresql": "CAST(EXTRACT(EPOCH FROM clock_timestamp()) * 1000 AS BIGINT)",
     "mysql": "(UNIX_TIMESTAMP() * 1000)",
 }
-"""The database's time in Unix milliseconds, for values that clients compare. Their own clocks may be wrong."""
+"""The database's time in Unix milliseconds, for values that clients compare. The clients' own clocks may be wrong."""
 
 INBOX_COLUMNS = "consumer_group, message_id, topic, queue, queue_offset, created_ms"
 _TABLE = re.compile(r"CREATE TABLE IF NOT EXISTS (\w+)")
@@ -228,14 +231,14 @@ def _rows(count: int, columns: int) -> str:
 
 
 def insert_markers(ids: Sequence[str], now_ms: int) -> tuple[str, list[object]]:
-    """Return the insert of commit markers. It fails if a check has already fenced one of the ids."""
+    """Return the insert of marker rows. It fails if a check has already written a fence row for one of the ids."""
     sql = f"INSERT INTO tallymq_txn (txn_id, state, created_ms) VALUES {_rows(len(ids), 3)}"  # noqa: S608 - only "?"
     # Sorted, so that concurrent inserts of overlapping ids cannot deadlock.
     return sql, [value for each in sorted(ids) for value in (each, COMMITTED, now_ms)]
 
 
 def insert_fences(dialect: str, ids: Sequence[str]) -> tuple[str, list[object]]:
-    """Return the insert of fences, which stop these transactions from committing unless they already have."""
+    """Return the insert of fence rows, which stop these transactions from committing unless they already have."""
     verb, ending = INSERT_OR_IGNORE[dialect]
     rows = ", ".join([f"(?, ?, {CLOCK_MS[dialect]})"] * len(ids))
     sql = f"{verb} tallymq_txn (txn_id, state, created_ms) VALUES {rows}{ending}"
@@ -251,7 +254,7 @@ def select_states(dialect: str, ids: Sequence[str], *, locking: bool) -> tuple[s
 
 
 def delete_named(dialect: str, state: int, ids: Sequence[str]) -> tuple[str, list[object]]:
-    """Return the delete of those of these rows that are in `state`. It locks no other row."""
+    """Return the DELETE of the rows that have one of these ids and are in `state`. It locks no other row."""
     marks = ", ".join("?" * len(ids))
     return f"{_DELETE_BY_KEY[dialect]} WHERE state = ? AND txn_id IN ({marks})", [state, *sorted(ids)]
 
@@ -285,6 +288,6 @@ def look_up_inbox(dialect: str, group: str, ids: Sequence[str]) -> tuple[str, li
 
 
 def select_inbox(group: str, ids: Sequence[str]) -> tuple[str, list[object]]:
-    """Return the query for those of these ids that a group has claimed."""
+    """Return the query for the ids, among `ids`, that a group has claimed."""
     marks = ", ".join("?" * len(ids))
     return f"SELECT message_id FROM tallymq_inbox WHERE consumer_group = ? AND message_id IN ({marks})", [group, *ids]  # noqa: S608 - only "?"

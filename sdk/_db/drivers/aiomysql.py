@@ -61,7 +61,7 @@ class AiomysqlAdapter(Adapter):
         await connection.begin()
 
     def hook(self, connection: Any, guard: Observer) -> Hooks:
-        """Leave close() alone: aiomysql calls it when a statement is cancelled."""
+        """Guard the connection. close() is not overridden, because aiomysql calls it when a statement is cancelled."""
         return mysql.hook(connection, guard, aiomysql.Connection, close="ensure_closed")
 
     async def close(self, connection: Any) -> None:

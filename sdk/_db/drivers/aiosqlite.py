@@ -78,7 +78,7 @@ class AiosqliteAdapter(Adapter):
         await on_thread(connection, _SQLITE.commit)
 
     async def rollback(self, connection: aiosqlite.Connection) -> None:
-        """Roll back, including what a cancelled statement that is still queued for the thread begins."""
+        """Roll back. This is queued behind any cancelled statement, and so also ends a transaction that it begins."""
         await on_thread(connection, _SQLITE.rollback)
 
 

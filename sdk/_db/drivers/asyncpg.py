@@ -64,7 +64,7 @@ class AsyncpgAdapter(Adapter):
         self._transactions[id(connection)] = transaction
 
     def hook(self, connection: Any, guard: Observer) -> Hooks:
-        """asyncpg has no commit() or rollback(), and its blocks send their statements through execute()."""
+        """Guard the connection. asyncpg has no commit() or rollback(): its blocks send statements through execute()."""
         inner = patches.asyncpg_connection(connection)
 
         async def run_prepared(plain: Any, *arguments: object) -> object:
@@ -102,7 +102,7 @@ class AsyncpgAdapter(Adapter):
         return connection.transaction()
 
     def was_lost(self, connection: Any) -> bool:
-        """asyncpg does not roll a closed connection back."""
+        """Return whether the connection is closed. `rollback` skips a closed connection, and so does not raise."""
         plain = patches.asyncpg_connection(connection)
         return plain is None or bool(plain.is_closed())
 

@@ -24,7 +24,7 @@ def hook(connection: Any, guard: Observer, base: type, close: str = "close") -> 
         try:
             result = yield from guard.statement(sql, lambda text: plain(text, *others, **named))
         except Exception as error:
-            # An error packet has no status flags.
+            # An error packet has no status flags, so the error's number must tell whether the transaction has ended.
             is_open = is_open and errors.codes(error).isdisjoint(MYSQL_GIVES_UP)
             raise
         is_open = is_open or any(each.kind is Kind.ROLLBACK for each in parts_of("mysql", sql))

@@ -69,7 +69,7 @@ class PsycopgAdapter(Adapter):
             patches.psycopg_command(connection, _begin_statement(connection))
 
     def hook(self, connection: Blocking | Async, guard: Observer) -> Hooks:
-        """Route execute() of all cursors: `cursor_factory` would miss those that exist already."""
+        """Guard the connection and all its cursors. A `cursor_factory` would miss the cursors that exist already."""
         checked_calls = 0
 
         def send(plain: Any, query: object, *others: object, **named: object) -> Generator[object, Any, object]:
@@ -109,7 +109,7 @@ class PsycopgAdapter(Adapter):
         return Hooks(stop, lambda: connection.pgconn.transaction_status != TransactionStatus.IDLE)
 
     def is_intact(self, connection: Blocking | Async) -> bool:
-        """The guard has read PostgreSQL's status before each statement. In pipeline mode that lags."""
+        """Trust the connection's status, which the guard has read before each statement. In pipeline mode it lags."""
         pgconn = connection.pgconn
         return pgconn.transaction_status == TransactionStatus.INTRANS and not pgconn.pipeline_status
 
@@ -173,7 +173,11 @@ class AsyncPsycopgAdapter(Adapter):
 
 @contextlib.contextmanager
 def _transaction(guard: Guard, plain: Any, *arguments: object, **named: object) -> Iterator[object]:
-    """Right after a commit, psycopg's block would be a transaction of its own. So its end is a commit too."""
+    """Override `connection.transaction()`.
+
+    Right after a commit, psycopg's block would be a transaction of its own and not a savepoint. In that case the end of
+    the block counts as a commit too.
+    """
     was_idle = guard.is_idle
     try:
         with plain(*arguments, **named) as block:
@@ -218,7 +222,7 @@ def _text(context: Any, query: Any) -> object:
 
 
 def _has_rows(cursor: psycopg.Cursor[Any] | psycopg.AsyncCursor[Any], statement: Statement) -> bool:
-    """In pipeline mode a cursor has no description until its rows are fetched."""
+    """Return whether to fetch rows. In pipeline mode a cursor has no description until its rows are fetched."""
     return bool(cursor.pgresult and cursor.pgresult.nfields) or statement.sql.startswith(("SELECT", "SHOW"))
 
 

@@ -82,7 +82,7 @@ class Psycopg2Adapter(Adapter):
         return CAUSE_BEGIN
 
     def hook(self, connection: Connection, guard: Observer) -> Hooks:
-        """Route the methods of the driver's two classes, which the methods of any subclass end in."""
+        """Route the methods of the driver's connection and cursor classes, which the methods of any subclass call."""
 
         def execute(plain: Any, query: object, *others: object, **named: object) -> object:
             text = query.as_string(plain.__self__) if isinstance(query, Composable) else query

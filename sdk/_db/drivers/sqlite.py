@@ -18,7 +18,10 @@ _QUERIES = ("execute", "executemany")
 _SETTINGS = ("isolation_level", "autocommit")
 
 _postponed: dict[int, dict[str, object]] = {}
-"""By the id() of a connection: the settings that were assigned in its guarded transaction, where that would commit."""
+"""The settings that the program has assigned during a guarded transaction, by the id() of the connection.
+
+Assigning them could commit, so they are applied when the transaction ends.
+"""
 
 
 def autocommit_of(connection: sqlite3.Connection) -> bool | None:
@@ -117,7 +120,7 @@ class SqliteAdapter(Adapter):
         if "commit" in endings:
             overrides["cursor.executescript"] = execute_script
         if "close" in endings:
-            # Not beneath an ORM, whose commit would not apply them.
+            # Settings are not postponed beneath an ORM, whose commit would not apply them.
             overrides |= {name: postponing(name) for name in _SETTINGS}
         return Hooks(intercept(connection, overrides, sqlite3.Connection), lambda: is_open(inner))
 

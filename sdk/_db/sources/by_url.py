@@ -70,7 +70,10 @@ def _sqlite_url(url: urls.DatabaseUrl) -> Source:
         raise in_memory()
 
     class Durable(sqlite3.Connection):
-        """A handler's connection. Outside WAL mode, only EXTRA syncs the unlink of the journal, which is the commit."""
+        """A handler's connection, with `synchronous = EXTRA`.
+
+        Outside WAL mode a commit consists of unlinking the journal, and only EXTRA syncs that to disk.
+        """
 
         def __init__(self, *arguments: Any, **options: Any) -> None:
             super().__init__(*arguments, **options)
@@ -107,8 +110,8 @@ def _postgresql_url(url: urls.DatabaseUrl) -> Source:
             return {**_libpq_defaults(), **own, **given, "prepare_threshold": None}
 
         source = Source(lambda: preparing.preparing(psycopg.connect(**settings())))
-        # Not for handlers: tcp_user_timeout also closes a connection to a live server that stops reading, as one does
-        # that waits for a lock while many statements or much data are being sent.
+        # Handlers' connections get no tcp_user_timeout. It also closes a connection to a live server that has stopped
+        # reading, as a server does that waits for a lock while many statements or much data are being sent.
         source.open_own = lambda: psycopg.connect(**settings(tcp_user_timeout=SILENT_S * 1000))
         source.on_kept = preparing.preparing
         source.open_for_async = lambda: preparing.preparing_async(psycopg.AsyncConnection.connect(**settings()))
@@ -169,9 +172,9 @@ def mysql_source(url: urls.DatabaseUrl, **arguments: object) -> Source:
     else:
         raise _missing("Neither PyMySQL nor mysqlclient is installed.", "pymysql[rsa]")
     source = Source(partial(connect, **arguments))
-    # Not for handlers, whose statements may take any length of time.
+    # Handlers' connections get no read timeout, because their statements may take any length of time.
     source.open_own = lambda: connect(read_timeout=SILENT_S)
-    # Not with TLS: aiomysql falls back to plain text if the server offers none.
+    # aiomysql is not used if the URL asks for TLS, because it falls back to plain text if the server offers none.
     options.pop("ssl_disabled", None)
     if _installed("aiomysql") and not any(name.startswith("ssl") for name in options):
         import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types

@@ -35,7 +35,8 @@ class Source:
         self.open_for_async: Callable[[], Any] | None = None
         """Opens connections for async handlers, if `open` gives blocking ones."""
         self.unpooled = self
-        """An equivalent source outside the pool, for work that is awaited by transactions that may hold the whole pool.
+        """An equivalent source outside the pool. It is for work that transactions wait for while they may hold every
+        connection of the pool.
         """
 
     def open_blocking(self) -> tuple[Adapter, Any]:
