@@ -25,7 +25,7 @@ PREFETCH_DEFAULT = 1_024
 RECORDS_MAX = 1_024
 WAIT_MS = 5_000
 ANSWER_S = 5.0
-"""How long a node may take beyond the wait, before the next node is asked."""
+"""How long a node may take to answer, beyond the read's own wait, before the next node is asked."""
 
 
 class BroadcastBuffer:
@@ -68,7 +68,7 @@ class BroadcastBuffer:
         self.release(self.waiting())
 
     async def close(self, timeout_s: float) -> None:
-        """Do nothing: the service keeps nothing of this consumer."""
+        """Do nothing: the service keeps no state for a broadcast consumer."""
 
     async def _read_all(self) -> None:
         cluster, node, failures = self._cluster, secrets.randbelow(1 << 16), 0
@@ -127,7 +127,7 @@ class BroadcastBuffer:
             self._has_room.set()
 
     def release(self, works: list[Work]) -> None:
-        """Drop messages that may still be queued. The worker that takes one skips it."""
+        """Drop messages that may still be queued. A worker that takes such a message skips it."""
         for work in works:
             work.lost = True
             self.settle(work, None)
@@ -165,10 +165,10 @@ class BroadcastBuffer:
         """Do nothing: `settle` makes room."""
 
     async def extend(self, shard: int, works: Sequence[Work], *, begin_attempt: bool = False) -> None:
-        """Do nothing."""
+        """Do nothing: a broadcast consumer has no leases."""
 
     async def flush(self, timeout_s: float) -> None:
-        """Do nothing."""
+        """Do nothing: a broadcast consumer reports no outcomes."""
 
     async def flush_shard(self, shard: int) -> None:
-        """Do nothing."""
+        """Do nothing: a broadcast consumer reports no outcomes."""

@@ -1,4 +1,4 @@
-"""The messages that a consumer holds: it receives them, keeps their leases alive and reports their outcomes.
+"""A consumer's buffer: it receives messages, keeps their leases alive and reports their outcomes.
 
 Handlers (`consumer`) and the program's own loop (`puller`) take their messages from such a buffer.
 """
@@ -33,7 +33,7 @@ BUFFERED_S_MAX = 1.0
 
 
 class Taker(Protocol):
-    """What takes messages from the buffer."""
+    """The user of a buffer: a `Consumer` with its workers, or the `Puller` of a `receive()` loop."""
 
     def is_busy(self) -> bool:
         """Return whether another message would have to wait."""
@@ -46,7 +46,7 @@ class Taker(Protocol):
 
 
 class Buffer:
-    """Belongs to the engine's loop."""
+    """The messages that are leased to one consumer. Use it only on the engine's loop."""
 
     def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, taker: Taker) -> None:
         self._cluster = cluster
@@ -61,7 +61,9 @@ class Buffer:
         self._batchers: dict[int, OutcomeBatcher] = {}
         self._failures: dict[int, FailedKeys] = {}
         self._abandoned: dict[tuple[int, int], float] = {}
-        """When `release_missing` gave back a part of a lease, by queue and token. Its late deliveries must not run."""
+        """The time at which `release_missing` gave back part of a lease, by queue and lease. Messages of such a lease
+        that arrive later must not be handled.
+        """
         self._received = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._watcher: asyncio.Task[None] | None = None
@@ -76,7 +78,7 @@ class Buffer:
         self.subscription.start(has_position=has_position)
 
     async def stop(self) -> None:
-        """Stop receiving, and release the messages that wait. The leases of the others are still extended."""
+        """Stop receiving, and release the waiting messages. The leases of running messages are still extended."""
         if self._watcher is not None:
             await end_tasks([self._watcher])
         await self.subscription.close()
@@ -86,7 +88,7 @@ class Buffer:
     async def close(self, timeout_s: float) -> None:
         """After `stop`: release what is not running, and report the outcomes within `timeout_s`."""
         await end_tasks(self._tasks)
-        # The lease of a handler that goes on regardless is left to expire.
+        # The lease of a message whose handler is still running is left to expire.
         self.release([work for work in self.held.values() if not work.running])
         await self.flush(timeout_s)
         await asyncio.gather(*(batcher.close() for batcher in self._batchers.values()))
@@ -122,7 +124,7 @@ class Buffer:
         self.subscription.update()
 
     def release_missing(self, leased: messaging_pb2.LeasedRange, shard: int) -> None:
-        """Give back those of these messages that the consumer does not hold, although they are leased to it.
+        """Release the messages of this range that are leased to the consumer, but that it does not hold.
 
         Such a message was lost on its way, is still on its way, or is settled already. In the last case the release
         changes nothing, because a batcher sends its releases after all outcomes that it was given before.
@@ -160,16 +162,17 @@ class Buffer:
         """Return whether a handler's thread need not wake the loop for this message's success. Thread-safe.
 
         That is so if no message waits for the worker, the node still has credit, and the acknowledgement would linger
-        anyway. The mailbox is opened by the next delivery, and before the lingering acknowledgements are sent.
+        anyway. The result is not left behind: the loop collects the mailbox at the next delivery, and before it sends
+        the lingering acknowledgements.
         """
         is_spare = self.work_queue.is_empty and work.credit.has_unused
         return is_spare and self._batchers[work.shard].is_lingering and self._may_linger(work)
 
     def _may_linger(self, work: Work) -> bool:
-        """Return whether a message's acknowledgement can wait for others.
+        """Return whether a message's acknowledgement may be delayed, to be sent together with later ones.
 
-        It cannot if the next message of its key waits for it, if a crash would cost it an attempt, or if its lease is
-        half over, since that is no longer extended.
+        It may not if the next message of its key waits for it, or if a crash would cost the message an attempt. Nor may
+        it if the lease is half over, because the lease of a settled message is no longer extended.
         """
         if work.suspect or not work.refundable:
             return False
@@ -208,7 +211,7 @@ class Buffer:
             await asyncio.sleep(BUFFERED_S_MAX / 4)
             overdue = self._cluster.loop.time() - BUFFERED_S_MAX
             if any(work.refundable and work.ready_time <= overdue for work in self.waiting()):
-                # Unused credit goes first, or the released messages would come straight back.
+                # Give up the unused credit first, or the released messages would come straight back.
                 await self.subscription.pause()
                 self._stalled = True
                 self.release([work for work in self.waiting() if work.refundable])
@@ -216,7 +219,10 @@ class Buffer:
                 self.subscription.resume()
 
     def waiting(self) -> list[Work]:
-        """Return the messages that may go to another consumer: not running, reserved, or behind one of those."""
+        """Return the messages that may go to another consumer.
+
+        A message must stay if it is running or reserved, or if it is ordered behind such a message of its key.
+        """
         staying = {work for work in self.held.values() if work.running}
         staying.update(self._taker.reserved())
         keys = {self.work_queue.key_of(work) for work in staying} - {0}
@@ -238,7 +244,7 @@ class Buffer:
     async def _keep_leases(self, shard: int) -> None:
         """Extend the leases on a shard that are half over.
 
-        Each shard has its own task, so that one without a leader does not hold up the others.
+        Each shard has its own task, so that a shard without a leader does not hold up the others.
         """
         half_s = self._spec.lease_ms / 2000
         while True:

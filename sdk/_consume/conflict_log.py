@@ -12,7 +12,7 @@ REPEAT_S = 300.0
 
 
 class ConflictLog:
-    """Each stream of a consumer reports a conflict every few seconds. This logs it once in `REPEAT_S`."""
+    """Logs a conflict once in `REPEAT_S`, although each stream of the consumer reports it every few seconds."""
 
     def __init__(self) -> None:
         self._logged_s: dict[tuple[str, bool], float] = {}

@@ -35,7 +35,7 @@ DELAY_MS_MAX = 86_400_000
 
 
 class Consumer:
-    """Belongs to the engine's loop."""
+    """Runs the handler of one `@consumer` on `concurrency` workers. Use it only on the engine's loop."""
 
     streams = 1
 
@@ -47,7 +47,7 @@ class Consumer:
         locked: set[str] = set()
         self._workers = [Worker(spec, number, locked, cluster.mailbox) for number in range(spec.concurrency)]
         self._reserved: dict[Worker, Sequence[Work]] = {}
-        """Messages that stay with a worker although they wait: releasing them would only start their wait over."""
+        """The messages that stay with each worker although they wait. Releasing them would only restart their wait."""
         self._tasks: list[asyncio.Task[None]] = []
         self._closing = False
         self._slow_warning_time = 0.0
@@ -65,7 +65,7 @@ class Consumer:
         """
         shards = await self._cluster.routes.queue_shards(self._spec.topic, deadline)
         if self._spec.topic in self._cluster.routes.ordered_by_key:
-            # A database that does not answer must leave time for the nodes.
+            # Allow only half the time left, so that a database that does not answer leaves time for the nodes.
             await probe(self._workers[0].probe_key_locks(), "tallymq_turn", (deadline - self._cluster.loop.time()) / 2)
         await self._buffer.start(shards, deadline)
         self._tasks += [asyncio.create_task(self._work(worker)) for worker in self._workers]
@@ -104,7 +104,7 @@ class Consumer:
             self._buffer.subscription.update()
 
     async def _handle_all(self, worker: Worker, works: list[Work]) -> None:
-        """Handle several messages together; if that fails, each alone, so that only a bad one fails."""
+        """Handle several messages together. If that fails, handle each alone, so that only a bad message fails."""
         works = self._buffer.drop_lost(works)
         together = self._groups.is_allowed and len({work.message.id for work in works}) == len(works) > 1
         if not together or any(map(self._is_suspect, works)) or not await self._handle_batch(worker, works):
@@ -153,7 +153,8 @@ class Consumer:
         await worker.wait_for_thread()
         suspect = self._is_suspect(work)
         if suspect and not self._isolation.blocks(self):
-            # The consumer drains for this one. Further suspects may go to other consumers meanwhile.
+            # The consumer's other calls must end before this suspect runs, so keep it reserved. Further suspects may go
+            # to other consumers meanwhile.
             self._reserved[worker] = [work]
         with closing(self._isolation.enter(self, suspect=suspect)) as slot:
             try:
@@ -163,7 +164,7 @@ class Consumer:
                         "Message %s of %s was done before; acknowledged, not run", work.message.id, self._spec.topic
                     )
             except HandlingCancelled:
-                # Its lease is lost, or close() releases it.
+                # The message's lease is lost, or close() will release the message.
                 self._buffer.drop_lost([work])
                 return
             except RunAlone:
@@ -175,13 +176,14 @@ class Consumer:
                 self._buffer.settle(work, None)
                 self._count("applied" if is_new else "duplicate")
             if work.suspect:
-                # If the next suspect killed the process first, this one would be charged too.
+                # Send this outcome now. If the next suspect killed the process first, this message would lose an
+                # attempt too.
                 await self._buffer.flush_shard(work.shard)
 
     async def _call(self, worker: Worker, works: Sequence[Work], slot: Slot, instead: Message | None = None) -> bool:
         """Call the handler as soon as it may run; see Worker.handle. Raises HandlingCancelled if it must not run.
 
-        `instead` takes the place of a single work's message.
+        If `instead` is given, `works` has one entry, and the handler gets `instead` in place of its message.
         """
 
         def any_lost() -> bool:
@@ -211,11 +213,11 @@ class Consumer:
         finally:
             slow.cancel()
             for work in works:
-                # A blocking handler that close() has given up goes on in its thread.
+                # A blocking handler that close() has abandoned is still running in its thread.
                 work.running = worker.is_in_handler
 
     def _on_lease_overrun(self, worker: Worker, work: Work, slot: Slot) -> None:
-        """Stop holding others back for a call that may never return, and warn about it."""
+        """A call has outlasted its lease and may never return: let other calls stop waiting for it, and warn."""
         slot.close()
         self._reserved.pop(worker, None)
         self._buffer.subscription.update()
@@ -232,7 +234,7 @@ class Consumer:
             )
 
     async def close(self, timeout_s: float) -> None:
-        """Release what waits, let handlers finish within `timeout_s`, and report their outcomes."""
+        """Release the waiting messages, let handlers finish within `timeout_s`, and report their outcomes."""
         self._closing = True
         self._outage.close()
         loop = self._cluster.loop
@@ -252,7 +254,7 @@ class Consumer:
         except TimeoutError:
             log.warning(
                 "Handlers of %s, group %s, that did not finish within shutdown_timeout_s (%g s): %d. "
-                "They are given up, their messages are delivered again",
+                "They are abandoned, and their messages will be delivered again",
                 self._spec.topic,
                 self._spec.group,
                 timeout_s,
@@ -272,12 +274,13 @@ async def _readable(worker: Worker, works: Sequence[Work]) -> list[Message]:
 
 
 def _nack_for(message: Message, error: Exception) -> Nack:
-    """Return how a message goes back after its handler raised `error`, and log what was not deliberate."""
+    """Return the nack for a message whose handler raised `error`. Log the error, unless it was deliberate."""
     if isinstance(error, RetryLater):
         delay_ms = min(DELAY_MS_MAX, max(1, round(error.delay_s * 1000)))
         return Nack(delay_ms=delay_ms, reason=cut_reason(str(error)))
     if isinstance(error, StaleAttempt):
-        # Its lease has ended, so this changes nothing; if it has not after all, it comes again with a higher token.
+        # The message's lease has ended, so the nack changes nothing. If the lease is valid after all, the message is
+        # delivered again with a higher fencing token.
         log.warning("%s", error)
     elif not isinstance(error, Reject):
         log.warning("Message %s of %s, attempt %d, failed", message.id, message.topic, message.attempt, exc_info=error)
@@ -285,7 +288,7 @@ def _nack_for(message: Message, error: Exception) -> Nack:
 
 
 def _reason(error: BaseException) -> str:
-    """Return the reason to store with a dead letter. A Reject's text was written for that."""
+    """Return the reason to store with a dead letter. The text of a Reject is used unchanged."""
     if isinstance(error, Reject):
         return str(error) or "rejected"
     return describe_error(error)

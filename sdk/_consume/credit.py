@@ -15,7 +15,7 @@ BUFFER_S = 0.2
 """By default a consumer buffers what its handlers get through in this time."""
 NODE_RECORDS_MIN = 128
 ORDERED_NODE_RECORDS_MIN = 32
-"""Lower, because nothing else limits the messages that wait behind their key."""
+"""Lower than NODE_RECORDS_MIN, because nothing else limits the messages that wait behind their key."""
 RECORDS_PER_WORKER = 4
 KEY_RECORDS_MAX = 16
 """Messages of one key that a consumer with `ordered="key"` holds at a time."""
@@ -38,7 +38,7 @@ class Prefetch:
         per_worker = KEY_RECORDS_MAX if spec.ordered == "key" else RECORDS_PER_WORKER
         least = ORDERED_NODE_RECORDS_MIN if spec.ordered else NODE_RECORDS_MIN
         self.node_max = spec.prefetch or max(least, per_worker * spec.concurrency, 2 * self.in_handlers)
-        """The most that is held from one node, counting messages that wait behind their key."""
+        """The most messages held from one node, including messages that wait behind their key."""
         self.target = spec.prefetch or self.in_handlers
         """How many messages to hold from all nodes, not counting those that wait behind their key."""
 
@@ -63,7 +63,9 @@ class Prefetch:
 
 
 class Credit:
-    """A consumer's credit at one node. Held messages count against it across reconnections.
+    """A consumer's credit at one node: how many messages and bytes the node may still deliver.
+
+    Messages that the consumer holds count against the credit, also after a reconnection.
 
     `wanted` returns how many more messages the consumer would take from all nodes together.
     """

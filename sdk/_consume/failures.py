@@ -6,7 +6,9 @@ from tallymq._consume.leases import Leased
 
 
 class FailedKeys:
-    """One per consumer and shard, because the task that extends a shard's leases also expires these entries.
+    """The keys whose message has failed, for one consumer and shard.
+
+    The task that extends the shard's leases also expires these entries.
 
     A lease may hold several messages of a key, and some may arrive after the first has failed.
     """
@@ -19,7 +21,7 @@ class FailedKeys:
         self._failed.setdefault((leased.queue, leased.lease, key_hash), (leased.offset, now_s))
 
     def follows_failure(self, leased: Leased, key_hash: int) -> bool:
-        """Return whether a message of its key failed before it, in the same lease."""
+        """Return whether an earlier message of the same key has failed in the same lease."""
         offset, _ = self._failed.get((leased.queue, leased.lease, key_hash), (leased.offset, 0.0))
         return offset < leased.offset
 

@@ -22,12 +22,12 @@ POLICY_KEPT_S = 5.0
 """How long the group's retry policy is trusted. An operator or another consumer may change it."""
 
 Call = Callable[[Failed | None], Awaitable[bool]]
-"""Handles the message, or else the given one in its place."""
+"""Calls the handler with the delivered message or, if a `Failed` is given, with that in its place."""
 _NO_VERDICT = (HandlingCancelled, RunAlone, StaleAttempt, Held)
 
 
 class FinalFailures:
-    """One per consumer."""
+    """Runs the attempts of one consumer, and passes declines and final failures to its interceptor."""
 
     def __init__(self, engine: Engine, spec: ConsumerSpec) -> None:
         self._engine = engine

@@ -1,8 +1,8 @@
 """Decides how the messages that a worker has taken share a transaction under `group_commit=`.
 
-A group holds the row locks of all its messages, so the groups of two workers can deadlock where single messages would
-not. PostgreSQL takes a second to notice. Groups therefore run in key order, which usually is the order of their rows,
-and after a conflict they run one at a time for a while.
+A group of messages holds the row locks of all its messages, so the groups of two workers can deadlock where single
+messages would not. PostgreSQL takes a second to notice. Groups therefore run in key order, which usually is the order
+of their rows, and after a conflict they run one at a time for a while.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SERIAL_S = 60.0
 
 
 class GroupCommit:
-    """One per consumer. It changes nothing for a consumer without `group_commit=`."""
+    """Schedules the group commits of one consumer. It changes nothing for a consumer without `group_commit=`."""
 
     def __init__(self, spec: ConsumerSpec) -> None:
         self._spec = spec
@@ -34,14 +34,14 @@ class GroupCommit:
 
     @asynccontextmanager
     async def run(self, worker: Worker, works: Sequence[Work]) -> AsyncIterator[Sequence[Work]]:
-        """Wait until the group may run, and give its messages in the order to run them. A key keeps its order."""
+        """Wait until the group may run, and yield its messages in the order to run them. Each key keeps its order."""
         if not self._spec.group_commit:
             yield works
             return
         loop, conflicts = asyncio.get_running_loop(), worker.conflicts
         has_turn = False
         if loop.time() < self._serial_until:
-            # The running group may never end.
+            # Wait at most one lease, because the running group may never end.
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._spec.lease_ms / 1000):
                     has_turn = await self._turn.acquire()

@@ -38,7 +38,7 @@ async def join_group(
             spec.topic,
         )
     if spec.tags.strip() or spec.where.strip():
-        # A node of the first release would ignore the filter of a subscription, but it rejects this call.
+        # A node of the first release would silently ignore a subscription's filter. It rejects this call instead.
         claim = messaging_pb2.ClaimFilterRequest(
             consumer_group=spec.group, topic=spec.topic, tags=spec.tags, where=spec.where
         )

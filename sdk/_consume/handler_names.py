@@ -28,7 +28,7 @@ DEPTH_MAX = 4
 CACHED_MAX = 1_024
 
 Identify = Callable[[], Handler]
-"""Returns what a consumer states as its handler now. It must not block."""
+"""A function that returns the handler identity which a consumer reports to the cluster now. It must not block."""
 
 
 def fixed_identity(name: str, code_digest: str = "") -> Identify:
@@ -112,7 +112,8 @@ def _class_name(owner: object, depth: int) -> str:
 def _qualified(module: Mapping[str, Any], qualified_name: str, depth: int = 0) -> str:
     """Prefix a name with its module, given by its globals.
 
-    The cluster ignores missing packages only at the start of a name, so an inner name has none.
+    When it compares names, the cluster ignores missing packages only at the start of a name. So a nested name (`depth`
+    above 0) is given without its packages.
     """
     name = getattr(module.get("__spec__"), "name", None) or str(module.get("__name__"))
     if "." not in name and isinstance(file := module.get("__file__"), str):

@@ -41,7 +41,7 @@ Outcome = Literal["applied", "duplicate", "failed", "rejected"]
 Result = TypeVar("Result")
 
 ABANDONED_THREADS_MAX = 4
-"""Per worker: threads that are left behind in calls that timed out."""
+"""The most threads that one worker leaves behind in calls that timed out."""
 _NOT_ERRORS = (SplitBatch, Decline)
 
 
@@ -74,16 +74,16 @@ class ConsumerSpec:
     tags: str = ""
     where: str = ""
     broadcast: bool = False
-    """If set, `group` is empty."""
+    """Whether this is a broadcast consumer. If so, `group` is empty."""
     has_default_group: bool = False
     """Whether `group` comes from the client's `service`."""
     identify: Identify | None = None
     """Tells the cluster which handler this is. Without it, the consumer is compared with no other."""
     sender: Sender | None = None
-    """Set when the consumer starts."""
+    """Sends what the handler publishes on its `db`. It is set when the consumer starts."""
     interceptor: Interceptor | None = None
     on_outcome: Callable[[Outcome, int], None] | None = None
-    """Called on the loop with a number of messages, once their transaction has ended."""
+    """Called on the loop with an outcome and a number of messages, once their transaction has ended."""
 
     @property
     def takes_lists(self) -> bool:
@@ -108,7 +108,7 @@ class _Call:
         self.can_wait = can_wait
         self.error: BaseException | None = None
         self.ended_time = math.inf
-        """When its thread was done with it, on the monotonic clock. The loop may learn of that later."""
+        """When the thread finished the call, on the monotonic clock. The loop may learn of that later."""
         self.reached_handler = False
         self.on_loop: Future[object] | None = None
         """The awaitable that the handler returned to its thread, while the loop runs it."""
@@ -121,7 +121,10 @@ class _Call:
         self._began = time.monotonic()
 
     def end(self) -> None:
-        """In the thread: stop the clock. Raises HandlerTimeout if the message has gone back, so nothing commits."""
+        """In the thread: stop the clock.
+
+        Raises HandlerTimeout if the call has expired. Its message has then been nacked, so nothing may commit.
+        """
         with self._lock:
             self._began = None
             if self._expired:
@@ -174,13 +177,15 @@ class Worker:
 
     @property
     def conflicts(self) -> int:
-        """How many deadlocks and serialization failures its transactions have met."""
+        """How many deadlocks and serialization failures this worker's transactions have met."""
         return 0 if self._inbox is None else self._inbox.conflicts
 
     async def wait_for_thread(self) -> None:
-        """Return once few enough threads hang in calls that timed out for another to be risked."""
+        """Wait until fewer than ABANDONED_THREADS_MAX threads hang in calls that timed out."""
         if len(self._abandoned) >= ABANDONED_THREADS_MAX:
-            log.warning("%d threads of %s hang in timed-out calls; it waits for one", len(self._abandoned), self._name)
+            log.warning(
+                "%d threads of %s hang in timed-out calls; waiting for one to end", len(self._abandoned), self._name
+            )
             await asyncio.wait(self._abandoned, return_when=asyncio.FIRST_COMPLETED)
 
     async def handle(self, messages: Sequence[Message], can_wait: CanWait | None = None) -> bool:
@@ -200,7 +205,8 @@ class Worker:
                     span.set_attribute("messaging.tallymq.outcome", "Duplicate")
                 return is_new
         except Exception as error:
-            # An abandoned thread may still lock the key's row. A failed batch is retried singly and recorded then.
+            # Skip this after a timeout, because the abandoned thread may still lock the key's row. Skip it for a batch
+            # too: its messages are retried one at a time, and their fencing tokens are stored then.
             abandoned = isinstance(error, HandlerTimeout) and self._thread is not None
             if self.reached_handler and not abandoned and len(messages) == 1 and messages[0].attempt_token:
                 await self._note_failed(messages)
@@ -209,7 +215,8 @@ class Worker:
     async def _note_failed(self, messages: Sequence[Message]) -> None:
         """Store the fencing token that was rolled back with the handler's transaction, before the nack.
 
-        The message may become a dead letter next, and a consumer paused on an earlier delivery must not apply it then.
+        The message may become a dead letter next. A consumer that was paused during an earlier delivery must not apply
+        the message after that, and the stored token rejects its attempt.
         """
         try:
             await self._run(lambda inbox, dialect: inbox.key_locks.take(dialect, messages), commit=True)
@@ -263,7 +270,7 @@ class Worker:
                 call.on_loop.cancel()
 
     def _start_call(self, call: _Call, thread: DaemonThreads, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
-        """Give a call to the thread. Return the future of its result, which is also set if `call.error` is."""
+        """Start a call in the thread. Return the future of its result, which also completes if `call.error` is set."""
         result: asyncio.Future[bool] = loop.create_future()
         mailbox, inbox, in_thread = self._mailbox or Mailbox(loop), self._inbox, tracing.carried(self._in_thread)
 
@@ -285,7 +292,7 @@ class Worker:
         return HandlerTimeout(f"no result within handler_timeout_s ({self._spec.timeout_s:g} s)")
 
     def _abandon(self, call: _Call, thread: DaemonThreads) -> None:
-        """Leave a thread to its call, which cannot be interrupted, and take a new thread and connection."""
+        """Abandon the thread of a call, which cannot be interrupted, and take a new thread and connection."""
         ended = asyncio.wrap_future(self._end_thread(thread))
         self._abandoned.add(ended)
         ended.add_done_callback(self._abandoned.discard)
@@ -392,10 +399,10 @@ class Worker:
         await self._run(lambda _inbox, _dialect: probe_key_locks(), commit=False)
 
     async def probe_claim(self, template: Message) -> BaseException | None:
-        """Return the error that would keep any such message from being claimed now, or None.
+        """Return the error that would keep any message like `template` from being claimed now, or None.
 
-        It claims a made-up message and rolls back. That tells a database that is unreachable, read-only or without our
-        tables from a problem with one message, such as another consumer holding its row.
+        This claims a made-up message and rolls back. That distinguishes a database that is unreachable, read-only or
+        missing the client's tables from a problem with one message, such as another consumer holding its row.
         """
         probe = replace(template, id=secrets.token_hex(16), outbox_id="", key_hash=secrets.randbits(63))
 
@@ -417,7 +424,7 @@ class Worker:
         return None
 
     async def _run(self, make: Callable[[Inbox, str], Plain], *, commit: bool) -> None:
-        """Run the statements of `make(inbox, dialect)` in an inbox transaction, where the handler runs."""
+        """Run the statements of `make(inbox, dialect)` in an inbox transaction, on the handler's thread or loop."""
         if self._inbox is None:
             return
         statements = functools.partial(make, self._inbox)

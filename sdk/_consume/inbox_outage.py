@@ -1,8 +1,9 @@
-"""Messages wait, and use no attempts, while their transaction fails for a reason that is not theirs.
+"""Makes messages wait, without using attempts, while their transaction fails for a reason outside the message.
 
 The reasons are an unreachable or unreadable inbox, a connection that breaks in the handler, and a service that cannot
-store what the handler has published. A message may itself break the connection, or crash the database and so break
-those of its neighbours. So one that keeps losing connections runs alone, and from then on each loss uses an attempt.
+store what the handler has published. A message may itself break the connection, or crash the database and so break the
+connections of other messages. So a message that keeps losing connections becomes a suspect: it runs alone, and from
+then on each lost connection uses an attempt.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ WARN_S = 300.0
 CLAIM_FAILURES_MAX = 3
 """An attempt fails once its message could not be claimed this often although the database was reachable."""
 FREE_LOSSES_MAX = 4
-"""How many connections may break under a message's handler before it runs alone."""
+"""How many connections may break while a message is being handled before that message must run alone."""
 TRACKED_MESSAGES_MAX = 65_536
 """The most messages whose losses are remembered."""
 
@@ -40,7 +41,7 @@ class HandlingCancelled(Exception):
 
 
 class NotReady(Exception):
-    """One of our own handlers, such as a sink whose table is missing, could handle no message now."""
+    """Raised by a built-in handler that cannot handle any message now, such as a sink whose table is missing."""
 
 
 class RunAlone(Exception):
@@ -55,7 +56,10 @@ _WAITS: dict[type[Exception], str] = {
 
 
 class InboxOutage:
-    """One per consumer. Each worker probes over its own connection, so one that hangs blocks no other."""
+    """Retries the handler calls of one consumer through an outage.
+
+    Each worker probes the database over its own connection, so a worker that hangs blocks no other worker.
+    """
 
     def __init__(self, spec: ConsumerSpec) -> None:
         self._spec = spec
@@ -63,7 +67,7 @@ class InboxOutage:
         self._warn_time = 0.0
         self._closing = asyncio.Event()
         self._losses: dict[str, int] = {}
-        """By message id, oldest first: the connections that broke under its handler."""
+        """How many connections broke while each message was being handled, by message id, oldest first."""
 
     def close(self) -> None:
         """End all waits."""
@@ -105,7 +109,10 @@ class InboxOutage:
             await self._wait(worker, messages[0], is_lost)
 
     def _count_loss(self, messages: Sequence[Message], error: ConnectionLost) -> bool:
-        """Return whether a message has now become a suspect. Raises `error` if one was a suspect already."""
+        """Count a lost connection for each message, and return whether any has now become a suspect.
+
+        Raises `error` if one of them was a suspect already.
+        """
         if any(map(self.is_suspect, messages)):
             raise error
         log.info("A connection broke under the handler of %s, which runs again: %s", self._spec.topic, error)

@@ -27,12 +27,12 @@ class Failed(Message):
 
     @classmethod
     def of(cls, message: Message, reason: str) -> Failed:
-        """Return a copy of a message."""
+        """Return a copy of a message, with the reason for its failure."""
         return cls(**{each.name: getattr(message, each.name) for each in fields(Message)}, reason=reason)
 
 
 class Consuming(Protocol):
-    """A `Consumer`, or what starts and stops one."""
+    """A `Consumer`, or an object that starts and stops a `Consumer`."""
 
     @property
     def streams(self) -> int:
@@ -50,21 +50,21 @@ class Consuming(Protocol):
 
 
 class Interceptor(Protocol):
-    """One per consumer. Only `concerns` is called for the messages that it does not concern."""
+    """Wraps the handler of one consumer. If `concerns` is False for a message, no other method is called for it."""
 
     def consumer(self, make: Callable[[], Consuming], engine: Engine, checker: Checker | None, /) -> Consuming:
-        """Return what the client starts and closes. `make` gives a new consumer."""
+        """Return the object that the client starts and closes. `make` creates a new consumer."""
 
     def concerns(self, message: Message, /) -> bool:
-        """Return whether the message is one of its own."""
+        """Return whether the interceptor applies to this message."""
 
     def around(
         self, messages: Sequence[Message], database: Sequence[object], handle: Callable[[Sequence[Message]], object], /
     ) -> Flow[None]:
-        """Run in place of a handler call with such a message. `handle` makes the call, and gives its result."""
+        """Run in place of a handler call that has such a message. `handle` calls the handler and returns its result."""
 
     def records_failure(self, message: Message, /) -> bool:
         """Return whether the message is to be handled again as a `Failed`."""
 
     def report(self, message: Message, reason: str, /) -> Outgoing | None:
-        """Return what to publish about a failure that is not recorded."""
+        """Return the message to publish about a failure that could not be recorded in the database, or None."""

@@ -1,4 +1,4 @@
-"""Runs suspect messages alone, so that a crash is charged to the message that caused it.
+"""Runs suspect messages alone, so that a crash uses an attempt only of the message that caused it.
 
 A message is a suspect if its lease expired: it, or any message held with it, may have killed its consumer. A suspect
 does not overlap with another handler call of its consumer, nor with a suspect of another consumer of the client.
@@ -20,7 +20,7 @@ class Slot:
         registry.add(self)
 
     async def wait(self) -> None:
-        """Return once every earlier call that must not overlap with this one has left."""
+        """Wait until every earlier call that must not overlap with this call has closed its slot."""
         while self._conflicts:
             await self._conflicts[-1]._left.wait()
             self._conflicts.pop()
@@ -32,7 +32,7 @@ class Slot:
 
 
 class Isolation:
-    """Shared by the consumers of one client."""
+    """Decides which handler calls may overlap. The consumers of one client share it."""
 
     def __init__(self) -> None:
         self._ordinary: set[Slot] = set()

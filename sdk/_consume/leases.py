@@ -50,7 +50,7 @@ class Nack:
 
 
 def cut_reason(reason: str) -> str:
-    """Return the reason within the wire's limit, cut at a character."""
+    """Return the reason, truncated to the protocol's limit at a character boundary."""
     return reason.encode("utf-8", "replace")[:REASON_BYTES_MAX].decode("utf-8", "ignore")
 
 
@@ -124,7 +124,7 @@ class LeaseCalls:
         request: messaging_pb2.ExtendRequest | messaging_pb2.ReleaseRequest,
         leased: Iterable[Leased],
     ) -> set[Leased]:
-        """Send `request` for all these messages. Return those whose lease is lost.
+        """Send `request` for all these messages. Return the messages whose lease is lost.
 
         A range is rejected whole if one of its messages is lost, as happens when an earlier message of its key leaves
         the lease. The messages of rejected ranges are therefore tried again one by one.
@@ -239,7 +239,8 @@ class OutcomeBatcher:
                 await self._linger(next_time)
             # Yield once, so that handlers that finish together are acknowledged together.
             await asyncio.sleep(0)
-            # Several in one interval show that the shard is busy enough for another entry to follow soon.
+            # Several acknowledgements in one interval show that the shard is busy, so another Raft entry that can carry
+            # them will follow soon.
             may_linger = len(self._done) > 1 and not self._urgent.is_set()
             self._wake.clear()
             self._urgent.clear()

@@ -17,7 +17,9 @@ log = logging.getLogger("tallymq")
 ASK_S = 2.0
 WARN_EVERY_S = 60.0
 MARGIN_S = 5.0
-"""A loss shows within one lease of its cause. This much more allows for a reset to reach the shards, and for load."""
+"""A lost lease is noticed within one lease time of its cause. This margin allows for a reset to reach the shards, and
+for load.
+"""
 
 BLOCKED = (
     "The client could not extend the lease, because its event loop was blocked (by an async handler, for example) or "
@@ -34,7 +36,7 @@ ENDED = (
 
 
 class LostLeases:
-    """Belongs to the engine's loop."""
+    """Explains the lost leases of one consumer. Use it only on the engine's loop."""
 
     def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec) -> None:
         self._cluster = cluster
@@ -47,7 +49,11 @@ class LostLeases:
         self._warning: asyncio.Task[None] | None = None
 
     async def watch_loop(self) -> None:
-        """Notice a blocked loop, until cancelled. An extension has a quarter of the lease to spare, at least."""
+        """Record when the event loop was blocked, until cancelled.
+
+        An extension has at least a quarter of the lease to spare, so only a block of about that length can lose a
+        lease.
+        """
         pause_s, now = self._lease_s / 8, self._cluster.loop.time
         while True:
             began = now()
@@ -93,7 +99,7 @@ class LostLeases:
         )
 
     async def _recent_reset(self, recent_s: float) -> admin_pb2.GroupReset | None:
-        """Return the group's latest reset on the topic within this time. None also if the service does not answer."""
+        """Return the group's latest reset on the topic in the last `recent_s`, or None, also if the call fails."""
         request = admin_pb2.GetGroupRequest(name=self._spec.group)
         try:
             reply = await self._cluster.call(ADMIN + "GetGroup", request, admin_pb2.GetGroupReply, ASK_S)

@@ -29,7 +29,7 @@ RECHECK_S = 0.1
 ABANDONED = Nack(reason="left without ack() or nack()")
 OVERDUE = Nack(reason="held for longer than hold_s")
 RELEASED = Nack(reason="released")
-"""Stands for `release()`, by its identity. It is never sent."""
+"""A sentinel for `release()`, compared by identity. It is never sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +65,9 @@ class Hold:
 
 
 class Puller:
-    """Belongs to the engine's loop, except for the methods that say otherwise.
+    """The state of one `receive()` loop. Use it only on the engine's loop, unless a method says otherwise.
 
-    It is *stopped* once it hands over no more messages, and *finished* once none of them is held either.
+    A puller is *stopped* once it hands over no more messages, and *finished* once the program also holds none.
     """
 
     def __init__(self, cluster: ClusterAccess, spec: PullSpec, on_finished: Callable[[Puller], None]) -> None:
@@ -96,14 +96,14 @@ class Puller:
         self._is_closed = False
         self._warned: set[Nack] = set()
         self.flush_s = max(cluster.settings.shutdown_timeout_s, SETTLE_S_MIN)
-        """How long it tries to send outcomes at its end. Any thread may set it before then."""
+        """How long the puller tries to send outcomes when it ends. Any thread may set this before then."""
 
     async def start(self) -> None:
         """Join the group and subscribe. Raises TallyError."""
         deadline = self._loop.time() + self._cluster.settings.timeout_s
         await self._buffer.start(await self._cluster.routes.queue_shards(self._spec.consumer.topic, deadline), deadline)
 
-    # What the buffer asks.
+    # The methods of `Taker`, which the buffer calls.
 
     def is_busy(self) -> bool:
         """Return whether another message would have to wait."""
@@ -183,7 +183,8 @@ class Puller:
         work.running = True
         try:
             if work.suspect and not buffer.is_lost(work):
-                # If this message killed the process, one whose ack is still unsent would be charged too.
+                # Send the earlier outcomes first. If this message killed the process, a message whose acknowledgement
+                # is still unsent would lose an attempt too.
                 await buffer.flush(SETTLE_S_MIN)
                 await buffer.extend(work.shard, [work], begin_attempt=True)
             if buffer.drop_lost([work]):
@@ -242,7 +243,7 @@ class Puller:
                 self._settle(work, failure)
             elif failure is None:
                 log.warning("Message %s of %s was acknowledged after it had gone back", work.message.id, self._names)
-            # Removed last, so that `is_settled` never misses it.
+            # Remove the outcome only now, so that `is_settled` on another thread never misses it.
             self._posted.popleft()
 
     def _settle(self, work: Work, failure: Nack | None) -> None:
@@ -303,7 +304,8 @@ class Puller:
                 self._settled.clear()
                 await self._settled.wait()
                 if len(self._buffer.held) > len(self._holding):
-                    # Some messages had to stay behind a held one of their key.
+                    # Some messages could not be released earlier, because they were ordered behind a message of their
+                    # key that the program held.
                     self._buffer.release(self._buffer.waiting())
             await self._buffer.close(self.flush_s)
         finally:

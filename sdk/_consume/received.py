@@ -46,9 +46,12 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
 
 
 def _repeat_of(delivery: messaging_pb2.Delivery, record: messaging_pb2.Record) -> Repeat:
-    """A redrive overrides the header: that is how an operator releases a message."""
+    """Return whether a delivery belongs to a redrive or a repair.
+
+    A redrive overrides the record's repair header. That is how an operator releases a held message.
+    """
     if delivery.replay_epoch > delivery.visible_time_ms:
-        # It is reapplied after the repair, so what its handler sends is new.
+        # The message is replayed after the repair, so what its handler sends is new.
         return Repeat(delivery.redriven)
     if delivery.redriven:
         return Repeat(True, delivery.repair_time_ms, delivery.skip_held)
@@ -67,15 +70,15 @@ class Work:
     credit: Credit
     extended_time: float
     ready_time: float = math.inf
-    """Since when it has waited for nothing but a worker (loop time)."""
+    """The loop time since which the message has waited only for a free worker."""
     compressed: messaging_pb2.Record | None = None
-    """Decompressed only when a handler is about to get it, so that buffered messages stay small."""
+    """The record, if its body is compressed. It is decompressed just before the handler runs, to keep buffers small."""
     refundable: bool = False
-    """Whether releasing it refunds the attempt; not so while the cluster has a node of the first release."""
+    """Whether releasing the message refunds its attempt. False while the cluster has a node of the first release."""
     suspect: bool = False
     running: bool = False
     lost: bool = False
-    """Whether its lease has ended, so that nothing more is to be done or reported."""
+    """Whether the message's lease has ended, so that it must be neither handled nor reported."""
     has_credit: bool = True
 
     def return_credit(self) -> None:

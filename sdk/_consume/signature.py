@@ -44,7 +44,7 @@ class Signature:
         try:
             bodies = [message.as_(self.model) for message in messages]
         except DecodeError as error:
-            # A batch is retried singly, and reported then.
+            # A failed batch is retried one message at a time, and the warning is logged then.
             if len(messages) == 1:
                 log.warning("%s It becomes a dead letter of %s", error.message, messages[0].topic)
             raise Reject(f"DecodeError: {error.message}") from None

@@ -37,14 +37,14 @@ class Receiver(Protocol):
         """Take a delivery, which counts against `credit`."""
 
     def release_missing(self, leased: messaging_pb2.LeasedRange, shard: int) -> None:
-        """Give back those of these messages that the consumer does not hold, although they are leased to it."""
+        """Release the messages of this range that are leased to the consumer, but that it does not hold."""
 
     def topic_deleted(self, credit: Credit) -> None:
         """Forget the messages that count against `credit`: their topic is gone."""
 
 
 class Subscription:
-    """Belongs to the engine's loop."""
+    """The Subscribe streams of one consumer. Use it only on the engine's loop."""
 
     def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, prefetch: Prefetch, receiver: Receiver) -> None:
         self._cluster = cluster
@@ -78,7 +78,11 @@ class Subscription:
         self._per_node = PerNode(cluster.leaders, self._serve, f"Subscription to {spec.topic}", self._drain)
 
     def start(self, *, has_position: bool) -> None:
-        """Open the streams. If the group has a position everywhere, a queue without one is newer than the consumer."""
+        """Open the streams.
+
+        `has_position` says that the group has a position on every queue. A queue without a position must then be newer
+        than the consumer, and is read from its start.
+        """
         if has_position:
             self._start.start_at = messaging_pb2.START_AT_EARLIEST
         self._resumed.set()
@@ -219,7 +223,8 @@ class Subscription:
         if self._identify is None or (handler := self._identify()) == self._start.handler:
             self._conflicts.note(conflict, self._cluster.loop.time())
             return
-        # The stated name is outdated, as a sink's is after a failover of its database. New streams state the new one.
+        # The handler name that the streams reported is outdated, as a sink's name is after a failover of its database.
+        # Replace the streams, so that they report the new name.
         self._start.handler.CopyFrom(handler)
         for credit in self._streams:
             self._half_close(credit)

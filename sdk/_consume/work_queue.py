@@ -12,8 +12,8 @@ from tallymq._consume.received import Work
 class WorkQueue:
     """Any worker takes the first ready message. While a worker has a key, later messages of that key wait.
 
-    So a slow handler blocks only its own key. With keys assigned to workers it would block all of that worker's keys,
-    and the whole consumer once those had used up the credit.
+    So a slow handler blocks only its own key. If keys were assigned to workers, it would block all keys of its worker,
+    and the whole consumer once their messages had used up the credit.
     """
 
     def __init__(self, *, by_key: bool) -> None:
@@ -22,7 +22,7 @@ class WorkQueue:
         self._waiting: list[asyncio.Future[None]] = []
         """Idle workers in order of arrival. One is woken for each ready message."""
         self._behind: dict[int, deque[Work]] = {}
-        """The waiting messages of each key that has one ready or with a worker, by key hash."""
+        """By key hash, the messages that wait behind another message of their key, which is ready or with a worker."""
         self.blocked = 0
         """How many messages wait behind another of their key."""
 

@@ -1,9 +1,15 @@
-"""Derives the ids of a handler's messages from their cause, so that the next inbox knows them if it runs again.
+"""Gives the messages that a handler publishes ids that are derived from their cause, the incoming message.
 
-An id stands for the group, the incoming message, and the position among the messages of one topic and tag. The key and
-the body are no part of it: they may hold a timestamp or a new row's number.
+If the handler runs again for the same incoming message, its messages get the same ids, and the inbox of their receiver
+recognizes them as duplicates.
 
-What no inbox would recognize is not sent in a repair: the incoming message is held, or the operator has it left out.
+A derived id is a hash of the consumer group, the incoming message's id, the topic and tag, and the position among the
+call's messages of that topic and tag. The key and the body are left out, because they may differ between runs: they may
+hold a timestamp or the number of a new row.
+
+A repair (`tallymq reconcile --repair`) runs handlers again on purpose, so it must not send a message that no inbox
+would recognize. In that case the incoming message is *held*: nothing commits, and it becomes a dead letter. With
+`--skip-held`, the handler commits and the outgoing message is left out.
 """
 
 from __future__ import annotations
@@ -23,7 +29,9 @@ from tallymq.proto.headers import DERIVED_HEADER, REPAIR_HEADER, REPAIR_HELD, de
 from tallymq.types import NO_REPEAT, Reject, Repeat
 
 SPARE_HEADERS, SPARE_BYTES = 1, 128
-"""Space for the header that a check needs, which is added later and matters more."""
+"""The room that a message must have left after its derived id is added. The header that a check needs is added later,
+and matters more than the id.
+"""
 HELD_REASON = (
     f"{REPAIR_HELD}: its messages, tasks or sagas may take effect twice. `tallymq reconcile --repair --skip-held` "
     "applies it without them, and a redrive by its id or this reason with them"
@@ -31,28 +39,31 @@ HELD_REASON = (
 
 _has_inbox = ContextVar("tallymq receiver has an inbox", default=True)
 _causes: dict[int, Cause] = {}
-"""By the id() of the connection, because not every connection can be hashed."""
+"""The cause of each open handler transaction, by the id() of its connection: not every connection can be hashed."""
 
 
 class Held(Reject):
-    """A repair would double what the handler sends. Nothing commits, and the message becomes a dead letter."""
+    """A repair might double what the handler sends. Nothing commits, and the message becomes a dead letter."""
 
 
 class Cause:
-    """What a transaction is handling."""
+    """The incoming message that a transaction is handling, from which the ids of its outgoing messages are derived."""
 
     def __init__(self, *names: str, repeat: Repeat = NO_REPEAT) -> None:
         self.set(*names, repeat=repeat)
 
     def set(self, *names: str, repeat: Repeat = NO_REPEAT) -> None:
-        """Begin a call for what these names identify. Without names, its messages get no ids."""
+        """Begin a handler call whose cause `names` identify. Without names, the call's messages get no derived ids."""
         self._names = names
         self._positions: dict[tuple[str, str], int] = {}
         self.repeat = repeat
         self._is_held = self._has_returned = False
 
     def withhold(self) -> None:
-        """Note that a repair does not send something. Held is raised after the call, where no handler can catch it."""
+        """Record that a repair has left something unsent.
+
+        Unless the repair has `skip_held`, Held is raised once the handler has returned, where it cannot be caught.
+        """
         self._is_held = not self.repeat.skip_held
         if self._has_returned:
             self.end_call()
@@ -65,7 +76,10 @@ class Cause:
 
     @contextmanager
     def on(self, connection: object) -> Iterator[None]:
-        """Apply to what is published on a connection. Include the commit: an ORM's hooks publish during its flush."""
+        """Make this the cause of whatever is published on a connection during the `with` block.
+
+        The block must include the commit, because an ORM's hooks may publish during its final flush.
+        """
         key = _key(connection)
         _causes[key] = self
         try:
@@ -85,7 +99,7 @@ class Cause:
         record = messaging_pb2.Record.FromString(message.record)
         kind = (message.topic, record.tag)
         self._positions[kind] = self._positions.get(kind, 0) + 1
-        # Clients of different versions must agree on this.
+        # Clients of all versions must compute the same id from the same values.
         identity = hashlib.sha256(json.dumps([*self._names, *kind, self._positions[kind]]).encode()).hexdigest()[:32]
         record.headers.add(name=DERIVED_HEADER, value=derived_value(identity, message.topic, record).encode())
         if self.repeat.repair_ms:
@@ -98,22 +112,25 @@ class Cause:
 
 
 def identified(connection: object, message: Outgoing) -> Outgoing | None:
-    """Return an application's message, or in a handler's transaction the result of `Cause.identified`.
+    """Return a message with its derived id if the connection is in a handler's transaction, and otherwise unchanged.
 
-    The commands and replies of sagas get none: a barrier must see a repeat, in order to answer it.
+    Returns None if a repair withholds the message.
+
+    The commands and replies of sagas get no derived id. A participant's barrier must see a repeated command in order to
+    answer it, so the inbox must not skip the repeat.
     """
     cause = cause_of(connection)
     return message if cause is None else cause.identified(message)
 
 
 def cause_of(connection: object) -> Cause | None:
-    """Return what the connection's transaction is handling."""
+    """Return the cause of the connection's transaction, or None if it is not a handler's transaction."""
     return _causes.get(_key(connection)) if _causes else None
 
 
 @contextmanager
 def receiver(*, has_inbox: bool) -> Iterator[None]:
-    """Declare whether the receiver of the block's messages skips a second copy."""
+    """Declare whether the messages published in the `with` block go to a receiver that skips duplicates."""
     token = _has_inbox.set(has_inbox)
     try:
         yield

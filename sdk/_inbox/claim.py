@@ -1,4 +1,8 @@
-"""The inbox rows that one transaction inserts before it calls a handler or a task."""
+"""The inbox rows that one transaction inserts before it calls a handler or a task.
+
+Inserting a message's row *claims* the message. The row commits if and only if the handler's changes do, and the table's
+primary key lets only one transaction of the group commit it. So the message takes effect once.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ class RolledBack(Exception):
 
 
 class Stored(Protocol):
-    """Where a message is."""
+    """The position of a message: its topic, queue and offset."""
 
     @property
     def topic(self) -> str: ...
@@ -42,7 +46,11 @@ class Stored(Protocol):
 
 
 class InboxClaim:
-    """Its rows carry its time, which tells them from those of another consumer's later claim."""
+    """The inbox rows of one transaction.
+
+    Each row carries the claim's `time_ms`. That distinguishes it from a row that another consumer has inserted for the
+    same message after this claim was rolled back.
+    """
 
     def __init__(self, group: str) -> None:
         self._group = group
@@ -64,25 +72,29 @@ class InboxClaim:
         return claimed
 
     def delete(self, names: Sequence[str]) -> Plain:
-        """Take some of the rows back."""
+        """Delete the rows of this claim that have these ids."""
         for name in names:
             yield Statement(f"DELETE {_OF_CLAIM}", [self._group, name, self.time_ms])
 
     def replicate_reads(self, dialect: str, message: Stored) -> Plain:
-        """For a duplicate: make COMMIT wait until a synchronous replica has the earlier row, and so its effect."""
+        """For a duplicate, make COMMIT wait until a synchronous replica has the earlier inbox row and its effect.
+
+        Otherwise the duplicate could be acknowledged, and a failover could then lose the effect of the first delivery.
+        """
         unused = secrets.token_hex(16)
         row = (self._group, unused, message.topic, message.queue, message.offset, self.time_ms)
         undo = Statement(f"DELETE {_OF_CLAIM}", [self._group, unused, self.time_ms])
         yield from replicate_reads(dialect, Statement(*schema.insert_inbox(dialect, [row])), undo)
 
     def has_row(self, name: str) -> Generator[Statement, Rows, bool]:
-        """Return whether the inbox has this row."""
+        """Return whether the inbox has this claim's row for the id."""
         return bool((yield Statement(f"SELECT message_id {_OF_CLAIM}", [self._group, name, self.time_ms])).rows)
 
     def confirm(self, adapter: Adapter, connection: object, name: str, guard: Guard | None) -> Flow[None]:
         """After the handler, raise RolledBack unless a COMMIT will keep this row and the handler's work.
 
-        COMMIT does not report that, so the message would be acknowledged without its effect.
+        COMMIT does not report that the transaction was rolled back earlier. Without this test, the message would be
+        acknowledged without its effect.
         """
         if guard is not None and guard.has_given_up:
             raise RolledBack("its transaction was rolled back by its own call") from guard.history.cause

@@ -16,7 +16,11 @@ log = logging.getLogger("tallymq")
 
 
 class _Content(NamedTuple):
-    """The row of a derived id. Its offset is a negative hash of the key and the body, so pruning goes by its time."""
+    """The values of the inbox row of a derived id.
+
+    In place of an offset it has a negative hash of the key and the body, with which a later copy is compared. So
+    pruning judges such a row by its time alone.
+    """
 
     topic: str
     queue: int
@@ -28,10 +32,10 @@ class _Content(NamedTuple):
 
 
 def rows_of(messages: Sequence[Message]) -> list[tuple[str, Stored]]:
-    """Return the ids to claim.
+    """Return the id and the position of each inbox row to insert for these messages.
 
     An outbox or a handler that lost its progress sends a message again under a new id, so the outbox id is claimed too.
-    The message id is still claimed, because inbox rows of older consumers have only that.
+    The message id is still claimed, because inbox rows of older consumers have only the message id.
     """
     rows: list[tuple[str, Stored]] = [(each.inbox_id, each) for each in messages]
     rows += [(each.outbox_id, _Content.of(each) if each.is_derived else each) for each in messages if each.outbox_id]

@@ -1,4 +1,8 @@
-"""Keeps a message from being applied again after its inbox row was pruned."""
+"""Keeps a message from being applied again after its inbox row was pruned.
+
+A queue's horizon is the time before which inbox rows may have been deleted. For a message older than the horizon, a
+missing row does not prove that the message is new.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,10 @@ class Delivered(Protocol):
 
 
 def time_of(message: Delivered) -> int:
-    """Return the time to compare with a horizon. A replay epoch is the time of its reset, and has its own rows."""
+    """Return the message's time, to compare with a horizon.
+
+    A replayed message has inbox rows of its own, so its time is its replay epoch, which is the time of the reset.
+    """
     return max(round(message.visible_time.timestamp() * 1000), message.replay_epoch)
 
 
@@ -55,11 +62,16 @@ class Horizon:
         self._read_ms = self._warned_ms = 0
 
     def check(self, dialect: str, messages: Sequence[Delivered], claimed_ms: int) -> Plain:
-        """Run after a claim that began at `claimed_ms` and found no rows. Raises Pruned, or SplitBatch for a batch."""
+        """Verify that messages without an inbox row are newer than the horizon, and so are really new.
+
+        Call this after a claim that began at `claimed_ms` and found no earlier rows. Raises Pruned, or SplitBatch for a
+        batch.
+        """
         for message in messages:
             time_ms = time_of(message)
             if message.repeat.repair_ms and not message.repeat.is_redriven:
-                # Its sender ran again, so the row that matters is that of the first copy.
+                # The handler that published this message ran again in a repair. The inbox row that matters is the row
+                # of the copy that its first run published.
                 time_ms = min(time_ms, max(message.repeat.repair_ms, message.replay_epoch))
             if time_ms > claimed_ms - YOUNG_MS:
                 continue

@@ -51,29 +51,30 @@ class HandlerTimeout(Exception):
 
 
 class EndedByHandler(SplitBatch):
-    """The handler needs a transaction for each message. It may commit, which would mark the others as done, or it
-    relies on what follows each commit.
+    """Each message needs its own transaction, because the handler commits or relies on the effects of a commit.
+
+    A real commit in a shared transaction would mark the other messages as done.
     """
 
 
 class _Repeat(Exception):
-    """The handler's transaction runs again at once: see `Guard.needs_repeat`."""
+    """Raised to run the handler's transaction again at once: see `Guard.needs_repeat`."""
 
 
 class ConnectionLost(Exception):
-    """The database connection broke during the transaction. The error that showed it is the cause."""
+    """The database connection broke during the transaction. `__cause__` is the error that showed it."""
 
 
 class SendFailed(Exception):
-    """The service could not store the handler's messages now. The error that says why is the cause."""
+    """The service could not store the handler's messages now. `__cause__` is the error that says why."""
 
 
 _VERDICTS = (Reject, RetryLater, HandlerTimeout)
-"""These decide the attempt, whatever happened to the transaction."""
+"""The exceptions that decide the outcome of an attempt, whatever has happened to the transaction."""
 
 
 class Sender(Protocol):
-    """The client's side of a handler's transaction."""
+    """The client's part in a handler's transaction: it collects and sends the messages that the handler publishes."""
 
     intercepts: bool
     """The client's `guard=`."""
@@ -92,12 +93,15 @@ class Sender(Protocol):
 
 
 Body = Callable[[Adapter, Any], Flow[bool]]
-"""The inside of a transaction. It returns whether to commit."""
+"""The work inside a transaction, as a flow. It returns whether to commit."""
 Call = Callable[[Any], object]
 
 
 class Inbox:
-    """Used by one worker: on its thread or, with `is_async`, on the event loop, where its methods return awaitables."""
+    """Runs the transactions of one worker.
+
+    It is used on the worker's thread or, with `is_async`, on the event loop, where its methods return awaitables.
+    """
 
     def __init__(
         self,
@@ -122,22 +126,23 @@ class Inbox:
         self._expects_rollbacks = False
         """Whether the handler has rolled back before, and so gets a savepoint for each call."""
         self._duplicates: set[str] = set()
-        """The `Guard.duplicates` of the current messages' previous run."""
+        """The duplicate-key errors of the previous run for the current messages: see `Guard.duplicates`."""
         self._may_have_committed = False
-        """The `Guard.may_have_committed` of their last run."""
+        """Whether the handler may really have committed in its last run: see `Guard.may_have_committed`."""
         self._published: object = None
-        """Set once the handler of the current transaction has returned."""
+        """The result of `Sender.collect`. It is None until the handler of the current transaction has returned."""
         self._horizon = Horizon(group, topic)
         self._older_rows: list[str] = []
-        """After a duplicate: those of its rows that were written for an earlier copy of it."""
+        """After a duplicate, the ids of its inbox rows that are older than the message itself, and so need renewing."""
         self.key_locks = KeyLocks(group, topic)
         self.conflicts = 0
-        """How many deadlocks and serialization failures it has retried."""
+        """How many deadlocks and serialization failures this worker has retried."""
 
     def handle(self, messages: Sequence[Message], *calls: Call) -> Any:  # noqa: ANN401 - a bool or an awaitable of one
         """Claim the messages and run `call(db)` in one transaction. Return False if they were handled before.
 
-        There is one call, or one for each message. Raises EndedByHandler if one of several may commit.
+        There is one call for all messages, or one call for each. Raises EndedByHandler if there are several calls and
+        the handler may commit.
         """
         return self._drive(self._handle(messages, calls))
 
@@ -171,9 +176,10 @@ class Inbox:
                 yield adapter.execute(connection, steps.Statement(forbid_commit(_GROUP_CURSOR)))
             guard = yield from self._call(adapter, connection, messages, calls)
             if guard.history.has_rolled_back and len(calls) < len(messages):
-                # It may have been meant for one message of the batch, and has undone others.
+                # The handler's rollback may have been meant for one message of the batch, but has undone the work of
+                # the others too.
                 raise SplitBatch
-            # The rows were inserted together, so one stands for all.
+            # The rows were inserted together, so confirming one row confirms them all.
             yield from self._claim.confirm(adapter, connection, messages[0].inbox_id, guard)
             if len(calls) > 1 and (yield from guard.uses_temporary_tables()):
                 raise EndedByHandler
@@ -192,7 +198,10 @@ class Inbox:
         return is_new
 
     def _explain_failure(self, error: Exception, messages: Sequence[Message], *, is_group: bool) -> Flow[None]:
-        """Raise SplitBatch if the messages must run singly, and report a commit that has preceded the failure."""
+        """After a failure, raise SplitBatch if the messages must run one at a time.
+
+        Log an error if the handler of a single message had committed before it failed.
+        """
         if (is_group or self._may_have_committed) and (yield from self._take_back_committed_claims(messages)):
             if is_group:
                 raise EndedByHandler from error
@@ -243,10 +252,11 @@ class Inbox:
         if not self._takes_lists:
             self._cause.set(self._group, message.outbox_id or message.inbox_id, repeat=message.repeat)
         elif len(messages) == 1:
-            # A batch is no cause: its messages may be grouped differently in another run.
+            # The messages of a batch handler get no derived ids, because another run may group the incoming messages
+            # differently.
             self._cause.set(repeat=message.repeat)
         else:
-            # Never skipped, since the batch may have new messages too.
+            # `skip_held` is never set for a batch, since it may also have new messages, whose output must be sent.
             self._cause.set(repeat=Repeat(repair_ms=max(each.repeat.repair_ms for each in messages)))
 
     def _adapt_to(self, guard: Guard) -> None:
@@ -257,7 +267,11 @@ class Inbox:
             raise _Repeat
 
     def _renew_rows(self, time_ms: int) -> Flow[None]:
-        """Give a duplicate's rows its own time. If they were pruned earlier, it would seem new or lost."""
+        """Advance the time of a duplicate's inbox rows to the duplicate's own time.
+
+        Otherwise the rows could be pruned while the duplicate is still newer than the horizon. A further delivery of it
+        would then seem new, and a reconciliation would report it as lost.
+        """
         try:
             yield from self._run(lambda _dialect: pruning.renew(self._group, self._older_rows, time_ms), commit=True)
         except Exception as error:
@@ -268,7 +282,11 @@ class Inbox:
             )
 
     def _take_back_committed_claims(self, messages: Sequence[Message]) -> Flow[bool]:
-        """After a failure: return whether the handler has committed unseen, and unclaim what has not run."""
+        """After a failure, return whether the handler has really committed, out of the guard's sight.
+
+        Such a commit has also committed the inbox rows of messages whose call had not begun. Those rows are deleted, so
+        that the messages are handled later.
+        """
         if self._progress is None:
             return False
         claim, begun = self._progress
@@ -307,7 +325,7 @@ class Inbox:
         return first
 
     def _admit(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
-        """Like `claims`, and raise Pruned for a message that only seems new."""
+        """Like `claims`, but raise Pruned for a message that may seem new only because its row was pruned."""
         is_new = yield from self.claims(dialect, messages)
         if is_new:
             yield from self._horizon.check(dialect, messages, self._claim.time_ms)
@@ -320,7 +338,7 @@ class Inbox:
     def _in_transaction(self, body: Body) -> Flow[bool]:
         """Run `body` in a transaction, and commit if it returns True. Retry after a conflict.
 
-        Raises ConnectionLost and SendFailed in place of the errors that they stand for.
+        Raises ConnectionLost if the connection broke, and SendFailed if the messages could not be stored for now.
         """
         for retry in range(CONFLICT_RETRIES_MAX):
             try:

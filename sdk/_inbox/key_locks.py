@@ -1,4 +1,4 @@
-"""A worker's use of the key locks: rows with the highest fencing token that each key was handled with."""
+"""A worker's use of the key locks: one row per key, with the highest fencing token that was committed for the key."""
 
 from __future__ import annotations
 

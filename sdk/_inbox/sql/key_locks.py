@@ -6,7 +6,7 @@ Invariants:
     - Recording a token locks the key's row until the transaction ends. A second handler of the key waits, and then sees
         what the first committed.
     - An old row may be deleted once its token is merged into its queue's watermark. Tokens grow across the whole queue,
-        so a timely delivery of the key is above the watermark, and a stale one is not.
+      so a timely delivery of the key is above the watermark, and a stale delivery is not.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def _select_tokens(dialect: str, place: Sequence[str], queue: int, names: Sequen
     """Return the query for the latest tokens of these keys of one queue, and for the queue's watermark.
 
     The upsert has already locked the rows, so FOR UPDATE never waits; it only bypasses the snapshot. The watermark is
-    read without a lock, which would serialize all handlers of the queue.
+    read without a lock, because a lock would serialize all handlers of the queue.
     """
     ending = "" if dialect == "sqlite" else " FOR UPDATE"
     watermark = "SELECT f.token FROM tallymq_turn f WHERE f.consumer_group = ? AND f.topic = ? AND f.turn = ?"
@@ -122,8 +122,9 @@ def _stale_at_serializable(
 ) -> Generator[Statement, Rows, list[FencingToken]]:
     """Return the stale tokens without a SELECT, for PostgreSQL at SERIALIZABLE.
 
-    There a SELECT takes a predicate lock on a whole index page, so handlers of unrelated keys would abort one another.
-    An upsert takes none. The watermarks are read by one that is rolled back at once, which releases their row locks.
+    At that level a SELECT takes a predicate lock on a whole index page, so handlers of unrelated keys would abort one
+    another. An upsert takes none. So the watermarks are read by an upsert that is rolled back at once, which releases
+    their row locks.
     """
     yield Statement("SAVEPOINT tallymq_floor")
     watermarks = yield _upsert(

@@ -1,7 +1,8 @@
 """The SQL of pruning the inbox: the horizon of each queue, the pruner's lease, and the deletion.
 
-A queue's *horizon* is a time. The group had finished every message that became visible before it, and their rows may be
-gone. It is a time and not an offset, because offsets start over in a recreated topic and are reused after a restore.
+A queue's *horizon* is a time. The group had finished every message that became visible before it, and the inbox rows of
+those messages may be gone. The horizon is a time and not an offset, because offsets start over in a recreated topic and
+are reused after a restore.
 
 The rows are found by walking the primary key. An index on offsets would slow every handler's transaction, and building
 it on a large table would block them.
@@ -21,7 +22,7 @@ from tallymq.databases import schema
 HORIZON_CACHED_MS = 1_000
 """How long a consumer relies on the horizons that it has read."""
 GRACE_S = 3.0
-"""The wait between moving a horizon and deleting rows, so that every consumer has read it again."""
+"""The wait between moving a horizon and deleting rows, so that every consumer has read the new horizon."""
 LEASE_MS = 60_000
 WALKED_MAX = 5_000
 """The rows that one query examines."""
@@ -75,7 +76,11 @@ def horizons(dialect: str, group: str, topic: str) -> Generator[Statement, Rows,
 
 
 def horizons_for_consumer(dialect: str, group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
-    """Like `horizons`. MySQL refuses a missing table like a forbidden one, so a pruner leaves a row in the inbox."""
+    """Like `horizons`, but for a consumer whose role may lack access to `tallymq_pruned`.
+
+    MySQL gives such a role the same error whether the table is missing or forbidden. So a pruner also leaves a notice
+    row in the inbox, and without that row the consumer knows that nothing was pruned.
+    """
     try:
         return (yield from horizons(dialect, group, topic))
     except Unreadable:
@@ -89,7 +94,7 @@ def _notice_id(group: str, topic: str) -> str:
 
 
 def advance(dialect: str, group: str, topic: str, queue: int, before_ms: int, before_offset: int) -> Plain:
-    """Move a queue's horizon, unless it is later already. The offset is only for people."""
+    """Advance a queue's horizon, unless it is later already. `before_offset` is stored only for people to read."""
     verb, ending = schema.INSERT_OR_IGNORE[dialect]
     columns = "consumer_group, topic, queue, before_ms, before_offset"
     yield from begin(dialect)
@@ -118,7 +123,7 @@ def take_lease(dialect: str, group: str, topic: str, owner: str, every_ms: int) 
         "AND (owner = ? OR (until_ms <= ? AND finished_ms <= ?))",
         [owner, now_ms + LEASE_MS, group, topic, owner, now_ms, now_ms - every_ms],
     )
-    # MySQL does not count a row whose values stay the same.
+    # Read the owner back, because MySQL's row count omits a row whose values stay the same.
     found = yield Statement(f"SELECT owner FROM tallymq_pruner WHERE {_OF_TOPIC}", [group, topic])  # noqa: S608 - a constant
     yield Statement("COMMIT")
     return text(found.rows[0][0]) == owner
@@ -145,7 +150,10 @@ def groups() -> Generator[Statement, Rows, list[str]]:
 
 
 def old_rows(group: str, topic: str, after: str, before_ms: int) -> Generator[Statement, Rows, tuple[list[Row], str]]:
-    """Examine the group's next rows after an id. Return the topic's old ones, and the last id or "" at the end."""
+    """Examine the group's next WALKED_MAX rows after the id `after`.
+
+    Return the topic's rows among them that predate `before_ms`, and the last id examined, or "" at the end.
+    """
     following = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id > ?"
     sql = f"SELECT message_id {following} ORDER BY message_id LIMIT 1 OFFSET {WALKED_MAX - 1}"
     last = "".join(text(row[0]) for row in (yield Statement(sql, [group, after])).rows)
@@ -170,18 +178,18 @@ def delete(dialect: str, group: str, rows: Sequence[Row]) -> Generator[Statement
 
 
 def older_than(group: str, ids: Sequence[str], time_ms: int) -> Generator[Statement, Rows, list[str]]:
-    """Return those of these ids whose rows are from before a time."""
+    """Return the ids, among `ids`, whose rows were created before `time_ms`."""
     sql, values = schema.select_inbox(group, ids)
     return [text(row[0]) for row in (yield Statement(f"{sql} AND created_ms < ?", [*values, time_ms])).rows]
 
 
 def renew(group: str, ids: Sequence[str], time_ms: int) -> Plain:
-    """Keep these rows until a horizon passes this time."""
+    """Advance the time of these rows to `time_ms`, so that they are kept until a horizon passes that time."""
     sql = "UPDATE tallymq_inbox SET created_ms = ? WHERE consumer_group = ? AND message_id = ? AND created_ms < ?"
     for each in sorted(ids):
         yield Statement(sql, [time_ms, group, each, time_ms])
 
 
 def is_large(dialect: str, rows: int) -> Generator[Statement, Rows, bool]:
-    """Return whether the inbox has more rows than this, by the database's estimate if it has one."""
+    """Return whether the inbox has more than `rows` rows, by the database's estimate if it has one."""
     return bool((yield Statement(_HAS_ROWS[dialect], [rows])).rows)
