@@ -1,1 +1,1 @@
-"""The support of SQLAlchemy. `_db` loads `adapter` and `sources` by name when needed; `bind()` adds a `binding`."""
+"""The support for SQLAlchemy. `_db` loads `adapter` and `sources` when needed, and `bind()` loads `binding`."""

@@ -101,7 +101,7 @@ class SqlAlchemyAdapter(Adapter):
         self._begun: object = None
         """The transaction that `begin` opened. After a manual rollback, SQLAlchemy begins another."""
         self._opened: Connection | None = None
-        """The connection that it runs on."""
+        """The connection on which that transaction runs."""
         self._was_lost = False
 
     def own(self, connection: Connection) -> None:
@@ -154,7 +154,7 @@ class SqlAlchemyAdapter(Adapter):
             connection.expire_all()
 
     def is_joined(self, connection: Any) -> bool:
-        """A session that is bound to a connection, not an engine, joins its transaction and does not end it."""
+        """Return whether the session is bound to a connection, and so has joined its transaction without ending it."""
         bind = connection.get_bind() if isinstance(connection, Session | AsyncSession) else None
         return isinstance(bind, Connection) and bind.in_transaction()
 
@@ -171,14 +171,15 @@ class SqlAlchemyAdapter(Adapter):
         return self._was_lost
 
     def rollback(self, connection: Connection | Session) -> None:
-        """Roll back. That makes an invalidated connection usable again, so remember it first."""
+        """Roll back. That makes an invalidated connection usable again, so first record whether it was lost."""
         self._was_lost |= self._opened is not None and self._opened.invalidated
         connection.rollback()
 
     def is_ambiguous(self, error: BaseException) -> bool:
         """Constraint violations and serialization failures are definite; a lost connection is not."""
         if self._is_session:
-            # A session can fail after the connection with the markers has committed, in another engine or a listener.
+            # A session's commit can fail after the connection with the markers has committed: in another engine, or in
+            # a listener.
             return True
         if isinstance(error, IntegrityError):
             return False
@@ -212,7 +213,10 @@ class AsyncSqlAlchemyAdapter(Adapter):
         self.dialect = self._blocking.dialect
 
     def mark(self) -> Statement | None:
-        """SQLAlchemy begins on asyncpg with its own first statement. A COPY on the driver before that would commit."""
+        """On asyncpg, return a statement that makes SQLAlchemy send BEGIN now.
+
+        SQLAlchemy otherwise begins with its own first statement, and a COPY on the driver before that would commit.
+        """
         opened = self._blocking._opened
         return CAUSE_BEGIN if opened is not None and opened.dialect.driver == "asyncpg" else super().mark()
 

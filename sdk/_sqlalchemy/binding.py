@@ -66,10 +66,12 @@ class _Pending:
     messages: list[Any] = field(default_factory=list)
     """Each is a `_Published` or a `FailedPublish`."""
     is_collected: bool = False
-    """True once the commit has collected the messages. Later ones need another store."""
+    """True once the commit has collected the messages. Messages that are published later must be stored separately."""
     stored: list[UnitOfWork] = field(default_factory=list)
     within_savepoints: list[UnitOfWork] = field(default_factory=list)
-    """Stored while a savepoint was open. That may still roll the markers back, so only the check can decide."""
+    """The messages that were stored while a savepoint was open. The savepoint may still roll their markers back, so
+    only the check can decide them.
+    """
     marked: RootTransaction | None = None
     """The database transaction that holds the markers."""
     unawaited_starts: int = 0
@@ -81,7 +83,7 @@ class _Pending:
     crash: SimulatedCrash | None = None
     savepoints: Savepoints = field(init=False)
     stops: list[Stop] = field(default_factory=list)
-    """Not empty once the savepoints are followed, from the first message on."""
+    """The functions that stop tracking savepoints. Tracking begins with the first message, so this is empty before."""
 
     def __post_init__(self) -> None:
         self.savepoints = Savepoints.over(self.messages)
@@ -119,7 +121,10 @@ class Binding:
         return isinstance(_plain(session), self.session_class)
 
     def pending_of(self, given: object) -> _Pending:
-        """Return what waits for a session's commit, and begin its transaction if needed. Raises ConfigurationError."""
+        """Return the messages that wait for a session's commit, and begin its transaction if needed.
+
+        Raises ConfigurationError.
+        """
         session = _plain(given)
         if session.get_transaction() is None:
             session.begin()
@@ -154,7 +159,8 @@ class Binding:
             own = [connection for connection in _begun(session) if _is_for_markers(session, connection)]
             pending.stops.append(follow(pending.savepoints, session, *own, may_end=not self._transactions.intercepts))
             if len(session.dispatch.before_commit) > 1 and not _is_ending(pending.root):
-                # Storing flushes, and the application's listeners must see the unflushed objects first.
+                # Storing the messages flushes the session, and the application's listeners must see the unflushed
+                # objects first. A listener on the session itself runs after theirs.
                 pending.has_own_listener = True
                 event.listen(session, "before_commit", self._collect)
                 pending.stops.append(lambda: event.remove(session, "before_commit", self._collect))
@@ -238,7 +244,8 @@ class Binding:
         work = self._transactions.new(adapter_for(session), session, timeout_s)
         work.outgoing.extend(message.outgoing for message in pending.messages)
         if pending.delivery_path is DeliveryPath.OUTBOX:
-            # Earlier messages are in the outbox, uncommitted, so the per-key order check cannot see them. Follow them.
+            # Earlier messages of this transaction are in the outbox but uncommitted, so the test that keeps key order
+            # cannot see them. Put these messages into the outbox too.
             work.outbox_group = self._group
         self._drive(sending.store(work))
         note_last_check(connection := session.connection())

@@ -1,8 +1,8 @@
 """Follows the transactions of SQLAlchemy's connections and sessions: their savepoints, errors and early ends.
 
-A connection's savepoints are seen as statements. A session's are followed as objects too, because the session sends
-SAVEPOINT only with the block's first statement, which may come after a message or never. That holds also for a session
-that is bound to a followed connection.
+A connection's savepoints are seen as statements. A session's savepoints are tracked as objects too, because the session
+sends SAVEPOINT only with the block's first statement, which may come after a message or never. The same holds for a
+session that is bound to a tracked connection.
 """
 
 from __future__ import annotations
@@ -28,28 +28,32 @@ from tallymq.exceptions import ConfigurationError
 patches.require("sqlalchemy")
 
 _ON_END = "tallymq on end"
-"""Begins a key of session.info."""
+"""The first element of the session.info keys under which `on_end` keeps its actions."""
 _AFTER_ROLLBACK = "_tallymq_after_rollback"
-"""An attribute of a connection. Its actions refer to the connection, so a weak dictionary would never release them."""
+"""The attribute of a connection in which `after_rollback` keeps its actions. They refer to the connection, so a weak
+dictionary would never release them.
+"""
 _UNDOING = {"sqlite", "mysql", "mariadb"}
 """The supported dialects in which an error can roll back the whole transaction."""
 _undone: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
 """Transactions that the database rolled back with an error, but that SQLAlchemy still considers open."""
 _marked: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Transactions that the client may not inspect again before COMMIT."""
+"""Transactions that the client may have inspected for the last time before COMMIT: see `note_last_check`."""
 _committing: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Those of `_marked` whose COMMIT is under way or over."""
+"""The transactions in `_marked` whose COMMIT is under way or over."""
 _refused: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
-"""Those whose COMMIT has certainly failed."""
+"""The transactions in `_committing` whose COMMIT has certainly failed."""
 _changing: weakref.WeakSet[RootTransaction] = weakref.WeakSet()
 """Transactions that have changed data, on the connections passed to `note_changes`."""
 _guards: dict[Connection, _Reporting] = {}
 _may_end: weakref.WeakSet[Savepoints] = weakref.WeakSet()
-"""Those whose transaction may end in any way: their messages are stored already, or the client has `guard=False`."""
+"""The `Savepoints` whose transaction is allowed to commit at any time, because their messages are stored already or the
+client has `guard=False`.
+"""
 _followed: weakref.WeakKeyDictionary[Connection | Session, list[Savepoints]] = weakref.WeakKeyDictionary()
 _released: weakref.WeakSet[SessionTransaction] = weakref.WeakSet()
 _failed_to_end: weakref.WeakKeyDictionary[Savepoints, weakref.ref[Connection]] = weakref.WeakKeyDictionary()
-"""Those whose last statement, on this connection, failed to end a savepoint."""
+"""The `Savepoints` whose last statement failed to release or roll back a savepoint, each with its connection."""
 
 
 @dataclass(slots=True)
@@ -60,13 +64,13 @@ class _Reporting:
     run: Run
     """Runs the guard's flows from a listener."""
     running: Checked | None = None
-    """The statement between its two events."""
+    """The statement that is executing, between `before_cursor_execute` and `after_cursor_execute`."""
 
 
 def follow(savepoints: Savepoints, *targets: Connection | Session, may_end: bool = False) -> Stop:
-    """Report the savepoints of a connection, and of the session that uses it.
+    """Report the savepoints of a connection, and of the session that uses it, to `savepoints`.
 
-    Unless `may_end`, a commit ahead of their messages is refused.
+    Unless `may_end` is set, a commit is refused while `savepoints` counts messages that are not stored yet.
     """
     if may_end:
         _may_end.add(savepoints)
@@ -102,7 +106,7 @@ def on_rollback_of_open_savepoint(connection: Connection, action: Callable[[], N
 
 
 def after_rollback(connection: Connection, action: Callable[[Connection], None]) -> None:
-    """Call `action` if the connection's open transaction is rolled back. Its statements are rolled back too."""
+    """Call `action` if the connection's open transaction is rolled back. What `action` runs is rolled back too."""
     if _AFTER_ROLLBACK not in vars(connection):
         vars(connection)[_AFTER_ROLLBACK] = []
         event.listen(connection, "commit", lambda ending: vars(ending)[_AFTER_ROLLBACK].clear())
@@ -124,7 +128,7 @@ def _roll_back_early(connection: Connection) -> None:
 
 
 def report_to(guard: Guard, connection: Connection, run: Run) -> Stop:
-    """Have a guard check the statements of a followed connection. An outer guard keeps that job."""
+    """Have a guard check the statements of a tracked connection, unless an outer guard does so already."""
     if connection in _guards:
         return lambda: None
     _guards[connection] = _Reporting(guard, run)
@@ -287,7 +291,7 @@ def is_undone(connection: Connection) -> bool:
 
 
 def release_quietly(nested: SessionTransaction) -> None:
-    """Release a savepoint, unknown to the application's `after_commit` listeners: nothing has committed yet."""
+    """Release a savepoint without calling the application's `after_commit` listeners: nothing has committed yet."""
     with patches.sqlalchemy_listeners(nested.session, after_commit=_committed):
         nested.commit()
 
@@ -301,7 +305,7 @@ def on_end(transaction: SessionTransaction | None, action: Callable[[], object])
 
 
 def _followers(session: Session, transaction: SessionTransaction) -> set[Savepoints]:
-    """Return those for whom this transaction of a session is a savepoint."""
+    """Return the tracked `Savepoints` for which this transaction of a session counts as a savepoint."""
     of_connection = _followed.get(session.bind, ()) if isinstance(session.bind, Connection) else ()
     if transaction.nested:
         return {*_followed.get(session, ()), *of_connection}
@@ -317,7 +321,7 @@ def _began(session: Session, transaction: SessionTransaction) -> None:
         savepoints.began(transaction)
 
 
-# First, because a listener that raises hides the event from those after it.
+# Inserted as the first listener, because a listener that raises hides the event from the listeners after it.
 @event.listens_for(Session, "after_commit", insert=True)
 def _committed(session: Session) -> None:
     if (innermost := session.get_nested_transaction() or session.get_transaction()) is not None:
@@ -326,13 +330,13 @@ def _committed(session: Session) -> None:
 
 @event.listens_for(Session, "after_transaction_end", insert=True)
 def _ended(session: Session, transaction: SessionTransaction) -> None:
-    """Whatever was not released is rolled back: close() does that without any rollback event."""
+    """Treat a savepoint that ends without a release as rolled back. close() does that without any rollback event."""
     if action := session.info.pop((_ON_END, transaction), None):
         action()
     for savepoints in _followers(session, transaction):
         failed_on = _failed_to_end[savepoints]() if savepoints in _failed_to_end else None
-        # The session drops such a savepoint, with only a part of its work undone. Its messages stay, so that the commit
-        # is refused. PostgreSQL refuses by itself, until an outer savepoint is rolled back.
+        # The session drops a savepoint that failed to end, with only a part of its work undone. Its messages stay, so
+        # that the commit is refused. PostgreSQL refuses by itself, until an outer savepoint is rolled back.
         if failed_on and failed_on.dialect.name in _UNDOING:
             _undone.update(filter(None, [failed_on.get_transaction()]))
         savepoints.ended(transaction, is_rolled_back=transaction not in _released and not failed_on)

@@ -1,6 +1,7 @@
 """Guards the transaction of an SQLAlchemy connection or session.
 
-The async classes pass their calls on to the blocking ones, in a greenlet, so it is those that are overridden.
+SQLAlchemy's async classes pass their calls on to the blocking classes, in a greenlet. So the methods of the blocking
+classes are overridden.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _LISTENERS_OUT_OF_STEP = (
 
 
 class Guarded:
-    """The hooks of one transaction. `db` is the application's object, and `target` the blocking one behind it."""
+    """The hooks of one transaction. `db` is the application's object, and `target` the blocking object behind it."""
 
     def __init__(
         self,
@@ -89,8 +90,8 @@ class Guarded:
         beneath = [watch_beneath(guard, connection.connection.driver_connection)]
 
         def roll_back(plain: Callable[[], object]) -> None:
-            # Such as the rollback after a failed flush. The connection then returns to its pool, and the session's
-            # later statements use another.
+            # A rollback of the pool's connection, as after a failed flush. The connection then returns to its pool, and
+            # the session's later statements use another connection.
             guard.note_rollback()
             if connection is not self._target:
                 _stop_all(beneath)
@@ -198,7 +199,10 @@ class _Begun:
 
 
 class _SessionCheckpoints(Checkpoints):
-    """Uses the session's own savepoints: they restore its objects, and a failed flush rolls back no further."""
+    """Checkpoints that are the session's own savepoints.
+
+    Rolling back to such a savepoint restores the session's objects, and a failed flush rolls back only that far.
+    """
 
     def __init__(self, session: Session, guard: Guard, guarded: Guarded) -> None:
         super().__init__(guard.dialect, guard.execute)
@@ -211,7 +215,10 @@ class _SessionCheckpoints(Checkpoints):
 
     @property
     def is_only_savepoint(self) -> bool:
-        """Whether the application has no savepoint of its own. Listeners ask, in order to skip savepoints."""
+        """Whether the checkpoint is the only savepoint, so that `in_nested_transaction()` must return False.
+
+        The application's listeners call that method in order to ignore savepoints.
+        """
         nested = self._nested
         return nested is self._session.get_nested_transaction() and not (
             nested and nested.parent and nested.parent.nested
@@ -235,12 +242,13 @@ class _SessionCheckpoints(Checkpoints):
     def _flush(self) -> None:
         """Call the application's `before_commit` listeners while the objects are unflushed, as a commit does."""
         if self._is_skipping:
-            # The real commit calls no listener of the application any more.
+            # The real commit will no longer call the application's listeners, so only flush.
             self._session.flush()
             return
         listeners = _of_application(self._session.dispatch.before_commit)
         if listeners and _of_application(self._session.dispatch.after_commit):
-            # Such a pair often passes the session's new objects on, in a place that the next commit overwrites.
+            # Such a pair of listeners often passes the session's new objects from one to the other, in a place that the
+            # next commit overwrites.
             if self._guarded.is_active:
                 self._guard.require_single("A commit of a session with after_commit listeners")
             if self._has_flushed:
@@ -251,7 +259,10 @@ class _SessionCheckpoints(Checkpoints):
         self._session.flush()
 
     def skip_next_flush(self) -> None:
-        """A listener that ran again might overwrite what it has collected for `after_commit`."""
+        """Keep the real commit from calling the application's `before_commit` listeners again.
+
+        A listener that ran again might overwrite what it has collected for `after_commit`.
+        """
         session = self._session
         # The end of a task's savepoint in its caller's transaction is not the real commit.
         if self._has_flushed and self._is_outermost and (skipped := _of_application(session.dispatch.before_commit)):
@@ -282,7 +293,7 @@ class _SessionCheckpoints(Checkpoints):
         self.forget()
 
     def _release(self, nested: SessionTransaction) -> None:
-        """The `before_commit` listeners are left to `flush`."""
+        """Release the savepoint without calling the `before_commit` listeners, which `flush` calls."""
         with patches.sqlalchemy_listeners(self._session, before_commit=_ignore):
             release_quietly(nested)
 
@@ -301,7 +312,11 @@ class _SessionCheckpoints(Checkpoints):
         yield self._guarded.call(self._begin_nested)
 
     def _roll_back(self, nested: SessionTransaction) -> None:
-        """Listeners of rollbacks usually discard what was collected for `after_commit`, which has not run yet."""
+        """Roll back to the checkpoint, without losing what the application has collected for `after_commit`.
+
+        `after_commit` has not run for the imitated commit yet, and rollback listeners usually discard what was
+        collected for it. So they are not called if no work is lost, and otherwise the transaction is refused.
+        """
         dispatch = self._session.dispatch
         has_listeners = _of_application(dispatch.after_commit) and _of_application(
             [*dispatch.after_rollback, *dispatch.after_soft_rollback]

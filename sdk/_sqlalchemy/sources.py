@@ -109,7 +109,7 @@ def _connect_mysql(dialect: Any, _record: object, positional: list[object], name
 
 
 def _for_sqlalchemy(url: urls.DatabaseUrl) -> tuple[str, dict[str, Any]]:
-    """Return the URL without the options that SQLAlchemy would pass on wrongly, and the driver's arguments for them."""
+    """Split off the options that SQLAlchemy would pass on wrongly. Return the URL, and the driver's arguments."""
     options, arguments = url.options, {}
     if url.driver == "asyncpg":
         import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
@@ -132,7 +132,7 @@ def _for_sqlalchemy(url: urls.DatabaseUrl) -> tuple[str, dict[str, Any]]:
         elif url.driver != "pymysql" and arguments:
             raise ConfigurationError(f"ssl-mode does not work with {url.driver}.", hint="Give an engine or a pool.")
         elif url.driver == "aiomysql" and url_options.asks_for_tls(dict(options)):
-            # It takes only an SSLContext, so it would fail if the server offers TLS, and use plain text if not.
+            # aiomysql takes only an SSLContext, so it would fail if the server offers TLS, and use plain text if not.
             raise ConfigurationError("A URL cannot ask aiomysql for TLS.", hint="Give an engine or a pool.")
     return replace(url, options=options).text, arguments
 

@@ -1,4 +1,4 @@
-"""Asks a database whether a transaction has written, or has tried to. Where it cannot tell, the answer is yes.
+"""Asks a database whether a transaction has written, or has tried to. If the database cannot tell, the answer is yes.
 
 An attempt counts because a program may send a task, find that its UPDATE matches no row, and leave without a commit.
 """
@@ -31,7 +31,7 @@ _QUERIES = {
 }
 """For each dialect, a query whose result changes with a write, also with one inside a function or a trigger."""
 _ROW_LOCK = re.compile(r"\sFOR\s+UPDATE\b", re.IGNORECASE)
-"""MySQL shows row locks only to privileged users."""
+"""Finds row locks in the SQL text, because MySQL shows them only to privileged users."""
 _UNBUFFERED = {"SSCursor", "CursorUseResultMixIn"}
 """The base classes of the cursors of PyMySQL and mysqlclient that read rows as the program fetches them."""
 
@@ -41,7 +41,7 @@ class Writes:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = weakref.ref(connection)
-        """Weak, so that a session that is dropped still returns its connection to the pool."""
+        """A weak reference, so that a session that is dropped still returns its connection to the pool."""
         self._query = _QUERIES.get(connection.dialect.name)
         self._at_start = [(False,)] if connection.dialect.name == "postgresql" else self._ask()
         self._is_reported = False
@@ -78,7 +78,7 @@ class Writes:
         self._is_reported |= has_row_count or (context is not None and (context.is_crud or context.isddl))
 
     def _ask(self) -> list[tuple[object, ...]]:
-        """Return the query's rows, or none. The driver's own cursor keeps it from the application's listeners."""
+        """Return the query's rows, or [] if it fails. The driver's cursor bypasses SQLAlchemy's listeners."""
         if self._query is None or (connection := self._connection()) is None:
             return []
         try:

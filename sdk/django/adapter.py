@@ -35,7 +35,7 @@ class DjangoAdapter(Adapter):
         self.dialect = dialect
         self._has_committed = False
         self._driver_connection: object = None
-        """The one that `begin` found."""
+        """The driver's connection on which `begin` opened the transaction."""
 
     def own(self, connection: BaseDatabaseWrapper) -> None:
         """Leave BEGIN and COMMIT to the steps."""
@@ -89,14 +89,14 @@ class DjangoAdapter(Adapter):
         )
 
     def was_lost(self, connection: BaseDatabaseWrapper) -> bool:
-        """Django replaces a connection that it cannot roll back."""
+        """Return whether Django has replaced the connection, as it does with a connection that cannot roll back."""
         return self._driver_connection not in (None, connection.connection)
 
     def commit(self, connection: BaseDatabaseWrapper) -> None:
         """Commit. Raises TransactionManagementError where Django would roll back silently."""
         if connection.needs_rollback or connection.closed_in_transaction:
             raise TransactionManagementError("An error inside the transaction was swallowed; it can only roll back.")
-        # Run first: an application callback that raises stops those after it.
+        # Insert this callback first, because an application callback that raises stops the callbacks after it.
         connection.run_on_commit.insert(0, (set(), self._note_commit, False))
         Atomic(connection.alias).__exit__(None, None, None)
 
@@ -127,7 +127,7 @@ class DjangoAdapter(Adapter):
 
 
 class _Checkpoints(Checkpoints):
-    """A rollback also discards the later on_commit callbacks, and makes the block usable after an error."""
+    """Checkpoints whose rollback also discards later on_commit callbacks, and makes the block usable after an error."""
 
     def __init__(self, connection: BaseDatabaseWrapper, guard: Guard) -> None:
         super().__init__(guard.dialect, guard.execute)

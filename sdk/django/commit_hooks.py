@@ -16,8 +16,9 @@ _SENDERS = ("tallymq.", "celery.", "kombu.", "django.tasks.", "django_tasks.")
 def is_in_commit_hook() -> bool:
     """Return whether an on_commit callback is running, and certainly has no block of its own open.
 
-    With ATOMIC_REQUESTS on two databases, the callbacks of one run while the other's block is still open. A task that
-    is sent from there is meant to follow the commit that has just happened. Django keeps no flag for that.
+    With ATOMIC_REQUESTS on two databases, the callbacks of one database run while the other database's block is still
+    open. A task that is sent from such a callback is meant to follow the commit that has just happened. Django keeps no
+    flag that shows a running callback, so this function inspects the stack.
     """
     frames = [frame for frame, _line in traceback.walk_stack(inspect.currentframe())][1:]
     names = [frame.f_code.co_name for frame in frames]

@@ -19,7 +19,7 @@ from tallymq.django.undone import Stored
 class Withdrawable:
     """The base of on_commit callbacks that stand for a message.
 
-    Django discards a callback with the block that it was registered in, but not with a manual savepoint.
+    Django discards a callback with the block that it was registered in, but not when a manual savepoint is rolled back.
     """
 
     def withdraw(self) -> None:
@@ -35,7 +35,9 @@ class Watcher:
         self.is_in_block = False
         """True inside our outermost `atomic()`, whose messages are stored only at its end."""
         self.ending = ""
-        """A statement that was refused in that block. If the setting GUARD is False, a ROLLBACK that has run."""
+        """The first words of a statement that was refused in that block because it would end the transaction. If the
+        setting GUARD is False, they are those of a ROLLBACK that has run.
+        """
 
     @classmethod
     def of(cls, connection: BaseDatabaseWrapper) -> Watcher:
@@ -45,14 +47,14 @@ class Watcher:
                 return each
         watcher = cls(connection)
         if connection.vendor in DIALECTS:
-            # Not at the end: the program's own wrappers are removed from there.
+            # Insert at the front, because Django removes the program's own wrappers from the end of the list.
             connection.execute_wrappers.insert(0, watcher)
             # Django has no signal for a rollback, and runs no execute wrapper for it.
             connection.__dict__.setdefault("rollback", watcher._roll_back)
         return watcher
 
     def _roll_back(self) -> None:
-        """Stand in for the connection's rollback(), and tell the callbacks that it discards."""
+        """Replace the connection's rollback(), and notify the `Stored` callbacks that the rollback discards."""
         connection = self._connection
         callbacks: list[Any] = connection.run_on_commit
         type(connection).rollback(connection)

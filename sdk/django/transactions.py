@@ -2,7 +2,8 @@
 
 Django has on_commit but no hook before COMMIT. So when our `atomic()` is the outermost block, it stores the half
 messages and writes the markers itself before Django commits. Until then each message is kept as an on_commit callback:
-the callbacks of a rolled-back savepoint or transaction are discarded, so those that remain are the ones to send.
+the callbacks of a rolled-back savepoint or transaction are discarded, so the callbacks that remain hold the messages to
+send.
 
 Under Django's own `transaction.atomic()`, `publish` stores the half message and its marker, or an outbox row, at once.
 on_commit reports the commit, which is trusted only once the marker is visible. `Watcher` reports rollbacks.
@@ -124,15 +125,16 @@ class _Written(Stored, Withdrawable):
 
     @property
     def _is_undecided(self) -> bool:
-        """False for an outbox row, and once a test has run this callback."""
+        """Whether there is a half message to decide. False for an outbox row, and once a test has run this callback."""
         return bool(self._work.opened) and self._work.claim is not None
 
     def withdraw(self) -> None:
         """Roll the half message back. The savepoint still existed, so nothing has committed since the message.
 
-        Without a marker, a check sees only the outcome of the whole transaction, so the rollback is awaited. If it
-        fails, closing the connection keeps the transaction from committing, whichever block catches the error. After
-        the rollback of TestCase's own savepoint, nothing commits anyway.
+        With pg_xact_status there is no marker row, and a check sees only the outcome of the whole transaction. So this
+        waits until the service has confirmed the rollback. If that fails, closing the connection keeps the transaction
+        from committing, whichever block catches the error. After the rollback of TestCase's own savepoint, nothing
+        commits anyway.
         """
         if not self._is_undecided:
             return
@@ -152,7 +154,7 @@ class _Written(Stored, Withdrawable):
             sending.confirm_rollback(self._work, self._work.adapter, self._work.connection)
 
     def _has_committed(self) -> bool:
-        """Verify the commit in the database, because Django can report one that did not happen.
+        """Verify the commit in the database, because Django can report a commit that did not happen.
 
         After an error that the program caught, PostgreSQL answers COMMIT with a silent rollback.
         """
@@ -245,7 +247,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
     try:
         client._drive(sending.store(work))
         others = [each for each in connection.run_on_commit if not isinstance(each[1], _Queued)]
-        # Run first: an application callback that raises stops those after it.
+        # Put our callback first, because an application callback that raises stops the callbacks after it.
         connection.run_on_commit[:] = [(set(), committed, True), *others]
     except BaseException as error:
         block.inner.__exit__(type(error), error, error.__traceback__)
@@ -367,7 +369,7 @@ def require_no_other_block(connection: BaseDatabaseWrapper) -> None:
         if blocks_of_program(other):
             raise ConfigurationError(
                 f"A transaction is open on the database {other.alias!r}, but messages go out with those of "
-                f"{connection.alias!r}: this one would be visible at once, even after a rollback.",
+                f"{connection.alias!r}: this message would be visible at once, even after a rollback.",
                 hint='Set settings.TALLYMQ["DATABASE"] to the database that the message is about, or call '
                 "tally().publish().",
             )
@@ -377,7 +379,8 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
     work = _work(client, connection, timeout_s)
     work.outgoing, work.claim = [sent], Claim()
     if any(isinstance(each, _Written) and each.is_in_outbox for _savepoints, each, *_ in connection.run_on_commit):
-        # An earlier message is in the outbox, uncommitted, so the per-key order check cannot see it. Follow it.
+        # An earlier message of this transaction is in the outbox but uncommitted, so the test that keeps key order
+        # cannot see it. Put this message into the outbox too.
         work.outbox_group = client.settings.group
     client._drive(sending.store(work))
     transaction.on_commit(_Written(work), using=connection.alias, robust=True)

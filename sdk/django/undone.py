@@ -46,7 +46,8 @@ def watch(connection: BaseDatabaseWrapper, **_signal: object) -> None:
 class _ErrorInterceptor(DatabaseErrorWrapper):
     """Sees each driver error before any other code does.
 
-    An execute_wrapper would miss some: one of the program's own may translate an error, or retry and hide it.
+    An execute_wrapper would miss some errors, because a wrapper of the program may translate an error, or retry and
+    hide it.
     """
 
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
@@ -72,5 +73,5 @@ def _note(connection: BaseDatabaseWrapper, error: BaseException) -> None:
         connection.needs_rollback = True
     connection.run_on_commit.append((set(), Undone(), True))
     if connection.vendor == "sqlite":
-        # Each later statement of the block would commit by itself.
+        # Begin a new transaction. Otherwise each later statement of the block would commit by itself.
         driver.execute("BEGIN")

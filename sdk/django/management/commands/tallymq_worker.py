@@ -87,7 +87,7 @@ def _serving_tasks(client: Tally, *, all_queues: bool) -> Iterator[None]:
     stop = threading.Event()
     try:
         if all_queues and (backends := discovery.open_backends()):
-            # First, so that two threads never start the same consumer.
+            # Start the client before the watcher, so that two threads never start the same consumer.
             client.start()
             threading.Thread(target=discovery.watch, args=(backends, stop), name="tallymq-queues", daemon=True).start()
         yield
