@@ -59,18 +59,14 @@ def is_blocked(draft: Draft, topic: str, cursor_id: bytes, queue: QueueState) ->
 
 
 def preceding(draft: Draft, topic: str, number: int) -> dict[int, int]:
-    """Return, for each ancestor of a queue, the offset up to which a reader without a group must read that ancestor
-    first.
-    """
+    """Return the offset up to which a reader without a group must read each ancestor before it reads the queue."""
     queue = draft.get(keys.queue_key(topic, number), QueueState)
     ancestors = () if queue is None else _ancestors(draft, topic, keys.cursor_id_of(queue.topic_id, number, 0), queue)
     return {keys.queue_number_of(parent_id): end for parent_id, _, end in ancestors}
 
 
 def above_ancestors(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState) -> CursorState:
-    """Return the cursor with `lease_last` raised to at least the group's last token on each of the queue's
-    ancestors.
-    """
+    """Return the cursor with `lease_last` raised to at least the group's last token on every ancestor queue."""
     highest = max([each.lease_last for _, each in _ancestor_cursors(draft, cursor_id, cursor, queue)], default=0)
     return replace(cursor, lease_last=highest) if highest > cursor.lease_last else cursor
 

@@ -272,9 +272,7 @@ class QueueTrimmed(Struct, frozen=True):
 
 
 class MqttSessionOpened(Struct, frozen=True):
-    """An opened session: the index of the opening entry, the stored progress, and the server that held it before, or
-    0.
-    """
+    """An opened session: the opening entry's index, the stored progress, and the evicted server (0: none)."""
 
     index: int
     is_resumed: bool

@@ -164,9 +164,7 @@ class Identity(Struct, frozen=True):
 
 
 class Shipment(Struct, frozen=True):
-    """What an outbox shipper adds to a frame: the outbox's `source` id, its fencing token, and the names of the
-    rows.
-    """
+    """What an outbox shipper adds to a frame: the `source` id, the fencing token, and the names of the rows."""
 
     source: bytes
     token: int

@@ -42,11 +42,12 @@ It doubles until a lease succeeds: a full disk rejects thousands of dispatchers,
 that free space.
 """
 DISPATCHERS_AT_ONCE = 32
-"""Dispatchers woken per loop iteration. Thousands may wait for one queue, or for a shard whose leader has changed. Each
-one that finds messages leases them in the next iteration."""
+"""How many dispatchers are woken per loop iteration. Thousands may wait for one queue, or for a shard whose leader has
+changed. Each dispatcher that finds messages leases them in the next iteration.
+"""
 ORDERED_PIGGYBACK_MAX = 16
 """The most new messages of a key-ordered queue for which a lease is piggybacked. Such a lease visits each message, and
-the estimate of its apply cost covers only those that are already stored."""
+the estimate of its apply cost covers only the messages that are already stored."""
 READ_S_MAX = 0.005
 """Time slice for reading deliveries. Each individually published or decided message needs its own read."""
 
@@ -91,7 +92,7 @@ class Dispatcher:
         self._is_notified = False
         self._may_have_messages = True
         self._found = 0
-        """The most messages that the next lease is known to find."""
+        """An upper bound on the number of messages that the next lease will find."""
         self._can_refund = False
         self._filtered = FilteredLeases(cluster, self.shard, topic.topic_id)
 
@@ -100,7 +101,7 @@ class Dispatcher:
         self._may_have_messages = True
 
     def notify(self) -> None:
-        """The same, and wake."""
+        """Note that the queue may have new messages, and wake the dispatcher."""
         self._may_have_messages = True
         self.wake()
 
@@ -117,8 +118,8 @@ class Dispatcher:
     def expect(self, count: int) -> None:
         """Lease the `count` messages that are being proposed for the queue, in the same entry.
 
-        Not with a filter, which is evaluated on stored messages, or on a priority topic, where it may not be this
-        queue's turn.
+        This does nothing if the group has a filter, because a filter is evaluated on stored messages. Nor does it lease
+        on a priority topic, where it may not be this queue's turn.
         """
         if (
             self._task is not None
@@ -135,12 +136,13 @@ class Dispatcher:
             self._begin()
 
     def _begin(self) -> None:
-        # Credit is reserved synchronously, so of the dispatchers that a member wakes only those that get some start.
+        # Credit is reserved synchronously. So when a member wakes all its dispatchers, only the dispatchers that get
+        # credit start a task.
         self._task = asyncio.get_running_loop().create_task(self._work(self._reserve()))
         self._task.add_done_callback(self._finished)
 
     def remove(self, member: Member) -> None:
-        """Stop leasing for a member, and close after the last one. A command in flight finishes by itself."""
+        """Stop leasing for a member, and close when no member is left. A command in flight finishes by itself."""
         self.members.remove(member)
         if self.members:
             return
@@ -171,7 +173,8 @@ class Dispatcher:
             member = self.members[0]
             self.members.rotate(-1)
             if member.has_capacity:
-                # Leave the credit that this queue cannot use to the others, so that their leases share the entry.
+                # Leave the credit that this queue cannot use to the member's other queues, so that their leases share
+                # the entry.
                 wanted = self._gate.records_max if self._gate else max(self._found, member.queue_share)
                 reserved = member.reserve(self, min(allowed, wanted))
                 self._pacing.count(self._position, reserved[0])
@@ -197,7 +200,8 @@ class Dispatcher:
             try:
                 deliveries = await self._lease(member, reserved)
                 if self._gate is not None:
-                    # Before the credit is returned, which lets the next dispatcher start.
+                    # Update the gate before the credit is returned, because returning it lets the next dispatcher
+                    # start.
                     self._may_have_messages = bool(deliveries) or self._is_notified
                     self._gate.served(self, sum(delivery.count for delivery in deliveries))
             except Refused:
@@ -221,7 +225,8 @@ class Dispatcher:
         if (member.options.refund_expired or member.options.no_backoff) and not self._can_refund:
             self._can_refund = await enable_version(self._cluster, self.shard)
         command = self._command(member, reserved)
-        # A group is taken to have no filter until a lease is rejected, so that such groups never look for one.
+        # Assume that the group has no filter until a lease is rejected, so that groups without a filter never pay for
+        # the lookup.
         is_plain = self._filtered.scan is None and member.options.filter is None
         result = await self._cluster.ask(self.shard, command) if is_plain else Rejection.FILTER_CHANGED
         if result is Rejection.UNKNOWN_GROUP:
@@ -304,7 +309,7 @@ class Delivery:
         return bool(self._dispatchers)
 
     def join(self, member: Member, topic: TopicInfo) -> None:
-        """Add a member to the queues of its topic: all of them, or those that were added since it joined.
+        """Add a member to the queues of its topic: to all queues, or to the queues that were added since it joined.
 
         Dispatchers of shards led elsewhere idle until they are led here.
         """
@@ -317,7 +322,8 @@ class Delivery:
             dispatchers = self._dispatchers.setdefault((topic.name, queue), {})
             dispatcher = dispatchers.get(member.group)
             if dispatcher is None or dispatcher.topic_id != topic.topic_id:
-                # A recreated topic may have its queues on other shards. Consumers of the old one leave by themselves.
+                # A recreated topic may have its queues on other shards, so it needs new dispatchers. The consumers of
+                # the old topic leave by themselves.
                 dispatcher = dispatchers[member.group] = Dispatcher(
                     self._cluster, self._metrics, self._pacing, topic, queue, member.group, self._remove, gate
                 )
@@ -361,7 +367,7 @@ class Delivery:
         self._wake_together(each for each in found if each is not None and each.shard.number == shard)
 
     def _wake_together(self, dispatchers: Iterable[Dispatcher]) -> None:
-        """Like `_wake`, but all are candidates before the first leases, or it could overtake a higher priority."""
+        """Like `_wake`, but mark all dispatchers as candidates first, so that none can overtake a higher priority."""
         waiting = list(dispatchers)
         for dispatcher in waiting:
             dispatcher.note_messages()
@@ -394,7 +400,8 @@ class Delivery:
 async def deliveries_of(shard: Shard, runs: Sequence[LeasedRun], ordered_by_key: bool = False) -> list[Delivered]:
     """Read the records of leased ranges. A range with damaged bytes is logged and omitted.
 
-    With `ordered_by_key`, later ranges that share its keys are omitted too, and redelivered when their leases expire.
+    With `ordered_by_key`, later ranges that share a key with an omitted range are omitted too, to keep the key order.
+    They are redelivered when their leases expire.
     """
     left_out = set[int]()
     deliveries: list[Delivered] = []

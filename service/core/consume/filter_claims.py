@@ -52,9 +52,7 @@ class FilterClaims:
         self._complete_s = 0.0
 
     def leadership(self, shard: int, is_leader: bool) -> None:
-        """If this node has become the metadata leader, allow time for the holds to move here from the previous
-        leader.
-        """
+        """On a new metadata leader, allow time for the holds to move here from the previous leader."""
         if is_leader and shard == METADATA_SHARD:
             self._complete_s = asyncio.get_running_loop().time() + RESERVED_S
 

@@ -143,7 +143,7 @@ class Session:
         if commit & roll_back:
             raise Refused(Error.CONTRADICTION, f"check {number}")
         if (commit | roll_back) & ~found.bits:
-            raise Refused(Error.UNKNOWN_CHECK, f"check {number} did not ask about all of these")
+            raise Refused(Error.UNKNOWN_CHECK, f"check {number} did not ask about all of these records")
         self._open.pop(number, None)
         self._late.pop(number, None)
         _cancel(found)

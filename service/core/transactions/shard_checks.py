@@ -260,9 +260,7 @@ class ShardChecks:
             raise
 
     async def _send_checks(self, check_queue: CheckQueue) -> None:
-        """Send a queue's checks while there is capacity: first the due checks, then the checks that its rescan
-        finds.
-        """
+        """Send a queue's checks while there is capacity: first the due checks, then the checks of its rescan."""
         now_ms = self._shard.clock_ms
         self._due.pop(check_queue, None)
         async with self._check_lock:
@@ -301,9 +299,7 @@ class ShardChecks:
         return records
 
     def _step(self, rescan: _Rescan, check_queue: CheckQueue, records: list[CheckSent]) -> None:
-        """Advance a rescan: check the half batches that are not due yet only because unanswered checks made them back
-        off.
-        """
+        """Advance a rescan: check the half batches that have backed off after unanswered checks."""
         is_over = True
         for half in self._waiting(check_queue, FOREVER_MS, rescan.after):
             is_over = False
