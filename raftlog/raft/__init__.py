@@ -22,5 +22,15 @@ part that needs such state reads it through the read-only `state.RaftView`.
 - `outbox`: messages held until term and vote are synced.
 - `pending`: proposals that wait to be applied.
 
+Terms beyond the Raft paper (`raftlog.membership` has the rules for IDs):
+
+- The *base* of a log is the index and term of the last entry that a snapshot or compaction has replaced.
+- A *member ID* names one replica in the configuration: the node's name for a bootstrap member, and `node+K` for a
+  member that entry K added. K is the member's *incarnation*.
+- A *storage ID* names the durable state of a replica. It is 0 at first, and is drawn anew whenever the replica loses or
+  discards its state. A message's *address* is the recipient's member ID and storage ID.
+- A replica's *promises* are its votes and the entries that it has reported durable. Other members rely on them.
+- An entry is *synced* on a node once the group commit that holds it is durable there.
+
 `docs/decisions/pysyncobj.md` lists the pysyncobj faults that these modules fix.
 """

@@ -1,7 +1,7 @@
 """The adapter to pysyncobj: the only module that imports it or uses its private names.
 
 pysyncobj 0.3.17 is not safe as shipped, so we override its private methods. Only that exact version and source are
-accepted, because in any other an override might silently stop being called.
+accepted, because in any other version an override might silently stop being called.
 
 The adapter subclasses `SyncObj` and patches nothing in pysyncobj's modules:
 
@@ -61,8 +61,8 @@ def check_engine(version: str, package: Path) -> None:
     `package` is the directory that pysyncobj is imported from.
     """
     advice = (
-        f'install the exact release ("python -m pip install --force-reinstall pysyncobj=={VERSION}"); for another one '
-        "the overrides must be reviewed first, see docs/decisions/pysyncobj.md"
+        f'install the exact release ("python -m pip install --force-reinstall pysyncobj=={VERSION}"); for any other '
+        "release the overrides must be reviewed first, see docs/decisions/pysyncobj.md"
     )
     if version != VERSION:
         raise EngineRefused(f"pysyncobj {version} is installed, TallyMQ runs with {VERSION} only: {advice}")
@@ -134,7 +134,7 @@ DISABLED = (
 
 REPLACED = ("_SyncObj__generateRaftTimeout", "_SyncObj__onMessageReceived", "_onTick")
 ALLOWED = ("__init__",)
-"""Reads the clock for three values. The two that are used are overwritten afterwards."""
+"""The stock constructor reads the clock for three values. Two of them are used, and both are overwritten afterwards."""
 
 
 class StockMethodCalled(AssertionError):
@@ -149,7 +149,7 @@ def _disabled(name: str) -> Callable[..., None]:
 
 
 class _NullTransport(Transport):  # type: ignore[misc]
-    """Stands in for pysyncobj's sockets. It never sends, because every stock method that would is disabled."""
+    """Stands in for pysyncobj's sockets. It never sends, because every stock method that sends is disabled."""
 
     def __init__(self) -> None:
         super().__init__(None, None, None)
@@ -164,7 +164,10 @@ class _NullTransport(Transport):  # type: ignore[misc]
 
 
 def _alias_of(name: str) -> property:
-    """Return a property through which SyncObj reaches the plain attribute `name`, which Raft reads far more often."""
+    """Return a property that redirects one of SyncObj's private attributes to the plain attribute `name`.
+
+    Raft reads the value far more often than SyncObj does, so Raft gets the faster access.
+    """
     return property(attrgetter(name), lambda adapter, value: setattr(adapter, name, value))
 
 

@@ -1,29 +1,35 @@
 """Decides whether an incoming message is meant for this replica, and under which member ID.
 
-Senders. A message from outside the latest configuration is accepted only if its sender may have been added by an entry
-that is not applied here yet, or was removed by an unapplied entry, which may still be truncated.
+The invariant is that a node never acts as a member whose promises it has lost. The rules must also hold while the
+entries that add or remove members are uncommitted, and so may still be truncated.
+
+Senders. A message from outside the latest configuration is accepted in two cases: the sender may have been added by an
+entry that is not applied here yet, or the sender was removed by an unapplied entry, which may still be truncated.
 
 Recipients. A message to an earlier incarnation of this node is dropped, because that incarnation's promises were on a
-disk that is gone. The exception is AppendEntries from a leader of the current or a later term. Adding a node requires
-an earlier entry that removes its former incarnations, and such a leader has that entry. Its lower ID therefore comes
-from an entry that replaced the (truncated) one that had added this node. Only such a leader assigns an ID that lasts.
-Any other sender may rely on a truncated entry, so `Raft` replies under the ID that it used and then switches back.
+disk that is gone.
 
-Storage IDs. A node that lost durable state draws a new storage ID and accepts only messages addressed to it. Every
-member ID with that storage ID is this node with all of its promises. It answers to any of them, because the entry that
-created one may have been truncated.
+- The exception is AppendEntries from a leader of the current or a later term. A node is added only after an earlier
+  entry has removed its former incarnations, and such a leader has that earlier entry. So if the leader uses a lower ID,
+  the entry that had added this node was truncated, and the lower ID comes from the entry that replaced it.
+- Only such a leader can give this node a lasting new ID. Any other sender may have taken the ID from a truncated entry,
+  so `Raft` replies under the ID that the sender used, and then switches back to its own ID.
 
-Removal notices. A notice carries the index of the latest configuration that the leader has applied, and which is
-therefore committed. It is addressed either to a member ID that this configuration removed, or, as a reply to a node
-that is not in it, to the ID that an entry at that index would have assigned.
+Storage IDs. A node that lost durable state draws a new storage ID, and accepts only messages that are addressed to that
+storage ID. Every member ID with that storage ID refers to this node with all its promises intact. The node answers to
+any of these member IDs, because the entry that created one of them may have been truncated.
 
-- The sender must be a possible leader as far as this node knows. A later configuration overrides the notice, unless
-  that configuration is known to be truncated.
-- The notice must be addressed to this node's storage ID. The notice that accompanies a rejoin is addressed to the
-  former storage ID, or to none.
-- A notice to a member ID applies to that ID and earlier ones, and must not come from a past term.
-- A notice sent as a reply applies to any ID, because a quorum confirmed the leader after the request. It is stale if
-  this node has heard from a leader since.
+Removal notices. A notice carries the index of the latest configuration that the leader has applied, which is therefore
+committed. There are two kinds. The first is addressed to a member ID that this configuration removed. The second is a
+reply to a node outside the configuration, and is addressed to the ID that an entry at that index would have assigned.
+
+- As far as this node knows, the sender must be a possible leader. A later configuration in this node's log overrides
+  the notice, unless that configuration is certain to be truncated.
+- The notice must be addressed to this node's storage ID. A rejoin also causes a notice, for the former member, but that
+  notice is addressed to the former storage ID or has no storage ID.
+- A notice of the first kind applies to its member ID and to earlier IDs, and must not come from a past term.
+- A notice of the second kind applies to any ID, because a quorum confirmed the leader after this node's request. The
+  notice is stale if this node has heard from a leader since.
 """
 
 from __future__ import annotations
@@ -77,7 +83,8 @@ class Admission:
             return own
         if node_of(to_member) != self._name or incarnation_of(to_member) <= self._last_dead(storage_id, is_from_leader):
             return ""
-        # This node was re-added, by an entry that it may not have yet. Its earlier promises stay with the former ID.
+        # This node was re-added by an entry that it may not have received yet. Its earlier promises stay with the
+        # former ID.
         return to_member if self._raft.role == FOLLOWER or is_later_term else ""
 
     def _last_dead(self, storage_id: int, is_from_leader: bool) -> int:
@@ -97,13 +104,15 @@ class Admission:
         if self._history.may_include(peer, self._raft.applied_index):
             # The entry that removes the peer may yet be truncated, even by this peer as the next leader.
             return True
-        # An unapplied entry may be truncated, and the entry that really added the sender may have the same index.
+        # The sender may have been added by any entry after the last applied configuration. Unapplied configurations
+        # prove nothing: they may be truncated, and the entry that really added the sender may have the same index.
         return not self._tracker.voters or incarnation_of(peer) > self._history.at(self._raft.applied_index).index
 
     def accepts_notice(self, peer: str, notice: RemovalNotice, to_member: str, *, knows_newer_leader: bool) -> bool:
         """Return whether a removal notice applies to this node as it is now.
 
-        `knows_newer_leader`: a leader is active, or this node has heard from one in a later term than the notice's.
+        `knows_newer_leader`: a leader is active, or this node has heard from a leader whose term is later than the
+        notice's term.
         """
         own, own_storage_id = self._raft.member, self._journal.storage_id
         member, storage_id = split_address(to_member)
@@ -119,18 +128,21 @@ class Admission:
         latest_index = self._history.latest_index
         if notice.index >= latest_index:
             return False
-        # A configuration from an earlier term that the leader does not have will be truncated.
+        # If this node's latest configuration comes from an earlier term and the leader does not have it, that
+        # configuration will be truncated.
         term = self._journal.term_at(latest_index)
         return term is None or term >= notice.term
 
     def readded_at(self, to_member: str) -> int:
-        """For a stopped replica: return the index at which a leader's address shows this node was re-added, or 0.
+        """For a stopped replica: return the index of the entry that re-added this node, or 0 if there is none.
 
-        A node must be removed before it is re-added, so this implies a removal notice. The leader sends no real notice,
-        because the node is a member again.
+        The index is read from `to_member`, the address on a leader's message. A node must be removed before it is
+        re-added, so such an address implies a removal notice. The leader sends no real notice, because the node is a
+        member again.
         """
         member, storage_id = split_address(to_member)
-        # A rejoin, which sets a storage ID, removes and adds in a single entry that may be truncated.
+        # An address with a storage ID proves nothing. It comes from a rejoin, which removes and adds the node in a
+        # single entry, and that entry may be truncated.
         is_plain = storage_id == self._journal.storage_id == 0 and self._raft.member != ""
         added = incarnation_of(member)
         # If the log reaches that entry, this replica may be the added member without knowing its ID.

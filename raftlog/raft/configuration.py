@@ -1,8 +1,11 @@
 """The configurations in a shard's log, and the checks on a change (Ongaro's dissertation, chapter 4).
 
-A configuration takes effect as soon as its entry is appended, and a truncation restores the previous one. After a
-restart the latest one comes from the log, else from the log's base, else it is the bootstrap configuration. The node
-finds its own member ID the same way, but never takes an ID that its name had on an earlier disk.
+A configuration takes effect as soon as its entry is appended, before it is committed. A truncation therefore restores
+the previous configuration.
+
+After a restart, the configuration in effect is the latest one in the log. If the log has none, it is the configuration
+stored with the log's base, or else the bootstrap configuration. The node finds its own member ID in the same way, but
+never takes an ID that its name had on an earlier disk.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ class ConfigurationEntry:
 
 
 class ConfigurationHistory:
-    """The configurations of one log in index order: first the base's, then those of entries."""
+    """The configurations of one log in index order: the configuration of the base, then one for each later change."""
 
     def __init__(self, bootstrap: Configuration, directory: bytes = b"") -> None:
         """`directory` is the ID of this node's data directory, or b"" if unknown."""
@@ -55,7 +58,7 @@ class ConfigurationHistory:
 
     @property
     def latest_index(self) -> int:
-        """The index of its entry, or 0 for the bootstrap configuration."""
+        """The index of the latest configuration's entry, or 0 for the bootstrap configuration."""
         return self._entries[-1].index
 
     def add(self, index: int, payload: Payload) -> None:
@@ -73,7 +76,8 @@ class ConfigurationHistory:
     def rebase(self, index: int, payload: bytes, *, is_reset: bool = False) -> None:
         """Start the history at the configuration of the log's base. Raises ConfigurationDamaged.
 
-        An empty payload means the bootstrap configuration if the log was reset, otherwise the one known at `index`.
+        An empty payload means the bootstrap configuration if the log was reset. Otherwise it means the configuration
+        that this history already has at `index`.
         """
         if payload:
             first = ConfigurationEntry(index, decode_configuration(payload), payload)
@@ -87,7 +91,10 @@ class ConfigurationHistory:
         return next((entry for entry in reversed(self._entries) if entry.index <= index), self._entries[0])
 
     def may_include(self, member: str, applied_index: int) -> bool:
-        """Return whether `member` is in the last applied configuration, or a later one that truncation may restore."""
+        """Return whether `member` is in the last applied configuration or in any later configuration.
+
+        A truncation may put any of these configurations back into effect.
+        """
         first = self.at(applied_index).index
         return any(member in entry.configuration.names for entry in self._entries if entry.index >= first)
 

@@ -46,10 +46,10 @@ class Consensus:
         may_bootstrap: While it returns False, the node neither campaigns with an empty log nor votes for an empty log.
         may_copy: While it returns False, the leader sends a learner no entries from before it was added. Later entries
             are never held back, so that the learner catches up at any write rate.
-        on_copied: Called with the size in bytes of such entries when they are sent.
+        on_copied: Called with the size in bytes of the entries that `may_copy` governs, when they are sent.
         clock_ms: The wall clock, which is only reported to the leader.
         merge_heartbeat: Called as `merge_heartbeat(member, term, index)` for an idle follower. If it returns True, the
-            node delivers that to the follower's `accept_merged_heartbeat`, and no message is sent.
+            node delivers the heartbeat to the follower's `accept_merged_heartbeat`, and Raft sends no message.
         on_behind: Called on the leader for a peer that needs entries at or below the log's base. It is not called
             again for that peer in this leadership until `snapshot_done`.
         on_damaged: Called on the leader, possibly repeatedly, with the index of an applied entry that a follower needs
@@ -58,7 +58,7 @@ class Consensus:
             removal, and when a transfer that blocked configuration changes fails.
         configurations: Index and payload of the applied configuration entries.
         directory: The ID of this node's data directory. Together with `members` it distinguishes this node's member
-            IDs from those that its name had on an earlier disk.
+            IDs from the IDs that its name had on an earlier disk.
         learners: The shard's bootstrap learners.
 
     Raises:
@@ -126,11 +126,17 @@ class Consensus:
         self._raft.tick()
 
     def received(self, peer: str, message: Message, to_member: str = "") -> None:
-        """Handle a message from member `peer` to address `to_member` ("" if none). A misaddressed one is dropped."""
+        """Handle a message from member `peer` to address `to_member` ("" if none).
+
+        A misaddressed message is dropped.
+        """
         self._raft.received(peer, message, to_member)
 
     def accept_merged_heartbeat(self, node: str, term: int, index: int) -> bool:
-        """Restart the election timer if `node` leads `term` and there is nothing to learn or report; else decline."""
+        """Accept a merged heartbeat from `node` and restart the election timer, or return False to decline it.
+
+        The heartbeat is accepted only if `node` leads `term`, and this replica has nothing to learn or to report.
+        """
         return self._raft.accept_merged_heartbeat(node, term, index)
 
     def merged_heartbeat_answered(self, node: str, term: int, index: int, clock_ms: int, *, accepted: bool) -> None:
@@ -161,7 +167,10 @@ class Consensus:
         self._raft.space, self._raft.rejects_new_replicas = space, rejects_new_replicas
 
     def set_sync_times(self, lasting_ms: int, announced_ms: int) -> None:
-        """Report how long this node's syncs have been taking, and the time to tell the leader (see `disk_speed`)."""
+        """Report how long this node's syncs have been taking, and the duration to report to the leader.
+
+        See `maintenance.disk_speed`.
+        """
         self._raft.sync_ms, self._raft.announced_sync_ms = lasting_ms, announced_ms
 
     def set_cpu_contended(self, *, is_contended: bool) -> None:
@@ -241,7 +250,10 @@ class Consensus:
         self._raft.rebase()
 
     def give_up(self) -> None:
-        """Reset the log to discard a left-over replica. Until `given_up`, the shard sends and handles no messages."""
+        """Discard the replica of a removed node by resetting its log.
+
+        Until `given_up` is called, the shard neither sends nor handles messages.
+        """
         self._raft.give_up()
 
     def given_up(self) -> None:
@@ -262,7 +274,7 @@ class Consensus:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node accepts proposals. Another node may have been elected without this one knowing."""
+        """Whether this node considers itself the leader. Another node may already have been elected in a later term."""
         return self._raft.role == LEADER
 
     @property
@@ -272,7 +284,7 @@ class Consensus:
 
     @property
     def is_following(self) -> bool:
-        """Whether this node follows a leader, and has applied up to the leader commit and into the current term."""
+        """Whether this node follows a leader, and has applied up to the leader's commit index and into this term."""
         raft = self._raft
         has_leader = raft.role == FOLLOWER and bool(raft.leader) and raft.leader_commit > 0
         is_level = raft.applied_index >= raft.leader_commit
@@ -310,7 +322,7 @@ class Consensus:
 
     @property
     def applied_configuration_index(self) -> int:
-        """The index of the last applied configuration. No truncation can restore an earlier one."""
+        """The index of the last applied configuration. No truncation can restore an earlier configuration."""
         return self._raft.history.at(self._raft.applied_index).index
 
     @property
@@ -320,7 +332,7 @@ class Consensus:
 
     @property
     def membership(self) -> Membership:
-        """This node's place in the shard as far as it knows. With "none", a local replica is not kept up to date."""
+        """This node's role in the configuration, as far as it knows. With "none", no leader updates a local replica."""
         raft, latest = self._raft, self._raft.history.latest
         if raft.is_removed:
             return "none"

@@ -1,12 +1,13 @@
 """Deferred followers: voters that the quorum does not need get their entries later, in batches.
 
-A group commit costs a follower about the same for one entry as for several, and on CPU-contended nodes callers pay for
-that time. To the rest of Raft a deferred follower looks like one on a slow link.
+A group commit costs a follower about the same for one entry as for several, and on a node that is short of CPU time,
+that cost delays the callers of the node's other shards. Deferral does not affect safety: to the rest of Raft, a
+deferred follower looks like a follower on a slow link.
 
-- The proposer says whether followers may wait for an entry. A follower that has not yet been told of the commit of an
-  entry that may not wait is urgent, and is never deferred.
-- A voter is deferred if it was sent everything and had not replied by the time a quorum had. The remaining voters are
-  the faster ones and form a quorum with the leader, which cannot apply before its own sync anyway.
+- The proposer says whether followers may receive an entry late (`may_wait`). If not, each follower is *urgent* until it
+  has been told that the entry is committed. An urgent follower is never deferred.
+- A voter is deferred if it was sent every entry, but a quorum replied before it did. The remaining voters are faster,
+  and they form a quorum with the leader, which cannot apply before its own sync anyway.
 - If entries are waiting and the commit index does not advance for `defer_ms`, they are sent to all followers. This
   bounds the cost of a stalled follower.
 - Deferral also ends when the held entries are many or large, when no entry arrives for `commit_update_late_ms`, on each
@@ -23,7 +24,10 @@ from tallymq.raftlog.raft.progress import Progress, ProgressTracker
 from tallymq.raftlog.raft.state import NEVER_MS, ConsensusSettings
 
 HELD_ENTRIES_MAX = 16
-"""A follower applies the held entries in one batch, which delays the callers of the shards that it leads."""
+"""The most entries that are held back.
+
+A follower applies the held entries in one batch, which delays the callers of the shards that its node leads.
+"""
 HELD_BYTES_MAX = 2 << 20
 """Twice the default `append_bytes_max`. Holding more would not save a group commit."""
 
@@ -39,7 +43,7 @@ class Deferral:
         self.reset()
 
     def reset(self) -> None:
-        """Forget this leadership's entries, which another leader may overwrite."""
+        """Stop deferring, and forget which entries may wait, because another leader may overwrite those entries."""
         self.end()
         # The latest run of entries that may wait: _may_wait_after < index <= _may_wait_last.
         self._may_wait_after = self._may_wait_last = 0
@@ -75,7 +79,10 @@ class Deferral:
             self.until_ms = min(self.until_ms, self._now_ms() + self._settings.defer_ms)
 
     def maybe_defer_slower(self, index: int, commit_index: int) -> None:
-        """Call when a follower has synced up to `index`. If a quorum has, defer the voters that have not."""
+        """Call this when a follower has synced up to `index`.
+
+        If a quorum has synced that far, defer the other voters.
+        """
         if self.followers or not self.is_cpu_contended:
             return
         tracker = self._tracker

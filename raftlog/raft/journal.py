@@ -1,10 +1,13 @@
 """One shard's view of the node's log. It implements pysyncobj's journal interface and adds durability tracking.
 
-- The entry at the base (index 0, term 0 until a prefix is dropped) is the same on every node and stored on none. The
-  first real entry, index 1, follows it. Without it pysyncobj would create a first entry of its own.
-- Durability is tracked per group commit and never as a high-water index, which a truncation would invalidate.
+- The journal presents the log's base as its first entry, although no such entry is stored. Until a prefix is dropped,
+  the base has index 0 and term 0 on every node, and the first real entry has index 1. Without this placeholder,
+  pysyncobj would create a first entry of its own.
+- An entry is durable once its own group commit is synced. A high-water index alone would be wrong after a truncation,
+  because a new entry at an old index would seem to be durable already.
 - The base moves only in `rebase`. Between appending a snapshot's base and that call, the journal is frozen.
-- The journal holds nothing that the log does not. The commit index is not stored, so it cannot lie beyond the log.
+- The journal stores nothing outside the node's log. The commit index is not stored at all, so after a restart it cannot
+  lie beyond the end of the log.
 """
 
 from __future__ import annotations
@@ -31,14 +34,15 @@ class Journal:
         self._log = log
         self._shard = shard
         self.is_giving_up = False
-        """Whether the record that gives up the replica is appended but not yet switched to."""
+        """Whether the record that discards the replica has been appended, but `rebase` has not been called yet."""
         self._read_ends(state)
         self._term = state.term
         self._voted_for = state.voted_for
         self._hard_state_group_commit = 0
         # Everything found when the log was opened is durable. The scan in `synced_index` starts after it.
         self._synced_index = state.last_index
-        # The group commit that the last scan saw. No further entry is durable until a later one is synced.
+        # The last synced group commit at the time of the previous scan. No further entry can be durable until a later
+        # group commit is synced.
         self._scanned_group_commit = -1
 
     def _read_ends(self, state: ShardLogState) -> None:
@@ -69,14 +73,15 @@ class Journal:
         """Reload the log's bounds after its base moved, because a snapshot was synced or a prefix was dropped."""
         self.is_giving_up = False
         self._read_ends(self._log.shard_state(self._shard))
-        # Everything up to the base is durable. Later entries were already known to be, or are scanned again.
+        # Everything up to the base is durable. Later entries are either already known to be durable, or are scanned
+        # again.
         self._synced_index = max(min(self._synced_index, self.last_index), self.base_index)
         self._scanned_group_commit = -1
 
     def give_up(self, storage_id: int) -> None:
         """Reset the log to empty, with a new state generation and storage ID. Call `rebase` once that is durable.
 
-        The next generation may hold part of a snapshot, so the reset skips it.
+        The next generation of the state may already hold part of a snapshot, so the reset skips that generation.
         """
         self._log.append_loss(self._shard, Base(generation=self.generation + 2), storage_id)
         self.is_giving_up = True
@@ -102,7 +107,10 @@ class Journal:
         return self._hard_state_group_commit <= self._log.synced_group_commit
 
     def unpin_lost_state(self) -> None:
-        """Unpin the shard's pre-reset segments. Call once no quorum depends on this replica's lost state."""
+        """Allow the segments from before the shard's reset to be deleted.
+
+        Call this once no quorum depends on the state that this replica lost.
+        """
         self._log.unpin_pre_reset(self._shard)
 
     # Entries

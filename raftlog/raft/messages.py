@@ -1,4 +1,4 @@
-"""The messages that the members of a shard exchange. `raftlog.codec` defines their wire format."""
+"""The messages that the members of a shard exchange. `raftlog.transport.codec` defines their wire format."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class AppendEntries(Struct, frozen=True):
 
     Attributes:
         sequence: Numbers the leader's messages to this follower. The reply echoes it, so the leader can recognize
-            replies to messages sent before the last reset.
+            replies to messages sent before it last restarted probing.
         leader_commit: The leader's commit index.
     """
 
@@ -45,7 +45,7 @@ class AppendReply(Struct, frozen=True):
         rejoin_storage_id: If not 0, this is a rejoin request (in term 0) and not a reply: the sender lost durable
             state and asks to be re-added under this storage ID.
         lacks_space: The follower's disk is too full for it to lead.
-        refuses_copies: A new replica of some shard is waiting for free space on the follower's node.
+        rejects_new_replicas: A new replica of some shard is waiting for free space on the follower's node.
         has_backlog: The follower has many entries left to apply.
         sync_ms: How long the follower's syncs have lately taken; 0 if its disk is fast.
     """

@@ -1,8 +1,11 @@
 """Holds outgoing messages until the term and vote that they depend on are durable.
 
-Only outgoing messages are held. Incoming ones are handled at once, because a held reply could vouch for an index that a
-truncation has since removed. A held message is sent under the member ID that this node had when it was posted, because
-that is the ID that the requester expects.
+Invariant: no message leaves the outbox while the current term or vote is unsynced. Otherwise a node could grant a vote,
+crash, forget the vote, and vote for another candidate in the same term.
+
+Only outgoing messages are held. Incoming messages are handled at once, because a reply that was handled late could
+confirm an index that a truncation has since removed. A held message is sent under the member ID that this node had when
+the message was posted, because the requester expects that ID.
 """
 
 from __future__ import annotations
@@ -14,7 +17,9 @@ from tallymq.raftlog.raft.journal import Journal
 from tallymq.raftlog.raft.messages import Message
 
 HELD_MAX = 1024
-"""Held messages per shard. On overflow the oldest is dropped, as a network might. In-flight windows bound the bytes."""
+"""The most held messages per shard. On overflow the oldest is dropped, which Raft tolerates like a loss in the network.
+The windows of entries in flight bound the bytes.
+"""
 
 
 class Sender(Protocol):

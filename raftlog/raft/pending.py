@@ -19,13 +19,16 @@ class ProposalKind(Enum):
     NOT_LEADER = "not leader"
     """Nothing was appended."""
     REFUSED = "refused"
-    """Nothing was appended: a membership rule forbids the change. `result` is the Refusal."""
+    """Nothing was appended: a membership rule forbids the change. `result` is the ChangeRejection."""
     OVERLOADED = "overloaded"
     """Nothing was appended: too many bytes are waiting to be applied."""
 
 
 class ProposalOutcome(msgspec.Struct, frozen=True):
-    """The outcome of a proposal. `result` is the return value of `apply` if APPLIED, a Refusal if REFUSED, or None."""
+    """The outcome of a proposal.
+
+    `result` is the return value of `apply` if APPLIED, a ChangeRejection if REFUSED, and otherwise None.
+    """
 
     kind: ProposalKind
     index: int = 0
@@ -49,7 +52,7 @@ class _Waiter(msgspec.Struct, frozen=True):
 
 
 class PendingProposals:
-    """The callers of the current leadership, in log order. A leader that steps down abandons them."""
+    """The callers that wait for this leader's entries, in log order. A leader that steps down abandons them."""
 
     def __init__(self) -> None:
         self._waiters: deque[_Waiter] = deque()

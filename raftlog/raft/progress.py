@@ -9,7 +9,11 @@ A follower is in one of three states:
   on every reachable node. The leader sends only heartbeats that refer to index 0.
 
 A rejection resets the follower to probing. Replies to messages sent before the reset are recognized by their sequence
-number and ignored, so a late rejection cannot undo the progress made since the first one.
+number and ignored, so a late rejection cannot undo the progress made since the first rejection.
+
+The leader keeps two indexes for each follower. `match_index` is how far the logs are known to match, and controls what
+is sent next. `synced_index` is how far the follower has reported that matching log durable. Only `synced_index` counts
+toward a commit.
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ from tallymq.raftlog.raft.state import FAST_SYNC_MS, LONG_AGO_MS, SLOWER_FACTOR
 
 MESSAGES_IN_FLIGHT_MAX = 256
 LAG_ENTRIES_MAX = 1024
-"""A follower within this many entries of the leader counts as caught up. Under load that is a moment's traffic."""
+"""A follower within this many entries of the leader counts as caught up. A busy shard appends that many in a moment."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,10 +37,10 @@ class PeerProgress:
     Attributes:
         synced_index: The replica's log is durable up to this index.
         silent_ms: Time since the replica's last reply.
-        lacks_space: Its disk is hung, or too full for it to lead.
-        refuses_copies: New replicas are waiting for free space on its node.
-        has_backlog: It has many entries left to apply.
-        has_slow_disk: Its syncs take much longer than another voter's, so it should not be given the leadership.
+        lacks_space: The replica's disk is hung, or too full for the replica to lead.
+        rejects_new_replicas: New replicas are waiting for free space on the replica's node.
+        has_backlog: The replica has many entries left to apply.
+        has_slow_disk: The replica's syncs take much longer than another voter's, so it should not become leader.
     """
 
     member: str
@@ -59,11 +63,12 @@ class Progress:
         self.probing = True
         self.sequence = 0
         self.sent_commit = 0
-        # When `sent_commit` last advanced, and when a message last advanced or withheld it. The first entry of a batch
-        # restarts both.
+        # `commit_step_ms` is when `sent_commit` last advanced. `sent_commit_ms` is when a message last advanced or
+        # withheld the commit index. The first entry of a batch restarts both times.
         self.commit_step_ms = self.sent_commit_ms = LONG_AGO_MS
         self.last_contact_ms = now_ms
-        # Until the follower replies in this leadership, `last_contact_ms` is a grace period and no sign of life.
+        # Until the follower replies to this leader, `last_contact_ms` only starts a grace period, and does not show
+        # that the follower is alive.
         self.has_replied = False
         self.advanced_ms = now_ms
         self.clock_ahead_ms: int | None = None
@@ -77,7 +82,7 @@ class Progress:
         self.in_flight_bytes = 0
         self._in_flight: deque[tuple[int, int]] = deque()
         # Set after entries were lost or dropped (on a full disk, say). A follower that dropped one full window would
-        # reject the next one too, so the leader keeps one message in flight until the follower accepts something.
+        # reject the next window too, so the leader keeps one message in flight until the follower accepts something.
         self._sends_singly = False
         self._valid_sequence = 1
 
@@ -97,7 +102,7 @@ class Progress:
         return is_known and self.synced_index + LAG_ENTRIES_MAX >= last_index
 
     def is_idle(self, last_index: int) -> bool:
-        """Return whether the follower has synced `last_index`, was sent its commit, and last reported no trouble."""
+        """Return whether the follower has synced `last_index`, was told of its commit, and last reported no trouble."""
         is_level = last_index == self.match_index == self.synced_index == self.sent_commit
         has_trouble = self.lacks_space or self.rejects_new_replicas or self.has_backlog or self.sync_ms
         return is_level and not (self.probing or has_trouble)
@@ -166,16 +171,19 @@ class Progress:
         self.in_flight_bytes = 0
 
     def retry(self, next_index: int) -> None:
-        """Probe after a rejection or timeout, then send one message at a time until the follower accepts one."""
+        """Probe after a rejection or timeout, then keep one message in flight until the follower accepts entries."""
         self.probe(next_index)
         self._sends_singly = True
 
     def heartbeat_index(self, base_index: int) -> int:
-        """Return the previous index for an empty message. The leader has it; unless probing, so does the follower."""
+        """Return the previous index to put in an empty message.
+
+        The leader always has that entry. The follower has it too, unless the leader is still probing.
+        """
         if self.awaits_snapshot:
             return 0
         if self.probing:
-            # The leader cannot probe below its base, so the base is the last chance to avoid a snapshot.
+            # The leader cannot probe below its base. If the follower rejects the base too, it needs a snapshot.
             self.next_index = max(self.next_index, base_index + 1)
             return self.next_index - 1
         return self.match_index if self.match_index >= base_index else 0
@@ -233,6 +241,7 @@ class ProgressTracker:
         """Return the highest index that is synced on a quorum. The leader too counts only what it has synced."""
         journal, progress = self._journal, self.progress
         synced = [journal.synced_index() if voter == leader else progress[voter].synced_index for voter in self.voters]
+        # Every voter from this position on has synced at least this index, and those voters are a majority.
         return sorted(synced)[(len(synced) - 1) // 2]
 
     def active(self, leader: str, since_ms: int) -> set[str]:
@@ -242,7 +251,8 @@ class ProgressTracker:
     def slow_peers(self, own_sync_ms: int) -> set[str]:
         """On the leader: return the peers whose disks are too slow to be given the leadership.
 
-        The bound is half of that at which such a peer would transfer the leadership away again, so nothing flaps.
+        The bound is half of the sync time at which a leader transfers its leadership away, so the leadership does not
+        move back and forth.
         """
         others_ms = [item.sync_ms for peer, item in self.progress.items() if peer in self.voters]
         bound_ms = max(min([own_sync_ms, *others_ms]), FAST_SYNC_MS) * SLOWER_FACTOR / 2

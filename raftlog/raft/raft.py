@@ -3,27 +3,33 @@
 Terms
 - A later term is adopted before anything else is done with the message that carries it.
 - A leader that steps down tells its waiting callers at once that their outcome is unknown.
-- A condition that can only be a bug, here or in a peer, stops the shard on this node with a reason. Nothing is guessed.
+- A condition that can only be a bug, here or in a peer, stops the shard on this node and records the reason. The node
+  never guesses how to continue.
 
 Elections
 - Pre-vote: before it increments its term, a node asks whether the voters would elect it. A voter that hears from a
   leader says no, so a node that was partitioned returns without deposing the leader.
 - Check-quorum: a leader steps down if it has not heard from a quorum within an election timeout.
 - A sole voter needs no other vote, but still persists its term and vote.
-- Only voters campaign. Learners do answer vote requests, because an entry that they lack may have promoted them.
+- Only voters campaign. Learners do answer vote requests, because an entry that they have not received may have promoted
+  them.
 - A node with a full disk sits out one election timeout so that another can win, and then campaigns. A leader without
   space is better than none, because it serves reads.
-- A node with an empty log campaigns, and gets a vote, only while both sides may bootstrap the shard. It still sends
-  pre-votes, so that it can learn that it was removed.
+- A node with an empty log campaigns only while it may bootstrap the shard (`may_bootstrap`), and gets a vote only from
+  a voter that may bootstrap too. The node still sends pre-votes, so that it can learn that it was removed.
 
 The follower's log
 - Matching entries are kept. Only a different term at the same index is a conflict, and committed entries are never
   truncated. Entries at or below the log's base are committed and count as matching.
-- The commit index never moves past the index up to which the message itself shows that the logs match.
-- A reply reports the match index and how much of that is synced, and counts only in its own term. Heartbeats are
-  answered at once, so that a slow disk does not look like a dead node. Entries are answered once they are synced.
-- A follower that cannot apply what it has stops appending. It does not acknowledge the rest, so it is resent.
-- A follower applies after it has synced the new entries and replied, because only the reply has a client waiting.
+- A message raises the commit index only as far as that same message shows the logs to match. Later entries in this log
+  may be left over from an earlier leader.
+- A reply reports the match index and how much of that is synced, and the leader uses it only in the reply's own term.
+  Heartbeats are answered at once, so that a slow disk does not look like a dead node. A message with entries is
+  answered once the entries are synced.
+- A follower that cannot apply its entries stops appending. It does not acknowledge the entries that it did not append,
+  so the leader resends them.
+- A follower first syncs new entries and replies, and only then applies, because a client waits for the reply but not
+  for the follower's apply.
 
 Snapshots
 - Only a follower installs a snapshot, and only one beyond its applied index.
@@ -32,9 +38,11 @@ Snapshots
 - Everything up to the base counts as matched, synced and committed. Later entries follow the usual rules.
 
 Commit and apply
-- Every voter, including a leader that is the sole voter, counts only up to its synced index.
-- The leader commits only entries of its own term by counting replicas. Earlier entries follow (Raft paper, 5.4.2).
-- An entry is applied only after it is synced on this node, however many others have it.
+- An entry is committed only once a majority of the voters have synced it. The leader counts itself only up to its own
+  synced index, even if it is the sole voter.
+- The leader commits only entries of its own term by counting replicas. Entries of earlier terms are committed together
+  with the first such entry (Raft paper, 5.4.2).
+- An entry is applied only after it is synced on this node, however many other nodes have it.
 - An entry is marked applied before its caller is notified. An exception from the state machine stops the shard.
 """
 
@@ -94,12 +102,16 @@ from tallymq.raftlog.raft.transfer import LeadershipTransfer, TransferDone
 from tallymq.raftlog.wal.payloads import DISCARDED
 
 TERMS_AHEAD_MAX = 1 << 32
-"""More elections than a node can have missed. Terms are finite, so one bad message could otherwise exhaust them."""
+"""A message whose term is further ahead than this is dropped.
+
+No node can have missed that many elections, and one bad message could otherwise use up the finite range of terms.
+"""
 APPLY_RETRY_MS = 10
 """Delay before applying resumes, when the store accepts no more writes or the log has a sync pending."""
 READDED = "; the cluster has added this node again since: restart it"
-"""Appended to a stopped replica's health. Where every node holds every shard, only a restart replaces that replica;
-elsewhere it is given up and recreated at once."""
+"""Appended to the health of a stopped replica whose node was re-added. If every node holds every shard, only a restart
+replaces that replica. Otherwise the replica is discarded and recreated at once.
+"""
 
 
 class Raft(SyncObjAdapter):
@@ -129,7 +141,7 @@ class Raft(SyncObjAdapter):
         self.leader_contact_ms, self._leader_contact_term = LONG_AGO_MS, 0
         self._skipped_election = self._announced_leading = self._is_advancing = False
         self._apply_ms_used = 0
-        # Since when committed entries have been waiting for the log or the store. None if none are.
+        # The time since which committed entries have been waiting for the log or the store, or None if none is waiting.
         self._apply_delayed_ms: int | None = None
 
         self.outbox = Outbox(journal, self)
@@ -176,7 +188,8 @@ class Raft(SyncObjAdapter):
         elif not self.tracker.has_quorum(self.tracker.active(self.member, now_ms - self.settings.election_ms_max)):
             self.become_follower("")
         if self.role == LEADER and now_ms >= self.replicator.heartbeat_due_ms:
-            # A ReadIndex round whose messages were lost needs the sequence number of an ordinary reply.
+            # Do not merge heartbeats during a ReadIndex round. If the round's messages were lost, it needs an ordinary
+            # reply, because only that carries a sequence number.
             self.replicator.heartbeat(may_merge=not self.reads.in_round and not self.transfer.target)
             self._promote_rejoined()
             self._transfer_if_unfit(now_ms)
@@ -209,7 +222,8 @@ class Raft(SyncObjAdapter):
             return
         if self.journal.is_giving_up or self._handle_before_admission(peer, message, to_member):
             return
-        # A pre-vote carries a term that no node has entered yet.
+        # A pre-vote carries a term that no node has entered yet, so that term is not adopted. A denied pre-vote carries
+        # the voter's real term.
         is_pre_vote = (type(message) is RequestVote or type(message) is VoteReply) and message.pre_vote
         is_denied = type(message) is VoteReply and not message.granted
         is_later_term = message.term > self.term and (not is_pre_vote or is_denied)
@@ -227,24 +241,27 @@ class Raft(SyncObjAdapter):
             return
         if member != known_as:
             self.rename(member)
-            # A temporary ID must not clear the flag: nothing would make the node ask about its removal again.
+            # Only a leader's message clears `is_removed`. An ID from any other sender is temporary, and if it cleared
+            # the flag, nothing would make the node ask about its removal again.
             self.is_removed = self.is_removed and not is_from_leader
         if is_later_term:
             self.adopt_term(message.term)
         try:
             self._dispatch(peer, message)
         except BodyDamaged as error:
-            # Found while searching for the match index. Only this shard stops.
+            # The damage was found while searching for the match index. Only this shard stops.
             self.stop(str(error))
         if self.member != known_as and not is_from_leader:
-            # The reply used the ID in the request, which may come from a truncated entry.
+            # Switch back. The reply used the ID that the request was addressed to, which may come from a truncated
+            # entry.
             self.rename(known_as)
         self._advance_after(message)
 
     def _handle_before_admission(self, peer: str, message: Message, to_member: str) -> bool:
         """Handle the messages to or from possible non-members. Return True if nothing more is to be done."""
         if type(message) is RemovalNotice:
-            # A stopped replica handles it too. Otherwise it could never be deleted and would pin log segments.
+            # A stopped replica handles the notice too. Otherwise the replica could never be deleted, and would pin log
+            # segments.
             try:
                 self._handle_removal_notice(peer, message, to_member)
             except BodyDamaged as error:
@@ -368,7 +385,7 @@ class Raft(SyncObjAdapter):
 
     def _maybe_campaign(self, now_ms: int) -> None:
         if self.journal.is_switching:
-            # A leader must append, and the log cannot be appended to yet.
+            # The log is switching to a new base and accepts no entries, but a new leader must append an entry.
             self.restart_election_timer()
         elif not self.is_voter:
             if now_ms >= self.election_deadline_ms:
@@ -414,6 +431,8 @@ class Raft(SyncObjAdapter):
             return
         if request.term > self.term:
             self.adopt_term(request.term)
+        # A node votes for at most one candidate per term, so a term has at most one leader. The outbox holds the reply
+        # until the vote is durable.
         can_vote = request.term == self.term and self.role != LEADER and self.voted_for in (None, peer)
         granted = can_vote and self._may_lead(request)
         if granted:
@@ -423,6 +442,10 @@ class Raft(SyncObjAdapter):
         self.outbox.post(peer, VoteReply(self.term, granted))
 
     def _may_lead(self, request: RequestVote) -> bool:
+        """Return whether the candidate's log is at least as up to date as this log (Raft paper, 5.4.1).
+
+        Every committed entry is on a majority, so this rule ensures that an elected leader has all committed entries.
+        """
         is_up_to_date = (request.last_term, request.last_index) >= (self.journal.last_term, self.journal.last_index)
         return is_up_to_date and (request.last_index > 0 or self.callbacks.may_bootstrap())
 
@@ -473,14 +496,20 @@ class Raft(SyncObjAdapter):
         if not reset_index:
             matched = self._append_new(peer, message)
             self._match_index = max(self._match_index, matched)
+            # `matched` covers only what this message has verified. Entries after it may differ from the leader's, and
+            # must not be committed.
             self.commit_index = max(self.commit_index, min(message.leader_commit, matched))
             if message.entries and matched > self.journal.synced_index():
-                # `_report_synced` replies. If that reply is lost or the disk is slow, the next heartbeat gets one.
+                # Sync before replying: `_report_synced` sends the reply. If that reply is lost or the disk is slow, the
+                # follower answers the next heartbeat instead.
                 return
         self._reply(peer, message.sequence, reset_index)
 
     def accept_merged_heartbeat(self, node: str, term: int, index: int) -> bool:
-        """Handle a heartbeat from the known leader if it would change nothing but the timers. Return whether it did."""
+        """Accept a heartbeat from the known leader if it would change nothing but the timers.
+
+        Return whether it was accepted.
+        """
         journal, leader = self.journal, self.leader
         if term != self.term or self.role != FOLLOWER or node_of(leader) != node:
             return False
@@ -516,15 +545,20 @@ class Raft(SyncObjAdapter):
         if message.previous_index <= self.commit_index:
             self._stop_on_committed_conflict(peer, message.previous_index)
             return 0
-        # Skip the whole conflicting term in one step, but not below the commit index.
+        # Let the leader skip the whole conflicting term in one step, but not go below the commit index.
         return self.journal.first_of_term(message.previous_index, self.commit_index + 1)
 
     def _append_new(self, peer: str, message: AppendEntries) -> int:
-        """Append the entries that the log lacks, and return the index up to which it now matches the leader's."""
+        """Append the entries that the log lacks, and return the index up to which it now matches the leader's.
+
+        A different term at the same index is a conflict, and the log is truncated there. A leader has every committed
+        entry, so a conflict with a committed entry means that Raft's safety was violated, and stops the shard.
+        """
         index = message.previous_index
         for entry in message.entries:
             term = self.journal.term_at(index + 1)
-            # The terms of entries below the base are no longer known, but those entries are committed.
+            # The terms of entries below the base are no longer known, but those entries are committed and so they
+            # match.
             if term != entry.term and index + 1 >= self.journal.base_index:
                 if term is not None:
                     if index + 1 <= self.commit_index:
@@ -556,6 +590,8 @@ class Raft(SyncObjAdapter):
         self.stop(f"{peer} leads term {self.term} but its log conflicts with committed entry {index}")
 
     def _reply(self, peer: str, sequence: int, reset_index: int = 0) -> None:
+        # The leader commits on the strength of `synced`, so it covers only entries that match the leader's log and are
+        # durable here.
         synced = min(self._match_index, self.journal.synced_index())
         self._reported_index = max(self._reported_index, synced)
         reply = AppendReply(
@@ -584,7 +620,7 @@ class Raft(SyncObjAdapter):
     # Commit and apply
 
     def advance(self) -> None:
-        """Commit, apply and send whatever is possible now. This call also sends what its callbacks propose."""
+        """Commit, apply and send whatever is possible now. Entries that callbacks propose meanwhile are sent too."""
         if self._is_advancing:
             return
         self._is_advancing = True
@@ -610,7 +646,8 @@ class Raft(SyncObjAdapter):
         if not must_sync_first:
             self.advance()
         elif self._apply_delayed_ms is None and self.applied_index < self.commit_index:
-            # Set only once. If every message reset it, a steady stream could postpone applying forever.
+            # Set the time only once. If every message reset it, a steady stream of messages could postpone applying
+            # forever.
             self._apply_delayed_ms = self.now_ms()
 
     def _is_sync_pending(self) -> bool:
@@ -618,6 +655,11 @@ class Raft(SyncObjAdapter):
         return self.role != LEADER and self.journal.synced_index() < self.journal.last_index
 
     def _maybe_commit(self) -> None:
+        """Advance the commit index to the highest entry of the current term that a quorum has synced.
+
+        An entry of an earlier term is never committed by counting its replicas, because a later leader could still
+        overwrite it (Raft paper, 5.4.2).
+        """
         if self.commit_index == self.journal.last_index:
             return
         index = self.tracker.quorum_index(self.member)
@@ -628,7 +670,7 @@ class Raft(SyncObjAdapter):
     def _applicable_index(self) -> int:
         """Return the highest index that may be applied now."""
         index = min(self.commit_index, self.journal.synced_index())
-        # `is_switching` costs calls, so it is checked only when there is something to apply.
+        # `is_switching` takes several function calls, so it is checked only when there is something to apply.
         return self.applied_index if index > self.applied_index and self.journal.is_switching else index
 
     def _apply_due_ms(self) -> int:
@@ -638,7 +680,8 @@ class Raft(SyncObjAdapter):
 
     def _apply_entries(self) -> None:
         if self._apply_ms_used >= self.settings.apply_ms_max:
-            # All messages between two ticks share one time slice. `next_deadline_ms` makes the rest due at once.
+            # All messages between two ticks share one time slice for applying, and it is used up. `next_deadline_ms`
+            # asks for the next tick at once.
             return
         self._apply_delayed_ms = None
         if self.applied_index >= self.commit_index:
@@ -776,19 +819,22 @@ class Raft(SyncObjAdapter):
             return ChangeRejection.NOT_LEADER
         if self.transfer.target:
             return ChangeRejection.TRANSFER_IN_PROGRESS
-        # One change at a time. Until it has applied its no-op, a leader cannot rule out a change by another leader.
+        # Only one change may be uncommitted at a time, so that the quorums of any two configurations in use overlap. A
+        # new leader must first apply its no-op entry, because until then an uncommitted change by an earlier leader may
+        # still exist on other nodes.
         if not self.is_ready:
             return ChangeRejection.NOT_READY
         if self.history.latest_index > self.applied_index:
             return ChangeRejection.CHANGE_IN_PROGRESS
         active = self.tracker.active(self.member, self.now_ms() - self.settings.election_ms_max)
-        # A new leader presumes for a while that all peers are active. That is enough for check-quorum but not here.
+        # A new leader presumes for a while that all peers are active. That is good enough for check-quorum, but a
+        # configuration change counts only peers that have really replied.
         responsive = [peer for peer in active if peer == self.member or self.tracker.progress[peer].has_replied]
         return check_change(self.history.latest, change, self.journal.last_index + 1, self.tracker, responsive)
 
     def _switch_configuration(self) -> None:
         """Make the latest configuration in the history take effect."""
-        # The voters that are not deferred may be no quorum of the new configuration.
+        # The voters that are not deferred may not form a quorum of the new configuration.
         self.deferral.end()
         latest = self.history.latest
         self.tracker.voters = latest.voter_names
@@ -830,8 +876,8 @@ class Raft(SyncObjAdapter):
             for peer in peers:
                 self.rejoin.send_request(peer)
         else:
-            # A pre-vote promises nothing, and a leader answers a non-member's with a removal notice. A running voter
-            # already sends pre-votes to the other voters.
+            # Ask with a pre-vote: it promises nothing, and a leader answers a non-member's pre-vote with a removal
+            # notice. A running voter already sends pre-votes to the other voters, so they are skipped here.
             asked = self.tracker.voters if self.health == OK and self.is_voter else ()
             self._request_votes([peer for peer in peers if peer not in asked], pre_vote=True)
 
@@ -846,7 +892,10 @@ class Raft(SyncObjAdapter):
             self.propose_configuration(Renew(place.member, storage_id), lambda outcome: None)
 
     def _promote_rejoined(self) -> None:
-        """Give a rejoined learner that has caught up its vote back. If that is rejected, the next heartbeat retries."""
+        """Promote a former voter that has rejoined as a learner and caught up.
+
+        After a rejection, the next heartbeat retries.
+        """
         for place in self.history.latest.learners:
             if place.returning and self.tracker.has_caught_up(place.member):
                 self.propose_configuration(Promote(place.member), lambda outcome: None)
@@ -867,12 +916,12 @@ class Raft(SyncObjAdapter):
         self.rejoin.release_lost_state()
 
     def give_up(self) -> None:
-        """Discard the replica of a removed node, on which no quorum depends. Call `given_up` once that is durable."""
+        """Discard the replica of a removed node. No quorum depends on it. Call `given_up` once the reset is durable."""
         self.outbox.clear()
         self.journal.give_up(self.chance.getrandbits(63) | DISCARDED)
 
     def given_up(self) -> None:
-        """Continue with an empty log and state, like a node that never had a replica, even if the old one stopped."""
+        """Continue with an empty log and state, like a node that never had a replica. A stopped shard resumes."""
         self.health = OK
         self.applied_index = self.commit_index = 0
         self._match_index = self._reported_index = self.leader_commit = 0

@@ -2,7 +2,8 @@
 
 - A leader may have been deposed without knowing it. It serves a read only after a quorum has replied, in the leader's
   term, to messages sent after the read arrived.
-- A round starts only after an entry of the leader's own term is applied. Until then its commit index may be stale.
+- A round starts only after an entry of the leader's own term is applied. Until then the leader's commit index may be
+  stale.
 - One round of heartbeats is in flight at a time and serves all reads that arrived before it started. Replies echo the
   sequence number of their request, so rounds need no ID.
 - A round has no timeout, so it must not wait for a removed member. A quorum of the current voters completes it.
@@ -18,7 +19,7 @@ from tallymq.raftlog.raft.progress import ProgressTracker
 from tallymq.raftlog.raft.state import LEADER, OK, RaftView
 
 READS_MAX = 65_536
-"""Pending reads per shard."""
+"""The most pending reads per shard."""
 
 
 class ReadKind(Enum):
@@ -34,7 +35,11 @@ ReadDone = Callable[[ReadKind], None]
 
 
 class ReadIndex:
-    """The leader's pending reads. Each is queued, then in a round, then confirmed and waiting for the applied index."""
+    """The leader's pending reads.
+
+    A read is first queued. It then joins a round of heartbeats. Once a quorum has confirmed the round, the read waits
+    until the round's commit index is applied.
+    """
 
     def __init__(self, raft: RaftView, tracker: ProgressTracker, notify: Notify) -> None:
         self._raft, self._tracker, self._notify = raft, tracker, notify

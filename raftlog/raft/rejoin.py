@@ -5,20 +5,23 @@ must not use its member ID again. It stays silent instead, which Raft tolerates 
 
 1. The replica has a new storage ID and no member ID. It repeatedly sends rejoin requests to all reachable nodes.
 2. With a single entry the leader removes the former ID, and so its vote, and adds the node as a learner under a new ID.
-3. Once the learner has caught up, the leader promotes it if it was a voter. The log records this, so any leader can.
+3. Once the learner has caught up, the leader promotes it if the former member was a voter. The configuration records
+   that fact, so any leader can do the promotion.
 
 - A node that was removed meanwhile stays removed. It gets a removal notice from a leader that a quorum confirmed after
   the request. A rejoin that would leave no responsive quorum is rejected.
 - A replica that is addressed under another storage ID replies with a rejoin request. The entry that recorded its
-  storage ID may have been truncated, or an operator who did not know of it may have removed and re-added the node.
+  storage ID may have been truncated, or an operator who did not know of the loss may have removed and re-added the
+  node.
 - A replica that no configuration lists also sends requests: it was removed, or lacks the entry that added it.
-- The remains of the lost state stay on disk until no quorum depends on them. Two members that lose state at the same
-  time may be the only ones that ever had it.
-- A removed node may give up its replica. It then has no data and no ID, and sends no requests. If it is re-added, it is
-  addressed under the wrong storage ID and replies as above. Until the record that gives up the replica is durable, the
-  node neither sends nor handles messages.
+- What remains of the lost state stays on disk until no quorum depends on it. If two members lose state at the same
+  time, the remains may be the only copies of some entries.
+- A removed node may discard its replica (`give_up`). It then has no data and no ID, and sends no requests. If it is
+  re-added, it is addressed under the wrong storage ID and replies as above. Until the record that discards the replica
+  is durable, the node neither sends nor handles messages.
 - A member that hears from no leader for a long time, stopped or not, sends pre-votes to all reachable nodes and not
-  only to known members. It was never sent the entry that removed it, and the current leader may have joined later.
+  only to known members. The member may have been removed without receiving that entry, and the current leader may have
+  joined since.
 
 | state of the node                 | test                                                                  |
 | --------------------------------- | --------------------------------------------------------------------- |
@@ -81,14 +84,15 @@ class Rejoin:
         return self.is_needed() or (place is not None and place.returning)
 
     def has_no_replica(self) -> bool:
-        """Return whether this node gave up its replica and has received nothing since."""
+        """Return whether this node has discarded its replica and has received nothing since."""
         return self._journal.storage_id >= DISCARDED and self._journal.last_index == 0 and not self._raft.member
 
     def due_ms(self, leader_contact_ms: int) -> int:
         """Return when this node should next ask the others about its membership."""
         if self.is_needed():
             return self._request_due_ms
-        # A node with entries but no ID was being given a replica, and the entry that added it had not arrived yet.
+        # A node with entries but no ID asks too. It was receiving a new replica, and the entry that added it had not
+        # arrived yet.
         is_empty = not self._raft.member and not self._journal.last_index
         if is_empty or self._raft.is_removed or self._raft.role == LEADER:
             return NEVER_MS

@@ -34,10 +34,12 @@ class RemovalNotifier:
     def answer_non_member(self, peer: str, request: RequestVote) -> None:
         """On the leader: notify a non-member that requests a vote.
 
-        The peer ignores a notice from an earlier term than its own, and an ID from a later entry than this leader has
-        may come from another leader. In both cases a quorum must first confirm that there is no other leader.
+        A plain notice is not enough in two cases. The peer ignores a notice whose term is lower than its own. And if
+        the peer's ID comes from an entry that this leader does not have, another leader may have added the peer. In
+        both cases a quorum must first confirm that this node still leads.
         """
-        # A node that was re-added under an ID that it does not know yet would discard its replica if notified.
+        # Never notify a node that is in the configuration. It may have been re-added under an ID that it does not know
+        # yet, and a notice would make it discard its replica.
         if self._raft.role != LEADER or self._history.latest.place_on(node_of(peer)) is not None:
             return
         index = self._history.latest_index
@@ -67,5 +69,5 @@ class RemovalNotifier:
     def _notify(self, node: str, storage_id: int) -> None:
         index = self._history.latest_index
         if 0 < index <= self._raft.applied_index:
-            # The storage ID distinguishes this from the notice to a former ID that accompanies every rejoin.
+            # The storage ID distinguishes this notice from the notice to a former ID, which accompanies every rejoin.
             self._outbox.post(address(f"{node}+{index}", storage_id), RemovalNotice(self._raft.term, index))

@@ -4,9 +4,9 @@
 - Entries at or below the log's base are committed and cannot be sent. Once a follower has rejected the base itself, the
   leader asks for a snapshot to be sent.
 - An applied entry that the leader cannot read blocks only the followers that need it. The node asks its peers for the
-  bytes. If none has them, a snapshot, which does not need the entry, takes the follower past it.
-- A new, empty learner gets no entries while its disk is too full to lead. No quorum depends on it. Its own node decides
-  whether a snapshot fits (`snapshot.admission`).
+  bytes. If no peer has them, the follower gets a snapshot instead, which does not need the entry.
+- A new, empty learner gets no entries while its disk is too full to lead. No quorum depends on the learner. The
+  learner's node decides whether a snapshot fits (`snapshot.admission`).
 - No acknowledgement to a client waits for a follower to apply, so the commit index travels with messages that are sent
   anyway. The leader sends a separate commit update at once if it sent none recently, and otherwise after a short delay.
 - With small entries that may wait, the commit index advances in steps, so that the follower applies them in batches.
@@ -32,15 +32,19 @@ from tallymq.raftlog.raft.state import NEVER_MS, Callbacks, ConsensusSettings, R
 LOG = logging.getLogger(__name__)
 
 ENTRIES_MAX = 1024
-"""Entries per message. The codec accepts four times as many."""
+"""The most entries per message. The codec accepts four times as many."""
 SEND_MS_MAX = 20
-"""Time spent sending per tick, before other shards and heartbeats get to run. A follower that was down may lack a
-hundred thousand small entries, and they all fit in its window."""
+"""The most time spent sending per tick, before other shards and heartbeats get to run. The window alone is not enough
+of a limit: a follower that was down may lack a hundred thousand small entries, which all fit in its window.
+"""
 
 COMMIT_STEP_ENTRIES_MAX = 16
-"""Committed entries that a follower applies together. Meanwhile the callers of the shards that it leads wait."""
+"""The most committed entries that a follower applies in one batch.
+
+The callers of the shards that its node leads have to wait meanwhile.
+"""
 SMALL_APPEND_BYTES_MAX = 8 << 10
-"""A larger message always carries the current commit index: its entries are a batch already."""
+"""A larger message always carries the current commit index, because its entries are already a batch."""
 
 SNAPSHOT_RETRY_ELECTIONS = 2
 """Election timeouts before retrying a snapshot that could not be sent or did not fit."""
@@ -91,10 +95,10 @@ class Replicator:
                     self._probe_from(peer, progress, progress.next_index)
                     break
                 if peer not in voters and progress.next_index < incarnation_of(peer) and not self._callbacks.may_copy():
-                    # The next reply or heartbeat resumes.
+                    # The next reply or heartbeat resumes the copy.
                     break
                 if self._send_ms_left <= 0:
-                    # `Raft.next_deadline_ms` makes the rest due at once.
+                    # `Raft.next_deadline_ms` asks for the next tick at once, which sends the rest.
                     self.is_out_of_time = True
                     return None
                 began_ms = self._now_ms()
@@ -134,12 +138,15 @@ class Replicator:
         progress.sent(index - 1, size_bytes, self._now_ms())
 
     def _starts_batch(self, progress: Progress) -> bool:
-        """Return whether the follower may apply all that it was sent so far, and may wait for the next entries."""
+        """Return whether the follower was told to commit every entry sent so far, and may apply the next ones late."""
         is_level = progress.sent_commit == progress.next_index - 1
         return is_level and self._settings.commit_step_ms > 0 and not self.deferral.is_urgent(progress)
 
     def _may_withhold_commit(self, progress: Progress) -> bool:
-        """Return whether the follower may wait for a larger batch. A lone entry finds the CPU caches cold."""
+        """Return whether to withhold the commit index, so that the follower applies a larger batch later.
+
+        Applying entries one by one costs more, because each entry then finds the CPU caches cold.
+        """
         return (
             0 < self._raft.commit_index - progress.sent_commit < COMMIT_STEP_ENTRIES_MAX
             and self._now_ms() < progress.commit_step_ms + self._settings.commit_step_ms
@@ -155,7 +162,7 @@ class Replicator:
         *,
         withholds_commit: bool = False,
     ) -> None:
-        # Every log starts after the same entry 0, wherever its base is now.
+        # Index 0 has term 0 in every log, even if the log's base has moved past it.
         term = self._journal.term_known(previous) if previous else 0
         if withholds_commit:
             # Postpone the separate commit update too: the next entry will probably make it unnecessary.
@@ -191,7 +198,8 @@ class Replicator:
 
     def ping_voters(self) -> None:
         """Send every voter an empty message, for a ReadIndex round."""
-        # The reader may be a deferred follower, which then waits until its own replica reaches the read index.
+        # The read may come from a deferred follower's node, which then waits until its own replica reaches the read
+        # index.
         self.deferral.end()
         for peer, progress in self._tracker.progress.items():
             if peer in self._tracker.voters:
@@ -214,7 +222,7 @@ class Replicator:
         self._send_empty(peer, progress)
 
     def send_commit_updates(self) -> None:
-        """Send the commit index to each follower that has waited for it as long as it may."""
+        """Send the commit index to each follower whose delay for commit updates has passed."""
         settings, deferral = self._settings, self.deferral
         self.commit_update_due_ms = NEVER_MS
         for peer, progress in self._tracker.progress.items():
@@ -257,11 +265,12 @@ class Replicator:
             self._handle_rejection(peer, progress, reply)
 
     def handle_merged_reply(self, node: str, index: int, clock_ms: int, *, accepted: bool) -> None:
-        """Record contact with the follower on `node`, or send an ordinary heartbeat if it declined the merged one."""
+        """Record contact with the follower on `node`. If the follower declined, send it an ordinary heartbeat."""
         for peer, progress in self._tracker.progress.items():
             if node_of(peer) != node:
                 continue
-            # The reply names no member. One that has replaced the sender since has not matched anything yet.
+            # The reply names only the node, not the member. If a new member has replaced the sender since, the new
+            # member has not matched any entry yet, so the reply does not count for it.
             if accepted and progress.match_index >= index:
                 progress.last_contact_ms = now_ms = self._now_ms()
                 progress.clock_ahead_ms = clock_ms - now_ms
@@ -290,7 +299,8 @@ class Replicator:
 
     def _maybe_request_snapshot(self, peer: str, progress: Progress) -> None:
         now_ms = self._now_ms()
-        # A stopped replica is silent. A snapshot for it would pin segments and never complete.
+        # Send no snapshot to a silent follower. Its replica may have stopped, and the snapshot would pin segments and
+        # never complete.
         is_active = now_ms - progress.last_contact_ms <= self._settings.election_ms_max
         if not is_active or not progress.claim_snapshot(now_ms):
             return

@@ -42,11 +42,11 @@ class ConsensusSettings:
         apply_ms_max: Time spent applying per tick before the node's other shards get to run.
         heartbeat_ms: Interval between heartbeats.
         commit_update_ms: The commit index normally travels with other messages. If no message has advanced it for a
-            follower within this interval, the leader sends an empty one.
+            follower within this interval, the leader sends an empty message.
         commit_update_late_ms: The same interval for entries proposed with `may_wait`. Deferral also ends after this
             long without a new entry.
         commit_step_ms: Small entries proposed with `may_wait` advance a follower's commit index at this interval, so
-            that it applies them in batches. With 0, each one does.
+            that it applies them in batches. With 0, every message advances the commit index.
         defer_ms: Deferral ends once entries have waited this long for a quorum.
         election_ms_min: Lower bound of the randomized election timeout.
         election_ms_max: Its upper bound. A leader steps down after this long without hearing from a quorum.

@@ -5,23 +5,24 @@
 - Once the target has synced the whole log, the leader sends TimeoutNow. The target skips the pre-vote, so the other
   voters need not have lost contact with the leader. It is an ordinary election and cannot give a term two leaders.
 - A transfer that does not finish within an election timeout is aborted, and the leader resumes.
-- A leader whose disk is full, slow or hung may not sync in time, and so not apply, entries that the others have. It
-  waits for itself for half the timeout at most. Its callers then get an unknown outcome.
-- The leader waits for a target with an apply backlog, which could not serve as leader until it had applied it. A new
-  leader with a backlog does not wait for itself, because it has had no callers.
+- A leader whose disk is full, slow or hung may be unable to sync and apply entries that the other voters already have.
+  It waits for its own disk for at most half the timeout. Its callers then get an unknown outcome.
+- If the target has a backlog of unapplied entries, the leader waits, because the target could not serve until it had
+  applied them. A new leader does not wait for its own backlog, because no caller is waiting for those entries.
 
 A leader also starts a transfer by itself when it is unfit to serve:
 
 - Its disk is full or hung, and another voter's is not, so writes can continue there. A hung disk returns no error, so
-  the node times its syncs (`host_space`). If no voter has space, the leader stays and serves reads.
+  the node times its syncs (`node.disk_watch`). If no voter has space, the leader stays and serves reads.
 - Its syncs take `SLOWER_FACTOR` times as long as another voter's. A leader applies only what it has synced itself,
   while a slow follower delays nobody. If all disks are about equally slow, the leader stays.
-- It won the election with a large apply backlog, and another voter has none. Elections compare logs, not applied state.
+- It won the election with a large apply backlog, and another voter has none. That can happen because elections compare
+  logs, not applied state.
 
-Followers report a full disk in their replies, and are not chosen while another target exists. They keep reporting it
-for a while after space returns, so that usage hovering at the limit does not move leaderships back and forth. Meanwhile
-they keep the shards that they lead, because they accept messages again. A failed attempt is retried only after a pause,
-because each attempt blocks writes.
+Followers report a full disk in their replies, and such a follower is not chosen while another target exists. A node
+keeps reporting a full disk for a while after space returns, so that usage hovering at the limit does not move
+leaderships back and forth. Meanwhile the node keeps the shards that it leads, because it accepts messages again. A
+failed attempt is retried only after a pause, because each attempt blocks writes.
 """
 
 from __future__ import annotations
@@ -96,8 +97,7 @@ class LeadershipTransfer:
     def best_target(self) -> str:
         """Return the reachable voter with the highest synced index, or "" if there is none.
 
-        Among caught-up voters, one without a backlog is preferred, then one with free disk space, then one with a fast
-        disk.
+        Among caught-up voters, the preferences are, in this order: no backlog, free disk space, and a fast disk.
         """
         return max(self._reachable_voters(), key=self._rank, default="")
 
@@ -121,7 +121,8 @@ class LeadershipTransfer:
         if not fit:
             return ""
         self._retry_ms = now_ms + RETRY_ELECTIONS * self._settings.election_ms_max
-        # Chosen at random, because the node's other shards are transferred at the same moment.
+        # Choose at random, because the node's other shards are transferred at the same moment and should not all go to
+        # one voter.
         return chance.choice(fit)
 
     def _is_fit(self, peer: str, now_ms: int, sync_ms_max: int) -> bool:
