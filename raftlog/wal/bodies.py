@@ -59,9 +59,9 @@ class Files(Protocol):
 
 
 class BodyReader:
-    """Reads the stored bytes of one entry. They are verified only when `read` has returned the last of them.
+    """Reads the stored bytes of one entry. The checksum is verified only by the `read` that reaches the end.
 
-    `start` is their offset in the entry's payload and `length` their size. Raises BodyDamaged.
+    `start` is the offset of the stored bytes in the entry's payload, and `length` is their size. Raises BodyDamaged.
     """
 
     def __init__(self, segments: Files, shard: int, index: int, location: Location) -> None:

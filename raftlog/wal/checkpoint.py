@@ -1,8 +1,8 @@
 """The log checkpoint in the store: where recovery starts scanning, and a summary of the log before that point.
 
-It is written immediately before the store is flushed. A crash between the two is harmless: the store recovers to a
-prefix of its writes, so a surviving checkpoint has all the writes it relies on, and no segment is deleted until the
-flush has completed.
+The checkpoint is written immediately before the store is flushed. A crash between the write and the flush is harmless:
+the store recovers to a prefix of its writes, so a surviving checkpoint has all the writes it relies on, and no segment
+is deleted until the flush has completed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tallymq.raftlog.wal.payloads import DISCARDED, NOWHERE, Base, Position
 
 _VERSION = 2
 _VERSION_LOSS = 3
-"""Written only if a shard lost durable state, so that an older version refuses to start instead of ignoring that."""
+"""Written only if a shard lost durable state, so that an older version cannot start and ignore the loss."""
 _VERSION_DISCARDED = 4
 """Written only if a replica was discarded, because an older version would use the state from before the discard."""
 _HEAD = struct.Struct("<IQQQIQQI")
@@ -44,7 +44,7 @@ class Checkpoint:
         start: The block boundary at which group commit `start_group_commit` starts or will start.
         start_crc: The crc of the record before `start`.
         synced: The highest position known to be synced.
-        first_segment: All segments from this one on must exist. Older ones are left over from a deletion.
+        first_segment: All segments from this one on must exist. Older segments are left over from a deletion.
     """
 
     start: Position

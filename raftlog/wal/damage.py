@@ -1,10 +1,11 @@
 """Scans past damage in the log and determines which shards lost records.
 
-- Damage is data missing below a recorded synced position, or a read error. The first bad record beyond both is a torn
-  tail and ends the log as usual.
-- Losses are attributed by counts: each group commit lists its records per shard, and those of its predecessor. If
-  neither list is available, nothing is guessed and `is_attributed` is False. That includes two consecutive wholly lost
-  group commits, even across a segment boundary, because the next one describes only the second.
+- Damage is data missing below a recorded synced position, or a read error. A bad record that lies beyond every synced
+  position and every read error is a torn tail, and ends the log as usual.
+- Losses are attributed by counts: each group commit lists how many records each shard has in it, and repeats the counts
+  of the previous group commit. If both copies of the counts are lost, nothing is guessed and `is_attributed` is False.
+  That happens when two consecutive group commits are wholly lost, even across a segment boundary, because the following
+  group commit describes only the second of them.
 - After damage, a record is accepted if it verifies at its offset in this file and belongs to the expected group commit.
 """
 
@@ -100,9 +101,9 @@ class DamagedLogReader(LogReader):
         )
 
     def _skip_lost_group_commit(self, number: int, start: int, limit: int | None) -> Record | None:
-        """Return the first record of the next group commit in this segment, or None if the lost one was the last."""
+        """Skip a lost group commit. Return the first record of the next one, or None if the segment has no more."""
         if self._needs_previous_counts:
-            # The previous group commit is lost too, and only this one had its counts.
+            # The previous group commit is lost too, and its counts were repeated only in this lost group commit.
             raise _UnattributedError
         self._is_chained = False
         self._needs_previous_counts = True
@@ -171,7 +172,11 @@ class DamagedLogReader(LogReader):
         return gaps
 
     def _skip(self, number: int, offset: int, commit_end: int) -> int:
-        """Return where to resume after a bad record: at the record its length points to if valid, else the end."""
+        """Return where to resume after a bad record.
+
+        That is the offset to which the record's length points, if a valid record is there. Otherwise it is the end of
+        the group commit.
+        """
         header = peek_header(self._segments.read(number, offset, HEADER_BYTES))
         if header is not None and offset + HEADER_BYTES + header.length < commit_end:
             self.end_crc, self._is_chained = header.crc, True

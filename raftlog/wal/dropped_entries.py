@@ -1,10 +1,12 @@
 """The unapplied entries that a reset drops from a damaged replica's log, although they are still readable.
 
-Raft never sees them again. If most replicas are damaged, no leader restores them, and `tallymqd recover` needs them.
+Raft never sees these entries again, and normally the leader resends them. But if most replicas are damaged, no leader
+can be elected, and `tallymqd recover` needs the entries.
 
-- Their locations are durable in the store before the loss record is written. The loss pins their segments.
-- They count only while the replica keeps a storage ID of a loss, and only if they continue its applied state. The entry
-  that re-adds the replica is not among them, so they stop counting before their segments can be deleted.
+- Their locations are durable in the store before the loss record is written. The loss record pins their segments.
+- The entries are valid only while the replica has a storage ID that was drawn after a loss, and only if they directly
+  follow its applied state. The entry that re-adds the replica is not among them. So they become invalid when that entry
+  is applied, which is before their segments can be deleted.
 """
 
 from __future__ import annotations
@@ -40,7 +42,10 @@ class DroppedEntries(NamedTuple):
         return self.locations[index - self.base_index - 1]
 
     def after(self, index: int, term: int) -> DroppedEntries:
-        """Return the entries that follow the given entry. There are none if it is not in the same history."""
+        """Return the entries that follow the given entry.
+
+        The result is empty if that entry is not in the same history.
+        """
         count = index - self.base_index
         is_held = 0 <= count <= len(self.locations)
         matches = is_held and term == (self.location_of(index).term if count else self.base_term)
@@ -68,7 +73,10 @@ def load_dropped(store: Store, shard: int, storage_id: int, index: int, term: in
 
 
 def save_dropped(store: Store, shards: Mapping[int, ShardLog], dropped: Mapping[int, DroppedEntries]) -> None:
-    """Durably record what the resets of these shards will drop, unless an earlier reset dropped more. Blocks."""
+    """Durably record the entries that the resets of these shards will drop. This blocks.
+
+    If an earlier reset of a shard dropped a more up-to-date log, the record of that reset is kept.
+    """
     pairs: list[Pair] = []
     for shard, found in dropped.items():
         earlier = load_dropped(store, shard, shards[shard].storage_id, found.base_index, found.base_term)

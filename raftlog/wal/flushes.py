@@ -105,7 +105,7 @@ class Flushes:
         checkpoint = Checkpoint(
             start, start_group_commit, origin.previous, self._writer.synced_end.position, shards, first
         )
-        # Never name an earlier first segment again: the segments before this one may be deleted.
+        # The first segment must never move back, because the segments before this one may already be deleted.
         self._stated_first = first
         self._pending = _Pending(checkpoint, self._writer.bytes_written, self._entries)
         return [(checkpoint_key(), encode_checkpoint(checkpoint))]
@@ -129,7 +129,7 @@ class Flushes:
 
     @property
     def start_segment(self) -> int:
-        """The segment where recovery would start scanning. Earlier ones are kept only for their bodies."""
+        """The segment where recovery would start scanning. Earlier segments are kept only for their bodies."""
         return self._checkpoint.start.segment
 
     @property
@@ -139,7 +139,7 @@ class Flushes:
 
     @property
     def released(self) -> int:
-        """The newest released segment. Nothing in the store points to it or to an earlier one."""
+        """The newest released segment. Nothing in the store points to this segment or to an earlier segment."""
         return self._released
 
     @property
@@ -152,9 +152,10 @@ class Flushes:
         return self._checkpoint.applied(shard, generation)
 
     def pin(self) -> Pin:
-        """Pin every segment that is not released yet. Neither the store nor a new view of it points to the others.
+        """Pin every segment that is not released yet.
 
-        If released segments were pinned too, a chain of overlapping pins could retain them forever.
+        Released segments need no pin, because neither the store nor a new view of the store points to them. If they
+        were pinned too, a chain of overlapping pins could retain them forever.
         """
         return Pin(self._pins, self._released + 1)
 
@@ -183,7 +184,7 @@ class Flushes:
         return names
 
     def remove(self, names: list[str]) -> None:
-        """Delete detached files. Blocks, so run it in a thread. Recovery deletes any that are left over."""
+        """Delete detached files. This blocks, so run it in a thread. Recovery deletes any files that are left over."""
         for name in names:
             self._disk.remove(name)
         if names:

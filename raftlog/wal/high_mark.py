@@ -1,6 +1,7 @@
 """The high mark: a file beside the segments that says how far the log must reach.
 
-Damage at the end of the log also removes the synced marks in it, and what remains looks like a torn tail.
+The log records its own synced positions, but damage at its end destroys those records too, and what remains looks like
+a torn tail. The high mark lets recovery detect that case.
 
 - The mark states only what is already durable, so no crash leaves it ahead of the log.
 - The extent (the newest segment, its length and the number of shards) seldom changes, and is synced before anything
@@ -9,8 +10,9 @@ Damage at the end of the log also removes the synced marks in it, and what remai
   process has died, and may lag after a power cut.
 - A log without a valid mark is trusted: an earlier version wrote it, or the mark is the file that was damaged.
 
-The file has two blocks, each with a copy of the mark, and the higher copy counts. While one block is being synced, the
-position is written to the other, because some file systems make a write wait for a block that is on its way to disk.
+The file has two blocks, each with a copy of the mark, and the copy with the higher position counts. While one block is
+being synced, the position is written to the other, because some file systems make a write wait for a block that is on
+its way to disk.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ _PADDING = bytes(BLOCK_BYTES - _CRC.size - _FIELDS.size)
 
 
 class Extent(NamedTuple):
-    """The newest segment, its least length in bytes, and one more than the highest shard with a record in the log."""
+    """The newest segment, its minimum length in bytes, and one more than the highest shard with a record in the log."""
 
     segment: int = 0
     length: int = 0
@@ -85,13 +87,14 @@ class HighMark:
             return f"segment {segment} was cut from {max(length, end.offset)} to {segments.length(segment)} bytes"
         if end < synced:
             return f"segment {segment} had been synced up to byte {synced.offset}, but ends at byte {end.offset}"
-        # The checkpoint may have let the scan skip the zeros.
+        # If the checkpoint lies at or after the mark, the scan has not read the last record. Check here that the record
+        # was not replaced by zeros.
         if (segment, 0) < synced <= start and not any(segments.read(segment, self._last_record, HEADER_BYTES)):
             return f"segment {segment} has zeros in place of its last record, at byte {self._last_record}"
         return ""
 
     def start_segment(self, end: Position, extent: Extent) -> None:
-        """Durably record the segment that a start has opened and synced. Its only record ends at `end`."""
+        """Durably record the segment that recovery has opened and synced. The segment's only record ends at `end`."""
         self._position, self._last_record = end, 0
         self.store(extent)
 
@@ -102,7 +105,8 @@ class HighMark:
             if not self.is_valid and HIGH_MARK_FILE in self._disk.names():
                 self._disk.remove(HIGH_MARK_FILE)
             self._file = self._disk.open(HIGH_MARK_FILE) if self.is_valid else self._disk.create(HIGH_MARK_FILE)
-            # Also for an existing file: the process that created it may have died before this step.
+            # Sync the directory for an existing file too, because the process that created the file may have died
+            # before this step.
             self._disk.synchronize_names()
         self._file.write(0, self._encode() * 2)
         self._file.synchronize()
@@ -110,14 +114,18 @@ class HighMark:
 
     def set_end_lost(self, *, is_lost: bool) -> None:
         """Durably record that the log lost its end, or that no replica depends on that end any more."""
-        # Even if it is set already: a start may have died between writing and syncing it.
+        # Store the flag even if it is already set, because an earlier start may have died between writing and syncing
+        # it.
         if is_lost or self.is_end_lost:
             self.is_end_lost = is_lost
             self.store(self.extent)
 
     def shrink_segment(self, segments: Segments, number: int, length: int) -> None:
-        """Free the preallocated space of a segment after `length`, so that a start does not take that for a cut."""
-        # The mark of a segment that is already too short stays: it is the evidence.
+        """Free a segment's preallocated space after `length`.
+
+        The mark is lowered first, so that the next start does not mistake the shorter file for a damaged file.
+        """
+        # If the segment is already too short, keep the mark, because it is the evidence of the loss.
         if number == self.extent.segment and self.extent.length <= segments.length(number):
             self.store(self.extent._replace(length=0))
         segments.shrink(number, length)

@@ -3,7 +3,8 @@
 - An appended record counts only once its group commit is synced. Callers track durability by group commit number, never
   by entry index.
 - The log is append-only. A truncation is itself a record.
-- A failed sync is fatal and is never retried.
+- A failed sync is fatal and is never retried. The kernel may have dropped the unwritten pages, so a second sync could
+  succeed although the data is lost.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class LogSettings:
         open_files_max: The most segments kept open for reading.
         may_lose: Whether a shard's damaged log may be discarded because other replicas have it.
         salvages: Keep the readable entries of a log that lost its end, for a tool that begins an epoch with them. The
-            high mark goes on recording the loss until that tool clears it.
+            high mark keeps recording the loss until that tool clears it.
     """
 
     draw_salt: Callable[[], int]
@@ -77,7 +78,8 @@ class NodeLog:
         self._sealed = True
         self._flushes = flushes
         self.scan_start = ScanStart(self._shards, self.read_entry)
-        # After a loss, pin what remains of the shard's old records until no quorum depends on them.
+        # After a loss, pin the segments with the remains of the shard's old records, until no quorum depends on those
+        # records.
         self._loss_pins: dict[int, Pin] = {
             shard: flushes.pin() for shard, log in shards.items() if has_lost(log.storage_id)
         }
@@ -104,8 +106,8 @@ class NodeLog:
         writer = LogWriter(disk, segments, recovered, settings.segment_bytes, settings.draw_salt)
         flushes = Flushes(disk, segments, writer, recovered.group_commits, recovered)
         log = cls(segments, store, writer, flushes, recovered.shards)
-        # Sync the loss records, then a seal that covers them, before any peer is contacted: a later recovery must not
-        # bring the discarded state back.
+        # Sync the loss records, and then a seal that covers them, before any peer is contacted. A later recovery must
+        # not mistake them for a torn tail and bring the discarded state back.
         for shard, base in recovered.lost.items():
             log.append_loss(shard, base, settings.draw_salt() >> 1 or 1)
         for _ in range(2 if recovered.lost else 0):
@@ -170,18 +172,19 @@ class NodeLog:
         if log.last_index > log.applied:
             self.scan_start.note_truncated(log, log.applied + 1, self.open_group_commit)
         if log.holds(base.index) and log.term_of(base.index) != base.term:
-            # This needs its own record: replay skips a base record that its checkpoint already contains.
+            # The truncation needs its own record, because replay skips a base record that its checkpoint already
+            # contains.
             self.append_truncate(shard, base.index)
         log.set_base(base, self.open_group_commit)
         payload = encode_base(base)
         self._drafts.append(Draft(Kind.BASE, shard, base.term, base.index, (payload,), len(payload)))
 
     def drop_prefix(self, shard: int, index: int, term: int, configuration: bytes) -> None:
-        """Compact a shard's Raft log through `index`, whose term is `term`. Bodies remain for as long as they are
-        needed.
+        """Compact a shard's Raft log through `index`, whose term is `term`.
 
-        `configuration` is the membership at that index. Raises ValueError if a completed store flush does not cover
-        `index`, or if the entry has a different term.
+        The bodies of the dropped entries stay on disk for as long as they are needed. `configuration` is the membership
+        at that index. Raises ValueError if a completed store flush does not cover `index`, or if the entry has a
+        different term.
         """
         self._writer.raise_if_failed()
         log = self._shards[shard]
@@ -210,7 +213,10 @@ class NodeLog:
             self._loss_pins[shard] = self._flushes.pin()
 
     def unpin_pre_reset(self, shard: int) -> None:
-        """Unpin the shard's pre-reset segments. Call once no quorum depends on this replica's lost state."""
+        """Allow the segments from before the shard's reset to be deleted.
+
+        Call this once no quorum depends on the state that this replica lost.
+        """
         if shard in self._loss_pins:
             self._loss_pins.pop(shard).release()
 
@@ -227,15 +233,19 @@ class NodeLog:
         return copy
 
     def seal(self) -> None:
-        """Append a seal if the last group commit is durable but no record says so.
+        """Append a seal if the last group commit is durable but no later record says so.
 
-        It is written and synced as usual.
+        Without the seal, damage to that group commit could look like a torn tail. The seal is written and synced like
+        any other record.
         """
         if not self._sealed and not self._drafts and self._writer.all_synced:
             self._drafts.append(Draft(Kind.SEAL, 0, 0, 0, (), 0))
 
     def repeat_waiting(self, logged_bytes: int, bytes_max: int) -> frozenset[int]:
-        """Rewrite unapplied entries that retain too much log, and return the stuck shards. See `ScanStart.repeat`."""
+        """Rewrite unapplied entries that keep too much of the log from being deleted.
+
+        Return the shards whose entries cannot be rewritten. See `ScanStart.repeat`.
+        """
         end = self._writer.synced_end.position
         drafts, stuck = self.scan_start.repeat(self._segments, end, logged_bytes, bytes_max)
         self._drafts += drafts
@@ -254,7 +264,8 @@ class NodeLog:
     def write_group_commit(self, is_followed: Callable[[int], bool] | None = None) -> int | None:
         """Write the open group commit and open the next. Return its number, or None if it is empty.
 
-        This node serves no bodies of a shard for which `is_followed` is true, so they need not stay in the page cache.
+        `is_followed` says whether this node is only a follower of a shard. A follower serves no bodies, so that shard's
+        records need not stay in the page cache.
 
         Raises:
             LogFull: The disk is full. The group commit stays open and the call may be retried.
@@ -285,7 +296,10 @@ class NodeLog:
         self._writer.sync()
 
     def note_synced(self, group_commit: int) -> set[int]:
-        """Record that a `sync` started after `group_commit` was written has returned. Return the affected shards."""
+        """Record that `group_commit` is durable, and return the shards that have newly durable records.
+
+        Call this only after a `sync` has returned that started after `group_commit` was written.
+        """
         self.synced_group_commit = max(self.synced_group_commit, group_commit)
         if self.scan_start.is_awaiting:
             self.scan_start.note_synced(group_commit)
@@ -333,7 +347,7 @@ class NodeLog:
         return body.read(body.length)
 
     def read_slice(self, shard: int, index: int, start: int, length: int) -> bytes:
-        """Read part of a payload without verifying the record's checksum; the caller checks the batch's own.
+        """Read part of a payload without verifying the record's checksum. The caller verifies the batch's checksum.
 
         Also works for entries before the base while their bodies are needed. Raises BodyDamaged if the range is outside
         the stored bytes or unreadable.
@@ -361,7 +375,10 @@ class NodeLog:
         return BodyReader(self._segments, shard, index, found)
 
     def location_pair(self, shard: int, index: int) -> tuple[bytes, bytes]:
-        """Return the store key and value locating a written entry. Write them in one batch with its effects."""
+        """Return the store key and value that locate a written entry.
+
+        Write them in one batch with the entry's effects.
+        """
         return location_key(shard, index), encode_location(self._location(shard, index))
 
     @property
@@ -393,7 +410,7 @@ class NodeLog:
         return decode_location(value)
 
     def repaired(self, shard: int, index: int) -> None:
-        """Drop the cached location of an applied entry after a repair has stored a new one."""
+        """Drop the cached location of an applied entry after a repair has stored a new location."""
         log = self._shards[shard]
         if log.holds(index) and index <= log.applied:
             log.drop_through(index)
@@ -441,12 +458,14 @@ class NodeLog:
         """
         try:
             if not self._writer.failed:
-                # Nothing in the open group commit was acknowledged, and all earlier ones are already durable.
+                # A full disk loses nothing here: nothing in the open group commit was acknowledged, and all earlier
+                # group commits are already durable.
                 with suppress(LogFull):
                     self._write_and_sync()
                     self.seal()
                     self._write_and_sync()
-                # The position is final, so a cut that takes only preallocated space loses nothing.
+                # The mark's position is now final, so the mark need not state a length. A file that loses only its
+                # preallocated space has lost no data.
                 self.high_mark.store(self.high_mark.extent._replace(length=0))
         finally:
             self._writer.close()

@@ -1,8 +1,9 @@
 """Scans the log from a checkpoint, yields the valid records, then determines how far the log should have reached.
 
 The scan stops at the first record that fails to verify or to chain to its predecessor. It then searches the remaining
-block boundaries for the highest recorded synced position, because everything below that must be readable. So must any
-block that returns an I/O error: a torn write leaves wrong bytes, not an error.
+block boundaries for the highest recorded synced position. Everything below that position must be readable, or the log
+is damaged. A block that returns an I/O error is damage too, wherever it lies, because a torn write leaves wrong bytes
+and not an error.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class LogReader:
         self.synced = checkpoint.synced
         """The highest position recorded as synced."""
         self.unreadable = NOWHERE
-        """One byte into the last unreadable block after the valid log."""
+        """The position one byte into the last unreadable block after the valid log, or NOWHERE if there is none."""
         self.bytes_read = 0
 
     @property

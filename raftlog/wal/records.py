@@ -28,7 +28,10 @@ import msgspec
 
 FORMAT_VERSION = 1
 BLOCK_BYTES = 4096
-"""Group commits start at multiples of this, so writing one never touches a page of another."""
+"""Group commits start at multiples of this size, so writing a group commit never touches a page of an earlier one.
+
+A torn write therefore cannot damage synced data.
+"""
 
 _CRC = struct.Struct("<I")
 _FIELDS = struct.Struct("<IIIIBBHQQ")
@@ -63,7 +66,7 @@ class Kind(IntEnum):
 
 
 RAFT_KINDS = frozenset({Kind.ENTRY, Kind.TRUNCATE, Kind.HARD_STATE, Kind.BASE, Kind.LOSS, Kind.REPEAT})
-"""Records that hold a shard's promises to its peers. Each group commit counts them per shard."""
+"""The records that hold a shard's Raft state, on which its peers rely. Each group commit counts them per shard."""
 
 
 class Record(msgspec.Struct, frozen=True):

@@ -33,14 +33,18 @@ NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 FULL_SIZE_SEGMENTS_MIN = 4
 """A new segment gets its full size only if this many fit on the disk.
 
-With the default settings, that is the case until half a gigabyte before messages are rejected.
+With the default settings, that holds until the free space is half a gigabyte above the point where messages are
+rejected.
 """
 SMALL_SHARE = 16
-"""Otherwise its size is divided by this."""
+"""If space is lower than that, the size of a new segment is divided by this number."""
 FIRST_ALLOCATION_BYTES = 1 << 20
-"""The size of the segment that a start opens. It grows as it fills (`grow_segment`)."""
+"""The initial size of the segment that recovery opens. The segment grows as it fills (`grow_segment`)."""
 GROUP_COMMIT_MAX = 1 << 63
-"""Group commits are numbered from 1 in 64 bits. No node gets near this, and a higher start could overflow."""
+"""The highest valid group commit number in a checkpoint.
+
+Numbers start at 1 and have 64 bits. No node gets near this value, and counting on from a higher number could overflow.
+"""
 _COPY_BYTES = 1 << 20
 
 
@@ -109,8 +113,8 @@ def recover(
         LOG.warning("the log's end cannot be checked: its high mark is lost, or an earlier version wrote the log")
     _rewrite_unsynced(segments, reader.synced, reader.end)
     _remove_outside(disk, segments, checkpoint.first_segment, reader.end.segment)
-    # Free the preallocated tail first: a full disk may have no other space for the new segment, which records where
-    # this one ends. The checks above showed that the removed bytes are not part of the log.
+    # Free the preallocated tail first: a full disk may have no other space for the new segment, which records where the
+    # old segment ends. The checks above showed that the removed bytes are not part of the log.
     if reader.end.segment in segments and not loss:
         mark.shrink_segment(segments, reader.end.segment, round_up(reader.end.offset))
     save_dropped(store, shards, replay.dropped)
@@ -154,17 +158,18 @@ def _read(
 
 
 def _is_only_the_end_lost(segments: Segments, reader: LogReader, checkpoint: Checkpoint) -> bool:
-    """Return whether the checkpoint alone says that more was synced, and no segment follows the damage."""
+    """Return whether only the checkpoint says that more was synced, and no valid segment follows the damage."""
     later = [number for number in segments.numbers() if number > reader.end.segment]
     return reader.needed <= checkpoint.synced and not any(map(segments.read_segment_record, later))
 
 
 def _accept_lost_end(mark: HighMark, segments: Segments, store: Store, end: Position, salt: int) -> None:
-    """Record the loss before anything hides it, and make the log reach `end`, which may be the checkpoint."""
+    """Durably record the loss before recovery hides it, and pad the log up to `end`, which may be the checkpoint."""
     mark.set_end_lost(is_lost=True)
     if end.segment:
         segments.extend(end.segment, end.offset, salt)
-    # The store may refer to lost bodies. Without its position, the scrub begins a pass at once and repairs them.
+    # The store may refer to lost bodies. Deleting the scrub's saved position makes the scrub begin a pass at once,
+    # which repairs them.
     store.write([(scrub_key(), None)])
 
 
@@ -187,7 +192,7 @@ def _damaged(reader: LogReader) -> LogDamaged:
 
 
 def _check_beginning(segments: Segments, checkpoint: Checkpoint, newest: int, *, known: bool) -> None:
-    """Raise LogDamaged unless the log reaches the checkpoint. The high mark covers segment `newest`."""
+    """Raise LogDamaged unless the log reaches the checkpoint. A loss in segment `newest` is left to the high mark."""
     if not 0 < checkpoint.start_group_commit <= GROUP_COMMIT_MAX:
         raise LogDamaged(
             f"The log checkpoint contains invalid data (group commit {checkpoint.start_group_commit}); "
@@ -217,10 +222,10 @@ def _check_beginning(segments: Segments, checkpoint: Checkpoint, newest: int, *,
 def _open_segment(
     disk: Disk, segments: Segments, reader: LogReader, newest: int, segment_bytes: int, draw_salt: Callable[[], int]
 ) -> tuple[Position, int, DiskFile, int]:
-    """Create the segment that follows the valid log, and sync its first record, which records that end.
+    """Create the segment that follows the valid log, and sync its first record, which states where the valid log ends.
 
-    Lost segments through number `newest` are replaced by empty ones. The store may still point into them, and must not
-    find other bodies there. Returns the end and crc of the new record, the open file and its capacity in bytes.
+    Lost segments through number `newest` are replaced by empty segments. The store may still point into them, and must
+    not find other bodies there. Returns the end and crc of the new record, the open file and its capacity in bytes.
     """
     end, crc = reader.end, reader.end_crc
     while True:
@@ -288,8 +293,8 @@ def first_record(salt: int, start: SegmentStart, previous: int) -> tuple[list[by
 def _rewrite_unsynced(segments: Segments, synced: Position, end: Position) -> None:
     """Rewrite, byte for byte, everything that was read above the synced position, and sync it.
 
-    It may exist only in the page cache: a sync that failed or never ran can leave pages that no later sync writes.
-    Unreadable blocks are left alone, because nothing in them counts.
+    That data may exist only in the page cache: a sync that failed or never ran can leave pages that no later sync
+    writes. Unreadable blocks are left alone, because they hold no valid record.
     """
     for number in range(max(synced.segment, 1), end.segment + 1):
         begin = synced.offset if number == synced.segment else 0

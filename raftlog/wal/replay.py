@@ -42,8 +42,8 @@ class Replay:
         self.frozen: set[int] = set()
         self.lost: dict[int, Base] = {}
         self.dropped: dict[int, DroppedEntries] = {}
-        # Error messages for shards with non-contiguous entries. A later `LOSS` clears the error, because a checkpoint
-        # taken after the reset does not describe the time before it.
+        # Error messages for shards with non-contiguous entries. A later `LOSS` record clears the error: the checkpoint
+        # may have been taken after that reset, and then it need not agree with the records from before the reset.
         self._contradictions: dict[int, str] = {}
         self.group_commits = GroupCommitIndex(checkpoint.start_group_commit)
         for number, saved in checkpoint.shards.items():
@@ -67,7 +67,8 @@ class Replay:
         match record.kind:
             case Kind.GROUP_COMMIT:
                 start = GroupCommitStart(Position(found.segment, record.offset), record.previous)
-                # Wholly lost group commits get the start of this one. Nothing in them is ever looked up.
+                # Wholly lost group commits get the start position of this group commit. Nothing in them is ever looked
+                # up.
                 for _ in range(self.group_commits.next, record.index + 1):
                     self.group_commits.add(start)
             case Kind.ENTRY | Kind.REPEAT:
@@ -94,12 +95,14 @@ class Replay:
             return
         if record.kind == Kind.REPEAT:
             if record.index <= self._checkpoint.applied(record.shard, log.base.generation):
-                # The checkpoint may be newer than this group commit, which then need not be complete.
+                # The checkpoint may be newer than this group commit, and recovery then does not depend on the group
+                # commit being complete.
                 return
             if log.holds(record.index) and log.term_of(record.index) == record.term:
                 return
             if record.index < log.first:
-                # The scan saw only the later of the entries that were unapplied then. All are repeated here.
+                # The scan started too late to see the originals of the first entries that were unapplied at that time.
+                # This group commit repeats all of them, so start over from here.
                 log.start_after(record.index - 1, 0)
         if log.last_index < log.first:
             # The first entry seen for this shard. Entries from before the scan start that were truncated later may
@@ -158,8 +161,8 @@ class Replay:
         # The checkpoint's base may be newer. Either way, the entries read so far are discarded.
         log.reset(log.base if _is_later(log.base, base) else base, storage_id, 0)
         self._contradictions.pop(record.shard, None)
-        # Reset the term and vote too; the next record sets them. If they were taken from earlier records, damage there
-        # could roll them back under the same storage ID.
+        # Reset the term and vote too; the next record sets them. If they were taken from records before the reset,
+        # later damage to those records could roll them back while the storage ID stays the same.
         log.set_hard_state(0, "", 0)
         self.frozen.discard(record.shard)
 
@@ -188,7 +191,7 @@ class Replay:
         applied = decode_applied(self._store.get(applied_key(number, generation)))
         later = applied_key(number, generation + 1), applied_key(number, GENERATION_MAX)
         if applied < max(self._checkpoint.applied(number, generation), log.base.index) or self._store.range(*later, 1):
-            # The store holds a snapshot, and the base record that may have installed it could be among the lost ones.
+            # The store holds a snapshot, and the base record that installed the snapshot may be among the lost records.
             raise self._mismatch(number, applied)
         term = log.base.term if applied == log.base.index else self._applied_term(number, applied)
         base = Base(applied, term, generation, self._configuration(number, log.base, applied))
@@ -198,7 +201,7 @@ class Replay:
         self.lost[number] = base
 
     def _configuration(self, number: int, base: Base, applied: int) -> bytes:
-        """Return the membership at the applied index: the latest in the store, or else that of the base."""
+        """Return the membership at the applied index: the latest in the store, or else the membership of the base."""
         found = base.configuration
         start, end = (configuration_key(number, base.generation, index) for index in (base.index, applied + 1))
         while page := self._store.range(start, end, 100):
@@ -206,6 +209,7 @@ class Replay:
         return found
 
     def _join(self, number: int, log: ShardLog) -> None:
+        """Make a shard's replayed entries continue from its applied index. Raises LogDamaged if there is a gap."""
         applied = decode_applied(self._store.get(applied_key(number, log.base.generation)))
         last_applied = max(applied, log.base.index)
         empty = log.last_index < log.first

@@ -1,10 +1,12 @@
-"""Chooses the group commit at which recovery starts. Nothing after it can be deleted, so it must not lag far.
+"""Chooses the group commit at which recovery starts. No later part of the log can be deleted, so this point must not
+lag far behind the end of the log.
 
 - Recovery must scan every unapplied entry, and every truncated entry whose truncation is not durable yet, because a
-  crash restores it.
-- A shard that cannot apply (it has no quorum, or an entry is invalid) must not retain other shards' records. Its
-  unapplied entries are rewritten, all in one group commit, and move there once that is synced. If recovery still sees
-  the original record of an entry, it uses the original.
+  crash would restore that entry.
+- A shard that cannot apply (it has no quorum, or an entry is invalid) must not keep other shards' records from being
+  deleted. So its unapplied entries are rewritten at the end of the log, all in one group commit. The copies replace the
+  originals once that group commit is synced. If recovery still sees the original record of an entry, it uses the
+  original.
 """
 
 from __future__ import annotations
@@ -21,11 +23,11 @@ from tallymq.raftlog.wal.shard_log import ShardLog
 from tallymq.raftlog.wal.writer import Draft
 
 REPEATED_MAX = 16_384
-"""Most entries rewritten in one group commit. All shards wait for it, and uncached payloads are read from disk."""
+"""The most entries that one group commit rewrites. All shards wait for it, and uncached payloads are read from disk."""
 REPEATED_BYTES_MAX = 64 << 20
 """Most payload bytes rewritten in one group commit."""
 REPEATED_SHARDS_MAX = COUNTED_MAX // 2
-"""Keeps the group commit small enough to list its record counts per shard."""
+"""The most shards that one group commit rewrites, so that it can still list its record counts per shard."""
 
 
 class _Repeated(NamedTuple):
@@ -87,10 +89,11 @@ class ScanStart:
     def repeat(
         self, segments: Segments, end: Position, logged_bytes: int, bytes_max: int
     ) -> tuple[list[Draft], frozenset[int]]:
-        """Return drafts that rewrite unapplied entries lying at least `logged_bytes` before `end`, and stuck shards.
+        """Return drafts that rewrite old unapplied entries, and the shards that are stuck.
 
-        The drafts total at most `bytes_max`, and there are none while an earlier rewrite is unsynced. A shard is stuck,
-        and keeps retaining the log, if its unapplied entries exceed the limits or one of them is unreadable.
+        A shard's entries are rewritten if its first unapplied entry lies at least `logged_bytes` before `end`. The
+        drafts total at most `bytes_max`, and there are none while an earlier rewrite is unsynced. A shard is stuck, and
+        keeps the log from being deleted, if its unapplied entries exceed the limits or one of them is unreadable.
         """
         if self.is_repeating:
             return [], frozenset()
@@ -113,7 +116,10 @@ class ScanStart:
         return found, frozenset(stuck)
 
     def _retaining(self, segments: Segments, end: Position, logged_bytes: int) -> list[int]:
-        """Return the shards whose first unapplied entry is followed by `logged_bytes`, excluding unapplied entries."""
+        """Return the shards whose first unapplied entry lies at least `logged_bytes` before `end`.
+
+        Unapplied entries do not count toward that distance.
+        """
         locations = {
             shard: log.location_of(log.applied + 1)
             for shard, log in self._shards.items()
@@ -126,7 +132,8 @@ class ScanStart:
             if position is not None and position.segment < end.segment
         }
         if early:
-            # Exclude those of all shards, or stalled shards would keep triggering each other's rewrites.
+            # Exclude the unapplied entries of all shards, or stalled shards would keep triggering each other's
+            # rewrites.
             logged_bytes += sum([self._shards[shard].waiting_bytes for shard in locations])
         return [
             shard
@@ -167,7 +174,8 @@ class ScanStart:
             if index <= log.applied:
                 continue
             if index > log.last_index or log.group_commit_of(index) >= repeated.group_commit:
-                # Truncated since the rewrite. Any replacement was written later.
+                # The entry was truncated after the rewrite. Any entry that replaced it was written later, and keeps its
+                # own record.
                 break
             log.move(index, Position(repeated.segment, offset), repeated.group_commit)
 

@@ -121,7 +121,10 @@ class Segments:
                 file.close()
 
     def extend(self, number: int, length: int, salt: int) -> None:
-        """Durably pad a segment with zeros to `length`. A missing one is created, and the directory is not synced."""
+        """Durably pad a segment with zeros to `length`.
+
+        A missing segment is created, but the directory is not synced.
+        """
         file = self.writable(number) if number in self else self.create(number, salt, BLOCK_BYTES)
         try:
             file.truncate(max(length, file.length()))

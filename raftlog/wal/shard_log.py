@@ -54,7 +54,8 @@ class ShardLog:
         self.storage_id = 0
         self.applied = 0
         self.payload_bytes = 0
-        # If no entry is held, the base or applied index. A plain attribute because it is read many times per message.
+        # The last entry's index or, if no entry is held, the base or applied index. This is a plain attribute because
+        # it is read many times per message.
         self.last_index = 0
         self._first = 1
         self._term_before = 0

@@ -162,7 +162,8 @@ class LogWriter:
         self._note_written(target, end)
         self._unsynced_shards.append(counts)
         self._counts = encoded
-        # Last, because `sync` may read it in another thread and must then find the file among the dirty ones.
+        # Update the extent last. `sync` may read it in another thread, and must then find the segment's file among the
+        # dirty files.
         _, _, shard_count = self._extent
         extent = target.number, max(self._capacity, end.position.offset), max([shard_count - 1, *counts]) + 1
         if extent != self._extent:
@@ -253,6 +254,7 @@ class LogWriter:
     def sync(self) -> None:
         """Make every group commit written before the call durable. Blocks, and may run in another thread."""
         self.raise_if_failed()
+        # Read the extent before syncing, so that the high mark never states more than this sync has made durable.
         extent = self._extent
         try:
             # Iterate over a copy: the event loop may add a file meanwhile, which waits for the next sync.
