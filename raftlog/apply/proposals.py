@@ -2,9 +2,9 @@
 
 It replaces pysyncobj's command queue.
 
-- Queued and in-flight proposals together stay within `queue_bytes_max`. Further ones are rejected.
+- Queued and in-flight proposals together stay within `queue_bytes_max`. Further proposals are rejected.
 - An entry takes proposals in arrival order, up to `entry_bytes_max`, `COMMANDS_MAX` and the apply cost limit. A command
-  is never split, so one that exceeds a limit gets its own entry.
+  is never split, so a command that exceeds a limit gets its own entry.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class Proposals(Generic[W]):
         return len(self._waiting)
 
     def has_capacity(self, size: int) -> bool:
-        """Return whether a command of `size` bytes would be accepted. With nothing queued or in flight, any size is."""
+        """Return whether a command of `size` bytes would be accepted. An idle queue accepts a command of any size."""
         return not self.held_bytes or self.held_bytes + size <= self._queue_bytes_max
 
     def add(self, command: Command, bodies: Sequence[Body], waiter: W, size: int = 0, cost: int = 0) -> bool:

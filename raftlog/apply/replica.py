@@ -6,7 +6,7 @@ It replaces pysyncobj's apply step.
   repeats nor loses an effect.
 - A write stall in the store blocks no caller. Effects go to an in-memory overlay, where readers see them, and are
   written entry by entry when the stall ends. Applying pauses while the overlay is full. A stall lasts as long as the
-  disk is slow, so the cost of an operation must not grow with the overlay's size.
+  disk is slow, so the overlay can grow large, and the cost of an operation must not grow with it.
 """
 
 from __future__ import annotations
@@ -161,7 +161,8 @@ class ShardView:
 
 
 class Replica:
-    """Applies one shard's entries. `on_notices` receives an entry's notices once its effects are readable.
+    """Applies one shard's entries. `on_notices` receives an entry's notices, which are the effects other than writes,
+    once the entry's writes are readable.
 
     `applied_index` and `stamped_ms` (the latest applied timestamp, or 0) are restored from the store rather than the
     log, so that a leader whose last entry is damaged still keeps time monotonic. `empty_ranges` is the store's cache,
@@ -289,5 +290,5 @@ class Replica:
         return True
 
     def may_apply(self) -> bool:
-        """Return whether the next entry may be applied, which is not so while the overlay is full."""
+        """Return whether the next entry may be applied. Applying pauses while the overlay is full."""
         return self._overlay.size_bytes < self._pending_bytes_max or self.flush_writes()

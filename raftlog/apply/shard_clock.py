@@ -1,4 +1,4 @@
-"""A shard's time on one node: its timestamps, and the step that the log has yet to record."""
+"""A shard's time on one node: the timestamps of its entries, and any step that the log has yet to record."""
 
 from __future__ import annotations
 
@@ -14,11 +14,13 @@ from tallymq.txn.model.types import MACHINE_VERSION_14
 
 
 class ShardClock:
-    """Takes the steps of a shard's time.
+    """Makes a shard's time step, ahead or back, and ensures that the log records each step.
 
-    Every entry begins with `unrecorded` until one such entry is applied. So no replica applies a timestamp from after a
-    step without the step, whichever entries are lost. A shard below state machine version 14 records no steps: its time
-    jumps ahead at the start of a leadership, and otherwise only slews.
+    After a step, every new entry begins with the StepTime command `unrecorded`, until one of these entries is applied.
+    So whichever entries are lost, no replica applies a timestamp from after a step without also applying the step.
+
+    A shard below state machine version 14 records no steps: its time jumps ahead at the start of a leadership, and
+    otherwise only slews.
     """
 
     def __init__(self, stamps: Timestamps, replica: Replica) -> None:
@@ -35,7 +37,7 @@ class ShardClock:
 
     @property
     def recorded_ms(self) -> int:
-        """The time without a step ahead that the applied state does not show yet. Ages are measured against this."""
+        """The shard's time, minus any step ahead that is not applied yet. Ages are measured against this time."""
         step = self.unrecorded
         return self._stamps.next_ms() - (max(step.to_ms - step.from_ms, 0) if step else 0)
 
@@ -50,7 +52,7 @@ class ShardClock:
         return self._stamps.next_ms() - self._replica.stamped_ms
 
     def cutoff_ms(self, age_ms: int) -> int:
-        """Return the latest timestamp that is at least `age_ms` old without the jumps since."""
+        """Return the latest timestamp that is at least `age_ms` old, not counting the time that jumps have skipped."""
         return jumps.cutoff_ms(reading(self._replica.view), self.recorded_ms, age_ms)
 
     def lead(self, clocks_ms: Callable[[], Sequence[int]]) -> None:
@@ -61,19 +63,22 @@ class ShardClock:
             self.unrecorded = self.last_step = StepTime(self._stamps.last_ms - step_ms, self._stamps.last_ms)
 
     def follow(self, time_ms: int | None) -> None:
-        """On a follower, regularly: go by a leader's time, or by the wall clock if none is known."""
+        """Adopt a leader's time, or the wall clock if `time_ms` is None. A follower calls this regularly."""
         self.unrecorded = None
         self._stamps.note(self._replica.stamped_ms)
         self._stamps.follow(time_ms)
 
     def correct(self) -> int:
-        """On the leader, regularly: take the step that corrected clocks ask for. Return it, or 0."""
+        """Step the time if the nodes' clocks have been corrected, and return the step or 0.
+
+        The leader calls this regularly.
+        """
         self._stamps.note(self._replica.stamped_ms)
         undoable_ms = jumps.undoable_ms(reading(self._replica.view), self._stamps.next_ms())
         return self._step(self._stamps.due_step_ms(undoable_ms))
 
     def adopt_clocks(self) -> int:
-        """On the leader: step to the time of most clocks, because an operator vouches for them. Return the step."""
+        """On the leader: step to the time of most clocks, which an operator has confirmed. Return the step."""
         return self._step(self.error_ms)
 
     def _step(self, step_ms: int) -> int:

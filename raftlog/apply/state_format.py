@@ -1,17 +1,17 @@
 """The format version of the states in a store, checked and raised at startup.
 
-The number keeps older versions from opening a store or snapshot that they would misinterpret. A state is valid in every
-later format as it is, so no data is migrated.
+The number keeps older versions from opening a store or snapshot that they would misinterpret. A stored state is valid
+in every later format without change, so no data is migrated.
 
 - 7: the oldest supported format (state machine version 8).
 - 8: the cluster may have more than five nodes (version 9). An older leader would remove the sixth node's replicas. A
-  store gets this number only if it is created for such a cluster, or from an entry or snapshot of one. Other stores
-  stay at 7 and can be downgraded.
-- 9: leases may be refunded, groups may have topic policies and frames request ids (version 11). An older version would
-  count attempts differently from the other replicas. A store gets this number when one of its shards is raised to
-  version 11, or from a snapshot.
-- 10: the state of version 12, which an older version would neither keep nor account for. A store gets this number as it
-  gets 9.
+  store gets this number only if it is created for such a cluster, or when it receives an entry or a snapshot of such a
+  cluster. Other stores stay at 7 and can be downgraded.
+- 9: leases may be refunded, groups may have topic policies and frames may have request ids (version 11). An older
+  version would count attempts differently from the other replicas. A store gets this number when one of its shards is
+  raised to version 11, or from a snapshot.
+- 10: the state of version 12, which an older version would neither keep nor account for. A store gets this number in
+  the same way as format 9.
 - 11: sources of shipments (version 13), which an older version would not remove with their topic.
 - 12: the jumps of a shard's time (version 14), which an older version would count towards retention.
 

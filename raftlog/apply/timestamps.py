@@ -1,13 +1,15 @@
-"""The timestamps that a leader writes into entries. All clocks are passed in.
+"""The timestamps that a leader writes into entries. The caller supplies all clocks.
 
-- Timestamps never decrease, even across leaders, except at a step back, which the log records.
-- Within a leadership they follow the wall clock, but stay within a bound of the elapsed monotonic time. A clock that
-  jumps by an hour therefore neither expires leases nor extends them.
-- At the start of a leadership they may jump forward once, to the median clock of a majority. This catches up after a
-  period without a leader, and one wrong clock cannot cause it. The part that this node has not measured with its
-  monotonic clock is a step, which the log records too.
-- When most clocks have been corrected, the leader steps again: back by as much as the time had gained on the word of
-  the clocks alone, or ahead if the clocks were behind the timestamps, which then were no more than a lower bound.
+- Timestamps never decrease, even across leaders, except when the time steps back. A *step* is an abrupt change of the
+  shard's time, and the log records every step.
+- Within a leadership the timestamps follow the wall clock, but stay within a bound of the elapsed monotonic time. A
+  clock that jumps by an hour therefore neither expires leases nor extends them.
+- At the start of a leadership the timestamps may jump forward once, to the median clock of a majority. This catches up
+  after a period without a leader, and one wrong clock cannot cause the jump. The part of the jump that this node has
+  not measured with its monotonic clock counts as a step.
+- When most clocks have been corrected, the leader steps again. It steps back by at most the time that was gained from
+  the wall clocks alone, without any node measuring it. It steps ahead only if the clocks had not confirmed the
+  timestamps, which were then only a lower bound on the real time.
 - If timestamps are still ahead of or behind the clocks, because most clocks were wrong, they slew back by running 10%
   slower or faster than the monotonic clock, under any leader. Lease durations change by at most that much.
 """
@@ -19,17 +21,20 @@ from collections.abc import Callable, Sequence
 STRAY_MS_MAX = 500
 """How far timestamps may deviate from monotonic time within a leadership. This allows for ordinary clock slewing."""
 SLEWED_PART = 10
-"""Slewing adds or drops one millisecond in N. Correcting an hour takes ten hours, and a 30 s lease lasts 27 to 33 s."""
+"""Slewing adds or drops one millisecond in this many.
+
+Correcting an hour takes ten hours, and a 30 s lease then lasts 27 to 33 s.
+"""
 COMPARE_MS = 1_000
 """Minimum interval between comparisons with the replicas' clocks."""
 STEP_MS_MIN = 5_000
-"""A smaller difference from the clocks is left to slewing."""
+"""The smallest step. A smaller difference from the clocks is corrected by slewing."""
 STEADY_MS = 3_000
-"""How long the clocks must ask for a step before the leader takes it."""
+"""How long the clocks must keep differing from the timestamps before the leader steps."""
 
 
 def median_ms(clocks_ms: Sequence[int]) -> int:
-    """Return the lower median: at least half of the clocks have reached it."""
+    """Return the lower median of the clocks, which is a time that at least half of them have reached."""
     return sorted(clocks_ms)[(len(clocks_ms) - 1) // 2]
 
 
@@ -46,7 +51,7 @@ class Timestamps:
         self._gained_ms = 0
         """The sum of the slews since the time was last set."""
         self._asked_ms: int | None = None
-        """Since when the clocks have asked for a step."""
+        """The monotonic time since which the clocks have called for a step, or None."""
         self.lead(0, lambda: (wall_ms(),))
 
     def note(self, stamped_ms: int) -> None:
@@ -68,7 +73,7 @@ class Timestamps:
         return unmeasured_ms if stamped_ms and unmeasured_ms >= STEP_MS_MIN else 0
 
     def follow(self, time_ms: int | None) -> None:
-        """On a follower, which stamps nothing: go by a leader's time, or by the wall clock if none is known."""
+        """On a follower, which stamps nothing: adopt a leader's time, or the wall clock if `time_ms` is None."""
         now_ms = self._wall_ms() if time_ms is None else time_ms
         if abs(now_ms - self.next_ms()) >= COMPARE_MS:
             self._set(now_ms)
@@ -76,7 +81,7 @@ class Timestamps:
         self._clocks_ms = lambda: (self._monotonic_ms() + ahead_ms,)
 
     def due_step_ms(self, undoable_ms: int) -> int:
-        """Return the step that corrected clocks ask for, or 0. Call it regularly.
+        """Return the step that is due because the clocks have been corrected, or 0. Call this regularly.
 
         `undoable_ms` is the sum of the recent steps ahead.
         """
@@ -84,7 +89,8 @@ class Timestamps:
         if error_ms > 0:
             step_ms = 0 if self._is_confirmed else error_ms
         else:
-            # Clocks that are much further back than before the step are wrong in another way.
+            # Step back only to undo earlier gains. If the clocks are much further back than those gains explain, they
+            # are wrong in a new way, and the time does not follow them.
             step_ms = max(error_ms, -undoable_ms) if -error_ms <= 2 * undoable_ms else 0
         if abs(step_ms) < STEP_MS_MIN:
             self._asked_ms = None
@@ -109,7 +115,10 @@ class Timestamps:
         self._gained_ms, self._asked_ms = 0, None
 
     def _compare(self) -> int:
-        """Return `error_ms`. Clocks that agree with the timestamps confirm them, until most clocks fall behind."""
+        """Return `error_ms`, and update whether the clocks confirm the timestamps.
+
+        The timestamps are confirmed when the clocks agree with them, and stay confirmed until most clocks fall behind.
+        """
         error_ms = self.error_ms()
         if error_ms <= -STEP_MS_MIN:
             self._is_confirmed = False
@@ -118,7 +127,11 @@ class Timestamps:
         return error_ms
 
     def _medians_ms(self) -> tuple[int, int]:
-        """Return both medians. If two clocks disagree, either may be wrong, so neither may pull the time to itself."""
+        """Return the lower and the upper median of the clocks.
+
+        The two differ if the number of clocks is even. Either may then be wrong, so the time is corrected only when it
+        lies outside both.
+        """
         clocks_ms = sorted(self._clocks_ms())
         return median_ms(clocks_ms), clocks_ms[len(clocks_ms) // 2]
 

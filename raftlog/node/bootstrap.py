@@ -6,12 +6,13 @@ for a shard that already exists. A node therefore takes part in a shard's first 
 
 - It is connected to a majority of all bootstrap members, counting itself.
 - It knows of no bootstrap member with a different `members` setting. Bootstrap members send a digest of the names in
-  their hello, and a cluster node reports a mismatch to an outsider that sends a different one.
+  their hello, and a cluster node reports a mismatch to an outsider that sends a different digest.
 - It is connected to every bootstrap member, or has run long enough for either side to dial the other. The missing
   member may be about to report that the cluster already exists.
 
-A shard with one replica skips these checks, because nothing is written to it before the metadata shard exists. They are
-also unnecessary when every node holds every shard: a majority of voters is then a majority of bootstrap members.
+A shard with one replica skips these checks, because nothing is written to it before the metadata shard exists. The
+checks are also unnecessary when every node holds every shard: a majority of voters is then a majority of bootstrap
+members.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ class BootstrapGuard:
         return bool(greeting.bootstrap_digest) and greeting.bootstrap_digest != self.digest
 
     def note_bootstrap_members(self, greeting: Greeting, *, has_data: bool) -> None:
-        """Record or clear a mismatch. Only peers in this node's own `members` setting can cause one."""
+        """Record or clear a peer's mismatch. Only a peer in this node's own `members` setting can cause a mismatch."""
         if self.has_other_members(greeting):
             if greeting.node in self._bootstrap_members:
                 self.disagree(greeting.node, has_data=has_data)

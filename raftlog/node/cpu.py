@@ -11,7 +11,10 @@ SAMPLE_S = 0.1
 CONTENDED_SHARE = 0.05
 """A thread that spends this fraction of its time waiting for a CPU is CPU-contended."""
 CONTENDED_S = 1.0
-"""How long the contended state lasts. Deferring followers shortens the waits, so without this it would oscillate."""
+"""How long a thread counts as contended after it last had to wait.
+
+Deferring followers shortens the waits, so without this delay the state would oscillate.
+"""
 
 
 class CpuMonitor:

@@ -27,9 +27,13 @@ LOG = logging.getLogger(__name__)
 SAMPLE_S = 1.0
 IDLE_SAMPLES_MAX = 2
 """An idle disk is probed after this many samples without a sync, so every three seconds. A follower then announces a
-common slowdown within four seconds, and no leader acts within six."""
+common slowdown within four seconds, which is before any leader reacts to it, at six seconds.
+"""
 BROKEN = (errno.EIO, errno.EROFS)
-"""Errors of a probe that the log's next write would get too. Others, such as a full disk, say nothing about speed."""
+"""The errors of a probe that the log's next write would get too.
+
+Other errors, such as a full disk, say nothing about the disk's speed.
+"""
 
 
 class DiskWatch:
@@ -58,7 +62,7 @@ class DiskWatch:
         while True:
             await asyncio.sleep(SAMPLE_S)
             self._sample()
-            # After a slow sync, probe at once: the samples in between would only repeat that one.
+            # After a slow sync, probe at once. Otherwise the next idle samples would only repeat the slow sample.
             if self._idle_samples >= (1 if self._sample_ms > FAST_SYNC_MS else IDLE_SAMPLES_MAX):
                 self._idle_samples = 0
                 self._syncer.start(self._probe, self._probed)

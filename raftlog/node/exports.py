@@ -1,4 +1,4 @@
-"""Opens exports of a node's shards for backups, and removes what keeps one from being read."""
+"""Opens exports of a node's shards for backups, and clears the tombstones that block an export."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from tallymq.raftlog.snapshot.tombstones import TombstoneSweep
 from tallymq.raftlog.storage.keys import state_range
 
 SWEEP_STEPS = 8
-"""Steps per loop iteration, each of at most half a millisecond."""
+"""How many steps of a tombstone sweep run per loop iteration. Each step takes at most half a millisecond."""
 POLL_S = 0.02
 
 
 class Exports:
-    """`repair(shard, index)` asks the other replicas for a body that cannot be read here."""
+    """The exports of one node. `repair(shard, index)` asks the other replicas for a body that cannot be read here."""
 
     def __init__(self, opened: Opened, flushes: Flushes, repair: Callable[[int, int], None]) -> None:
         self._store = opened.store
@@ -35,7 +35,7 @@ class Exports:
         return ShardExport(self._store, self._log, shard)
 
     async def sweep(self, export: ShardExport) -> None:
-        """Clear the runs of tombstones that an export could not skip, so that the next one can be read."""
+        """Clear the runs of tombstones that an export could not skip, so that the next export can be read."""
         sweep = TombstoneSweep(self._store, *state_range(export.shard, export.generation, export.generation))
         while all(sweep.step() for _ in range(SWEEP_STEPS)):  # noqa: ASYNC110 - yields between steps
             await asyncio.sleep(POLL_S if sweep.is_stalled else 0)

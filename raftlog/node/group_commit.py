@@ -1,9 +1,11 @@
 """Group commit: collects the entries of all shards, writes them together and syncs them in a thread.
 
-The log calls one such batch a round.
+In this module, a *batch* is the set of records of one group commit.
 
 - At most one sync is in flight. Whatever arrives during it forms the next batch.
-- Nothing is acknowledged before its batch is synced. Only then is `synced` called on each shard in the batch.
+- Nothing is acknowledged before its batch is synced. Only then is `synced` called on each shard in the batch, which
+  sends the shard's votes and replies. A leader may send entries to its followers before its own sync, because it counts
+  itself toward a quorum only for entries that it has synced.
 - Any log failure other than a full disk stops group commit permanently.
 - A shard is polled for entries only while it has proposals, and its deadline is recomputed only after it was woken, so
   idle shards cost nothing. A caller that does not know which shard changed wakes all of them.
@@ -27,11 +29,13 @@ LOG = logging.getLogger(__name__)
 FULL_RETRY_S = 0.25
 IDLE_MS_MAX = 60_000
 SENT_FIRST_BYTES_MAX = 64 * 1024
-"""Larger batches are sent during the sync, not before the write: copying and encrypting them would delay it too much.
+"""The largest batch that is sent to the followers before the local write.
+
+A larger batch is sent during the sync, because copying and encrypting it would delay the write too much.
 """
 
 BUSY = 0.7
-"""CPU load from which the event loop counts as busy and batches linger."""
+"""The CPU load at which the event loop counts as busy, so that batches wait for more proposals."""
 QUIET_S = 0.003
 """Close the batch if no proposal arrives within this interval."""
 WAIT_S_MAX = 0.02
@@ -43,8 +47,8 @@ CLOCK_S = 0.0005
 class Linger:
     """Decides how long a batch waits for more proposals on a busy node. The caller supplies the time.
 
-    A group commit has a fixed cost on every node. With spare CPU a batch starts at once. Without it, that cost delays
-    requests that have not been read yet, so the batch stays open while proposals keep arriving, until it is
+    A group commit has a fixed cost on every node. With spare CPU a batch starts at once. On a busy node, that cost
+    delays requests that have not been read yet, so the batch stays open while proposals keep arriving, until it is
     `WAIT_S_MAX` old or holds `ENOUGH_BYTES`.
     """
 
@@ -225,7 +229,8 @@ class GroupCommitter:
                 )
             self._on_slow()
         if now_ms < self._deadline_ms:
-            # A deadline that a message moved earlier is picked up at the end of this step and handled in the next.
+            # If a message has moved a deadline earlier, the end of this step notices that, and the next step handles
+            # it.
             return
         for number, due_ms in self._due_ms.items():
             if due_ms <= now_ms:
@@ -311,7 +316,8 @@ class GroupCommitter:
             wait_ms += -(now_ms + wait_ms) % self._tick_grid_ms
         if self._timer is not None:
             if self._timer_due_ms <= now_ms + wait_ms:
-                # Keep the earlier timer. Firing early is harmless, and every leader message postpones an election.
+                # Keep the earlier timer. Firing early is harmless, and replacing the timer would be costly, because
+                # every message from a leader postpones an election deadline.
                 return
             self._timer.cancel()
         self._timer_due_ms = now_ms + wait_ms

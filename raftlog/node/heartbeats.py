@@ -1,7 +1,7 @@
 """Merged heartbeats: one frame per peer for all idle shards, in place of one Raft message per shard.
 
-A shard is idle for a follower that has synced the leader's whole log and knows that it is committed. Its heartbeat then
-has nothing to say except that the leader is still there.
+A follower is *idle* if it has synced the leader's whole log and knows that the log is committed. A heartbeat then only
+tells the follower that the leader is still there.
 
 - Timers are unchanged. Each shard is listed at every heartbeat interval, and each listed follower restarts its own
   election timer, so a failed leader is noticed as soon as with separate messages.

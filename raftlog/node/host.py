@@ -114,7 +114,9 @@ class Host:
         self._replicas = {shard.handle.number: shard.replica for shard in made}
         self._handles = {shard.handle.number: shard.handle for shard in made}
         self.shards: Mapping[int, ShardHandle] = dict(self._handles)
-        """Replaced when a shard is added, so that a task may wait in the middle of an iteration."""
+        """The shards by number. The mapping is replaced, not changed, when a shard is added, so a task may await in the
+        middle of iterating over it.
+        """
         self._upkeep = Upkeep(
             settings,
             opened.ballast,
@@ -330,7 +332,7 @@ class Host:
         self._links.send(node_of(peer), shard, frame, urgent=not has_entries)
 
     def merge_heartbeat(self, shard: int, peer: str, term: int, index: int) -> bool:
-        """Queue an idle shard's heartbeat for a merged frame. Return False if the peer needs an ordinary one."""
+        """Queue an idle shard's heartbeat for a merged frame. Return False if the peer needs an ordinary heartbeat."""
         node = node_of(peer)
         may_merge = self._takes_heartbeats(node) and self._membership.may_send_to(shard, peer)
         if may_merge:
@@ -351,7 +353,7 @@ class Host:
         return not self.snapshots.rate.wait_ms(now_ms())
 
     def copied(self, size_bytes: int) -> None:
-        """Count such entries against the rate limit."""
+        """Count the old entries that were sent to a new replica against the rate limit."""
         self.snapshots.rate.spend(size_bytes, now_ms())
 
     def behind(self, shard: int, peer: str) -> None:
@@ -389,7 +391,7 @@ class Host:
         notify(self._listener.leader_changed, shard)
 
     def _bind(self, shards: Sequence[int]) -> None:
-        """In those of `shards` that this node leads, bind unbound members to their data directories."""
+        """Bind unbound members to their data directories, in each of these shards that this node leads."""
         if self._settings.is_linked and self._failure is None:
             for number in shards:
                 self.shards[number].changes.maybe_bind(partial(self.directory_of, number))

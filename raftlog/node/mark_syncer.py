@@ -1,4 +1,4 @@
-"""Syncs the log's high mark in a thread of its own, so that no group commit waits for that."""
+"""Syncs the log's high mark in a separate thread, so that no group commit has to wait for that sync."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tallymq.raftlog.wal.high_mark import HighMark
 
 
 class MarkSyncer:
-    """Starts a sync at most `delay_ms` after the mark was raised, or after the sync that was then in flight."""
+    """Starts a sync `delay_ms` after the mark was raised. If a sync is in flight, the delay starts at its end."""
 
     def __init__(self, mark: HighMark, delay_ms: int, on_failed: Callable[[str], None]) -> None:
         self._loop = asyncio.get_running_loop()

@@ -1,9 +1,10 @@
 """Selects this node's peers: the members of its shards, plus nodes that are joining or were just removed.
 
 - A shard whose log has no configuration yet uses the settings. After that, the settings only supply extra addresses.
-- A removed member stays connected until the change is applied here, and a little longer so that it learns of it.
-- A member bound to one data directory is rejected, and told why, if it presents another. A bootstrap member that gets
-  this rejection stops, because its disk lacks the votes and entries it acknowledged.
+- A removed member stays connected until the change is applied here, and a little longer so that the member learns of
+  its removal.
+- A member bound to one data directory is rejected, and told why, if it presents another directory. A bootstrap member
+  that gets this rejection stops, because its disk lacks the votes and entries it acknowledged.
 - A node that was removed from every shard connects to no peers.
 - Configurations of shards without a local replica are stale and are ignored. The metadata shard lists all nodes.
 - An unknown node of this cluster is accepted temporarily if it claims to have been added after the last configuration
@@ -13,7 +14,8 @@
 - A bootstrap member with a different `members` setting is accepted only if it is known by its directory, or if this
   node has no data yet.
 - When a member reports having met another copy of this node's data directory, this node stops and records the fact in
-  the directory, because peers forget it when they restart. So it does when a member is in a later epoch.
+  the directory, because peers forget it when they restart. The node also stops, and records why, when a member is in a
+  later epoch.
 """
 
 from __future__ import annotations
@@ -46,7 +48,10 @@ from tallymq.raftlog.transport.links import Roster
 LOG = logging.getLogger(__name__)
 
 LINGER_ELECTIONS = 4
-"""Election timeouts for which a removed member stays connected. It requests votes within two, and is then notified."""
+"""For how many election timeouts a removed member stays connected.
+
+Within two timeouts it requests votes, and the leader answers with a removal notice.
+"""
 
 NEWCOMERS_MAX = VOTERS_MAX + LEARNERS_MAX
 """Maximum number of unknown nodes accepted temporarily at one time."""
@@ -67,9 +72,9 @@ class PeerLinks(Protocol):
 class HostMembers:
     """Keeps the links' peer set in step with the shards' configurations.
 
-    Callbacks run on the event loop. `changed(shards)`: their members changed. `ended(reason)`: this node must stop,
-    because its peers know a different data directory under its name. `checked(shards)`: their leadership, members or
-    connections may have changed.
+    Callbacks run on the event loop. `changed(shards)` reports that the members of these shards changed. `ended(reason)`
+    reports that this node must stop, for example because its peers know a different data directory under its name.
+    `checked(shards)` reports that the leadership, members or connections of these shards may have changed.
     """
 
     def __init__(
@@ -166,12 +171,12 @@ class HostMembers:
         return self._shards[METADATA_SHARD].member if self._shards else ""
 
     def has_wrong_directory(self, greeting: Greeting) -> bool:
-        """Return whether a peer presents a different data directory than it is bound to, and was not re-added since."""
+        """Return whether a peer is bound to another data directory than it presents, and was not re-added since."""
         if self._was_added_later(greeting):
             return False
         # A local replica may be stale, and the peer may even lead that shard. So a node that was added with its
         # directory is checked against the metadata shard only. A bootstrap member is checked against every shard,
-        # because one that it led may have bound an earlier disk. If shards live on a subset of the nodes, only the
+        # because a shard that it led may have bound an earlier disk. If shards live on a subset of the nodes, only the
         # metadata shard counts: another replica may have been removed long ago without learning of it.
         metadata = self._shards[METADATA_SHARD]
         place = metadata.configuration.place_on(greeting.node)
@@ -250,8 +255,8 @@ class HostMembers:
     def _on_directory_mismatch(self, peer: str) -> None:
         node = self._settings.node
         reason = (
-            f"node {peer} knows {node} by a different data directory than {self._settings.data_directory}; this one "
-            f"lacks what {node} acknowledged, so its peers reject it: {how_to_replace(node)}"
+            f"node {peer} knows {node} by a different data directory than {self._settings.data_directory}; this "
+            f"directory lacks what {node} acknowledged, so its peers reject it: {how_to_replace(node)}"
         )
         if self._settings.joins:
             # A peer that was offline may not know yet that this node was just added.
@@ -277,7 +282,7 @@ class HostMembers:
         self._ended(explain_fenced(folder, self._settings.node, peer))
 
     def _claim_is_refuted(self, greeting: Greeting) -> bool:
-        """Return whether the metadata leader's commit index rules out the entry that the peer claims added it."""
+        """Return whether the metadata leader's commit index rules out the entry by which the peer says it joined."""
         shard = self._shards.get(METADATA_SHARD)
         if shard is None or not shard.leader:
             return False
@@ -296,7 +301,8 @@ class HostMembers:
         if not shards or any(shard.member and not _removal_is_committed(shard) for shard in shards.values()):
             return False
         # A joining node may appear removed because the entry that added it was truncated. That is impossible once it
-        # has applied the entry. A node removed before applying it keeps waiting, as no leader will send it.
+        # has applied the entry. A node that was removed before it applied the entry keeps waiting, because no leader
+        # will send the entry any more.
         return all(map(_removal_is_committed, self._awaited())) or _join_is_applied(shards[METADATA_SHARD])
 
     def _held(self) -> list[Consensus]:

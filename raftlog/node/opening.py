@@ -50,9 +50,9 @@ class Opened:
 def open_node(settings: HostSettings, *, offline: bool = False) -> Opened:
     """Lock the data directory, open the store and recover the log.
 
-    On failure nothing is left open. Errors about lost or damaged data say how to recover. With `offline`, the
-    caller is going to begin an epoch, so the directory may be unfinished, fenced or a duplicate, and the advice
-    does not apply.
+    On failure nothing is left open. Errors about lost or damaged data say how to recover. With `offline`, the caller is
+    going to begin an epoch, so the advice does not apply. The directory may then be unfinished, a duplicate, or barred
+    from starting because a peer is in a later epoch.
     """
     try:
         return _open(settings, offline)
@@ -71,7 +71,7 @@ def _remedy(settings: HostSettings) -> str:
             "If this node was never in a cluster, restore a backup of its whole data directory. In a cluster, do not: "
             f"{replace}."
         )
-    return f"If that is lost or damaged, replace this node: {replace}. Never start it from a backup."
+    return f"If the data is lost or damaged, replace this node: {replace}. Never start it from a backup."
 
 
 def _open(settings: HostSettings, offline: bool) -> Opened:

@@ -2,15 +2,15 @@
 
 The functions are pure and stateless, so a new leader resumes from the shard's configuration alone.
 
-- A new replica is added and promoted before an old one is removed, so the number of voters never falls below both its
-  initial and its final value. Only a shard at `VOTERS_MAX` removes a voter first. Removing a departing node waits for
-  an unreachable desired node only if the caller lists that node as awaited.
+- A new replica is added and promoted before an old replica is removed, so the number of voters never falls below the
+  lower of its initial and its final value. Only a shard at `VOTERS_MAX` removes a voter first. Removing a departing
+  node waits for an unreachable desired node only if the caller lists that node as awaited.
 - No change may leave the voters without a reachable majority.
 - Unreachable voters are removed first and the leader last.
 - A desired non-voting replica is a permanent learner. A voter whose vote moves elsewhere is demoted and keeps its data.
 - Replicas are swapped one for one: an unwanted replica is removed as soon as enough other voters are healthy, even if
-  more are still to be added, because those may be waiting for the disk space that removals free. The remaining replicas
-  must span as many zones as the desired ones.
+  more are still to be added, because the new replicas may be waiting for the disk space that removals free. The
+  remaining replicas must span as many zones as the desired replicas.
 """
 
 from __future__ import annotations
@@ -106,12 +106,12 @@ def interim_voters(
     ready: Collection[str],
     awaited: Collection[str] = (),
 ) -> frozenset[str]:
-    """Return the interim target voters: the desired ones, plus current voters that are `staying` in the cluster.
+    """Return the voters to aim for now: the desired voters, plus the current voters that are `staying` in the cluster.
 
     Current voters are kept until all desired nodes vote, because a desired node may be permanently down. At
-    `VOTERS_MAX`, one is given up only for a `ready` learner, which is reachable and caught up. Below that limit a
-    learner that is due to regain its vote is kept too, since it may be rebuilt before a new replica is. An `awaited`
-    node that is not yet desired has still to join, for example after losing its disk.
+    `VOTERS_MAX`, a current voter is removed only to make room for a `ready` learner, which is reachable and caught up.
+    Below that limit, a learner that is due to regain its vote is kept too, since it may be rebuilt before a new replica
+    is. An `awaited` node that is not desired yet still has to join, for example after losing its disk.
     """
     voters = {place.node for place in configuration.voters}
     has_all = desired <= voters and desired.issuperset(awaited)
@@ -160,8 +160,8 @@ def next_change(
         has_caught_up: Whether a node's replica is current enough to be promoted.
         reachable: The nodes that the leader hears from.
         awaited: Nodes for which even a departing node's removal waits while they are unreachable. Other desired nodes
-            may be permanently down. An awaited node that is not desired will be once it joins; until then the staying
-            nodes keep their replicas.
+            may be permanently down. An awaited node that is not desired yet will be desired once it joins. Until then
+            the staying nodes keep their replicas.
         full: Nodes with full disks, whose replicas are removed first.
         zones: Each node's zone, if zones are used.
     """
@@ -177,7 +177,7 @@ def next_change(
     )
     for_now = DesiredMembers(interim_voters(configuration, desired.voters, places, ready, awaited), desired.learners)
     now = _Planner(configuration, for_now, leader, reachable, ready)
-    # `remove_surplus` needs the final target: the interim one still includes the replicas to be removed.
+    # `remove_surplus` needs the final target, because the interim target still includes the replicas to be removed.
     return (
         now.drop_learner()
         or now.add_learner(places)
@@ -227,7 +227,8 @@ class _Planner:
     ) -> Change | None:
         """Remove an unwanted replica if enough other voters are `sound` (reachable and caught up).
 
-        A departing node goes before those that are `staying`, even if it leads, because an operation waits for it.
+        The replica of a departing node is removed before the replicas of `staying` nodes, even if it leads, because a
+        node operation is waiting for that removal.
         """
 
         def is_enough(left: frozenset[str]) -> bool:
@@ -257,7 +258,7 @@ class _Planner:
         return self._removal([place for place in voters if place.node not in self.desired.voters])
 
     def release(self) -> Change | None:
-        """Make a returning learner a permanent one if it is no longer a desired voter."""
+        """Make a returning learner a permanent learner if it is no longer a desired voter."""
         returning = [place for place in self.configuration.learners if place.returning]
         found = [place for place in returning if place.node not in self.desired.voters]
         return Demote(found[0].member) if found else None

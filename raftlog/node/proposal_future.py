@@ -30,7 +30,8 @@ class Answer(asyncio.Future[Result]):
     def set_exception(self, exception: type | BaseException) -> None:
         """Set the exception and schedule `at_once`.
 
-        It is deferred because the message that deposes a leader must be fully processed before the new leader is known.
+        The callback is deferred so that it can name the new leader, which is known only once the message that deposed
+        this node has been fully processed.
         """
         super().set_exception(exception)
         # A failed proposal is an ordinary outcome, which asyncio must not log if its proposer no longer waits.

@@ -18,7 +18,7 @@ from tallymq.raftlog.node.placement import NodePlace
 def rebalance(
     voters: Sequence[Collection[str]], nodes: Sequence[NodePlace], replication_factor: int
 ) -> list[frozenset[str]]:
-    """Return each shard's voters among `nodes`, given its present ones. A new shard has none."""
+    """Return each shard's new voters among `nodes`, given its present `voters`. A new shard has no present voters."""
     table = _Table(voters, nodes)
     for shard in range(len(voters)):
         table.resize(shard, min(replication_factor, len(nodes)))
@@ -46,7 +46,7 @@ class _Table:
             self._add(shard, self._best_outsider(shard))
 
     def spread_over_zones(self, shard: int) -> None:
-        """Move a shard's replicas to zones that have at least two fewer of them."""
+        """Move a shard's replicas to zones that hold at least two fewer of the shard's replicas."""
         while self._has_zones and len(self.voters[shard]) < len(self._zones):
             source = self._worst_voter(shard)
             if self._in_zone(shard, source) < 2:
@@ -78,7 +78,10 @@ class _Table:
                 yield source, target
 
     def _movable(self, source: str, target: str) -> Iterator[int]:
-        """Yield the shards that can move without harming their spread; first those that cost no further copy."""
+        """Yield the shards that can move from `source` to `target` without harming their spread over the zones.
+
+        Shards whose move costs no additional copy come first.
+        """
 
         def rank(shard: int) -> tuple[bool, bool, int]:
             return source in self._before[shard], target not in self._before[shard], _scatter(shard, target)

@@ -21,7 +21,9 @@ LOG = logging.getLogger(__name__)
 REST_S = 1.0
 """Minimum pause between a flush and the next pass."""
 REST_SHARE = 10
-"""The pause as a multiple of the last pass's duration, since each pass reads all entry locations. Not on a full disk.
+"""The pause between passes, as a multiple of the last pass's duration, since each pass reads all entry locations.
+
+On a full disk the pause is only `REST_S`.
 """
 REST_S_MAX = 3_600.0
 """Maximum pause. A stalled store can stretch a pass to days."""
@@ -32,7 +34,10 @@ COMMIT_POLL_S = 0.005
 STALLED_S_MAX = 1.0
 """The polling interval doubles up to this limit. A store can stall for hours, and each poll wakes every shard."""
 DUTY = 10
-"""Pauses as a multiple of the work between them, which keeps reclamation under a tenth of the loop's time."""
+"""Within a pass, each pause is this many times as long as the work before it.
+
+That keeps reclamation under a tenth of the loop's time.
+"""
 SHORT_DISK_PART = 10
 """Space counts as short below 1/N of the disk, or below twice `free_bytes_min` if that is more.
 
@@ -74,9 +79,9 @@ class Reclaimer:
     def serve(self, retain_after: Callable[[int, bool], int], on_damaged: Callable[[int, int], None]) -> None:
         """Connect reclamation to the node's snapshots.
 
-        `retain_after(shard, is_short)` returns the index after which all entries must be kept, or 0. A follower is
-        receiving a snapshot at that index or, unless space is short, the entries after it. `on_damaged(shard, index)`
-        reports live data that is unreadable and so pins its segment.
+        `retain_after(shard, is_short)` returns the index after which all entries must be kept, or 0. That index is set
+        while a follower receives a snapshot at the index or, unless space is short, while it receives the entries after
+        the snapshot. `on_damaged(shard, index)` reports live data that is unreadable and so pins its segment.
         """
         self._retain_after, self._reclaiming.on_damaged = retain_after, on_damaged
 
@@ -108,8 +113,8 @@ class Reclaimer:
     def note_space(self, free_bytes: int, *, is_full: bool, replicas_wait: bool) -> None:
         """Record the free disk space, and whether it is too little for writes or for new replicas.
 
-        New replicas wait for the space of removed ones, which is spread over all segments. That can take days, so it
-        gets no extra share of the loop's time.
+        New replicas wait for the space of removed replicas, which is spread over all segments. Reclaiming that space
+        can take days, so the work gets no extra share of the loop's time.
         """
         self._is_full, is_blocked = is_full, is_full or replicas_wait
         self._reclaiming.free_bytes = free_bytes
@@ -194,7 +199,8 @@ class Reclaimer:
         return min(2 * waits_s, STALLED_S_MAX)
 
     def _drop_prefix(self, shard: int, index: int) -> None:
-        # Being blocked counts as short: the lagging follower may itself be waiting for a replica that needs space.
+        # A blocked node keeps as little as a node that is short of space, because the lagging follower may itself be
+        # waiting for a replica that needs space.
         retain_after = self._retain_after(shard, self._reclaiming.is_short or self._reclaiming.is_blocked)
         index = min(index, retain_after) if retain_after else index
         term = self._log.term_at(shard, index)

@@ -19,7 +19,7 @@ from tallymq.raftlog.settings import HostSettings
 LOG = logging.getLogger(__name__)
 
 DUTY = 20
-"""Pauses as a multiple of the work between them, which keeps scrubbing under 5% of the loop's time."""
+"""Each pause is this many times as long as the work before it. That keeps scrubbing under 5% of the loop's time."""
 PAUSE_S_MIN = 0.001
 SLEEP_S_MAX = 60.0
 """Longest single sleep between passes, because the wall clock may jump."""

@@ -74,9 +74,9 @@ class ShardOwner(Protocol):
 
 
 class LeaderHint:
-    """The announced leader of a shard that has no replica on this node, which therefore receives no heartbeats.
+    """The announced leader of a shard that has no replica on this node, and so sends this node no heartbeats.
 
-    An announcement holds until one for the same or a later term arrives, or the leader disconnects.
+    An announcement holds until another announcement for the same or a later term arrives, or the leader disconnects.
     """
 
     def __init__(self) -> None:
@@ -98,11 +98,11 @@ class LeaderHint:
 class MemberChanges:
     """Submits one shard's membership changes, and binds its members to their data directories.
 
-    Bootstrap members come from settings, which do not identify a disk. The leader binds each one to the directory it
-    reports once it is connected, except during a leadership transfer. Changes requested while a bind is in flight are
-    queued rather than rejected, because their callers do not know about the bind.
+    Bootstrap members come from settings, which do not identify a disk. The leader binds each bootstrap member to the
+    directory that the member reports once it is connected, except during a leadership transfer. Changes requested while
+    a bind is in flight are queued rather than rejected, because their callers do not know about the bind.
 
-    `ended` is called on the loop when a change finishes, and `wake` when there is one to write.
+    `ended` is called on the loop when a change finishes, and `wake` when there is a change to write.
     """
 
     def __init__(self, consensus: Consensus, ended: Callable[[], None], wake: Callable[[], None]) -> None:
@@ -120,7 +120,10 @@ class MemberChanges:
             self._wake()
 
     def maybe_bind(self, directory_of: Callable[[str], bytes]) -> None:
-        """Bind the unbound members whose directory is known. `directory_of(node)` returns b"" if it is not."""
+        """Bind the unbound members whose directory is known.
+
+        `directory_of(node)` returns b"" for an unknown directory.
+        """
         consensus = self._consensus
         is_settled = consensus.configuration_index <= consensus.applied_index
         if self._waiting is not None or not is_settled or not consensus.is_ready or consensus.is_transferring:
@@ -413,7 +416,7 @@ class ShardHandle:
         return self._consensus.is_ready and not self._consensus.is_transferring and not self._pauses
 
     def pause(self) -> None:
-        """Keep proposals queued until `resume` has been called as often as this."""
+        """Keep proposals queued until each call of `pause` has been matched by a call of `resume`."""
         self._pauses += 1
 
     def resume(self) -> None:
@@ -435,7 +438,7 @@ class ShardHandle:
             _fail(proposal.waiter, error)
 
     def abandon(self, reason: str) -> None:
-        """Fail all proposals at shutdown: queued ones with ShardStopped, appended ones with OutcomeUnknown."""
+        """Fail all proposals at shutdown: with ShardStopped if still queued, and with OutcomeUnknown if appended."""
         self.refuse_waiting(ShardStopped(reason))
         for entry in list(self._appended):
             for proposal in self._appended.pop(entry):
@@ -455,7 +458,7 @@ class ShardHandle:
         try:
             payload = self._encode(taken)
         except (ValueError, TypeError, OverflowError) as error:
-            # Retry individually, so that one command with an out-of-range value does not fail the others.
+            # Encode the commands separately, so that one command with an out-of-range value does not fail the others.
             if len(taken) > 1:
                 for proposal in taken:
                     self._append([proposal])
@@ -504,7 +507,7 @@ class ShardHandle:
             return NotLeader(self.leader)
         if kind is ProposalKind.OVERLOADED:
             return Overloaded(f"shard {self.number} has too many unapplied entries")
-        return OutcomeUnknown(f"shard {self.number} lost its leader while this was being stored")
+        return OutcomeUnknown(f"shard {self.number} lost its leader while this request was being stored")
 
 
 def is_admitted(command: Command, taken: Accepts) -> bool:

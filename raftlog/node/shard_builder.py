@@ -38,7 +38,10 @@ COMMIT_UPDATE_LATE_MS = 50
 COMMIT_STEP_MS = 100
 """Interval at which followers apply a steady stream of small deferrable entries."""
 DEFER_MS = 40
-"""Until an uncommitted entry is also sent to deferred followers. Longer than a busy node's group commit."""
+"""How long an uncommitted entry waits before deferred followers get it too.
+
+This is longer than a busy node's group commit.
+"""
 
 
 class ShardHost(ShardOwner, Protocol):
@@ -51,13 +54,13 @@ class ShardHost(ShardOwner, Protocol):
         """Send a Raft message to another member."""
 
     def merge_heartbeat(self, shard: int, peer: str, term: int, index: int) -> bool:
-        """Queue an idle shard's heartbeat for a merged frame. Return False if the peer needs an ordinary one."""
+        """Queue an idle shard's heartbeat for a merged frame. Return False if the peer needs an ordinary heartbeat."""
 
     def may_copy(self) -> bool:
         """Return whether the rate limit allows sending old entries to a new replica now."""
 
     def copied(self, size_bytes: int) -> None:
-        """Count such entries against the rate limit."""
+        """Count the old entries that were sent to a new replica against the rate limit."""
 
     def notices(self, shard: int, effects: Sequence[Effect]) -> None:
         """Report the notices of an applied entry."""
@@ -134,7 +137,8 @@ def make_shard(
         send=partial(host.send, number),
         merge_heartbeat=partial(host.merge_heartbeat, number),
         now_ms=now_ms,
-        # Seeded once by the OS, to avoid a system call per leader message: each draws a new election timeout.
+        # Seed the generator once from the OS. Every message from a leader draws a new election timeout, which must not
+        # cost a system call.
         random=random.Random(),  # noqa: S311 - not used for security
         settings=_consensus_settings(settings, number, shard_count),
         applied_index=replica.applied_index,
@@ -162,10 +166,10 @@ def make_shard(
 def initial_places(settings: HostSettings, shard: int) -> tuple[tuple[Place, ...], tuple[Place, ...]]:
     """Return a shard's initial voters and learners, whose IDs are their node names. Both are empty on a joining node.
 
-    They depend only on node names and the initial replication factor, which are fixed. Bootstrap members that
-    disagreed here could each form a majority. Zones are honored afterwards, by ordinary membership changes. With the
-    default replication factor every bootstrap member votes in every shard, even beyond five: earlier versions allowed
-    that, and the other nodes of such a cluster still count them all.
+    The voters and learners depend only on node names and the initial replication factor, which are fixed. Bootstrap
+    members that disagreed here could each form a majority. Zones are honored afterwards, by ordinary membership
+    changes. With the default replication factor every bootstrap member votes in every shard, even beyond five: earlier
+    versions allowed that, and the other nodes of such a cluster still count them all.
     """
     if settings.joins:
         return (), ()

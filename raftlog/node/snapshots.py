@@ -99,7 +99,7 @@ class HostSnapshots:
         self._settings = SnapshotSettings(bytes_per_s=settings.snapshot_bytes_per_second)
         self._slots = Slots(self._settings.sends_max)
         self.rate = Rate(self._settings.bytes_per_s, now_ms())
-        """Limits all that this node sends to build replicas: snapshots, and old entries for new learners."""
+        """The rate limit on what this node sends to build replicas: snapshots, and old entries for new learners."""
         self.shards: dict[int, Snapshots] = {}
         for shard in shards:
             self.add_shard(shard)

@@ -19,9 +19,9 @@ LOG = logging.getLogger(__name__)
 
 POLL_S = 1.0
 KEPT_SHARE = 4
-"""Multiples of `flush_log_bytes` that may follow an unapplied entry before it is rewritten at the end of the log."""
+"""An unapplied entry is rewritten at the end of the log once this many times `flush_log_bytes` follow it."""
 FREE_SPACE_SHARE = 8
-"""Rewriting such entries may use at most 1/N of the free space."""
+"""The rewritten entries may take at most the free space divided by this number."""
 
 
 class Upkeep:
@@ -56,7 +56,8 @@ class Upkeep:
         self._begun = self._requested = self._completed = 0
         self._log_full = False
         self._free_bytes = 0
-        # Whether unapplied entries were rewritten since the last check, and the shards where that is impossible.
+        # Whether unapplied entries were rewritten since the last check, and the shards whose entries cannot be
+        # rewritten.
         self._has_repeated = False
         self._stuck: frozenset[int] = frozenset()
         self._ballast = ballast
@@ -116,7 +117,10 @@ class Upkeep:
         self._on_space(self._free_bytes)
 
     def _repeat_waiting(self) -> None:
-        """Rewrite long-uncommitted entries at the end of the log to unpin old segments; sooner if space is short."""
+        """Rewrite entries that have long been unapplied at the end of the log, so that old segments can be deleted.
+
+        If disk space is short, the entries are rewritten sooner.
+        """
         if self._log.scan_start.is_repeating:
             return
         if self._has_repeated:

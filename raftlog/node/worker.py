@@ -25,7 +25,10 @@ class Worker:
         self._work: queue.SimpleQueue[tuple[Callable[[], object], Done] | None] = queue.SimpleQueue()
         self._pending = 0
         self.finished = (0, 0.0)
-        """How many jobs have succeeded, and the seconds that they took together. The thread replaces both at once."""
+        """How many jobs have succeeded, and their total duration in seconds.
+
+        The thread replaces the pair atomically.
+        """
         self._began_s: float | None = None
         # A daemon thread, so that a hung disk cannot keep the process from exiting.
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
