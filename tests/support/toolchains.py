@@ -50,12 +50,6 @@ def go(folder: Path, *arguments: str, **environment: str) -> str:
     return run(folder, "go", *arguments, GOFLAGS="-buildvcs=false", **environment)
 
 
-def build_go(folder: Path) -> list[str]:
-    """Build the Go example into `folder` and return its command."""
-    go(EXAMPLES / "go", "build", "-o", str(folder / "bank"), ".")
-    return [str(folder / "bank")]
-
-
 def build_java(_folder: Path) -> list[str]:
     """Build the Java example and return its command."""
     return [program_path("java"), *QUICK_JVM, "-cp", compile_maven(EXAMPLES / "java"), "bank.Bank"]
