@@ -21,6 +21,7 @@ stamp as *foreign*. An operator may then *adopt* the stamp, which lets checks in
 from __future__ import annotations
 
 from collections.abc import Generator
+from typing import NamedTuple
 
 import xxhash
 
@@ -43,6 +44,13 @@ _MYSQL_APPLIERS = (
     "SELECT COUNT(*) FROM performance_schema.replication_applier_status "
     "WHERE service_state = 'ON' AND LEFT(channel_name, 17) <> 'group_replication'"
 )
+
+
+class Period(NamedTuple):
+    """The times of a first and a last heartbeat."""
+
+    first_ms: int
+    last_ms: int
 
 
 def identify_primary(dialect: str) -> Generator[Statement, Rows, Identity]:
@@ -131,6 +139,16 @@ def _may_be_replicating() -> Generator[Statement, Rows, bool]:
         if not is_forbidden(error):
             raise
         return True
+
+
+def periods_by_database() -> Generator[Statement, Rows, dict[int, Period]]:
+    """Return when this database has had which name, by the hash of the name."""
+    found = yield Statement(
+        f"SELECT SUBSTR(producer_group, {len(_SERVER) + 2}, 16), MIN(token), MAX(until_ms) FROM tallymq_relay "  # noqa: S608 - a constant
+        "WHERE owner = ? GROUP BY 1",
+        [_SERVER],
+    )
+    return {int(text(name), 16): Period(number(first_ms), number(last_ms)) for name, first_ms, last_ms in found.rows}
 
 
 def note_foreign(dialect: str, group: str, stamp: Stamp) -> Plain:

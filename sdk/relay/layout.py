@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from tallymq._db.steps import Rows, Statement, is_readable, text
 from tallymq.exceptions import ConfigurationError
 from tallymq.relay.catalog import Column, columns_of, quoted
+from tallymq.relay.identity import Epoch, Numbering
 from tallymq.relay.table import DEFAULT_COLUMNS, IDENTIFIER, MESSAGES, Table
 
 MIGRATE_HINT = "Create it with the SQL that `tallymq migrate` prints."
@@ -97,6 +98,12 @@ class Layout:
         is_bytes = part.endswith("_bytes") and self.dialect != "sqlite"
         return self.content[part] if is_bytes else text_as_bytes(self.dialect, self.content[part])
 
+    def numbering(self, epochs: Sequence[Epoch]) -> Numbering:
+        """Return what derives the ids of these rows."""
+        is_retry = self.table == REJECTED
+        has_microseconds = self.has_exact_clock or (self.name == MESSAGES and not is_retry)
+        return Numbering(epochs, is_retry, self.has_exact_clock, has_microseconds)
+
     def retries(self) -> Layout:
         """Return the layout of this table's rejected rows that are to be tried again."""
         condition = f"source_table = '{self.name}' AND refusal IS NULL"
@@ -157,17 +164,22 @@ def _copied_rows(dialect: str, table: Table, mapped: Mapping[str, Column]) -> st
     if not (time and time.is_time and mapped["id"].is_integer) or time.is_exact_clock or time.type.endswith("(6)"):
         return "1 = 1"
     if dialect == "postgresql":
-        # A restore builds a table's indexes after loading it, and CREATE DATABASE follows the rows of its template.
-        indexes = f"SELECT indexrelid FROM pg_index WHERE indrelid = to_regclass('{quoted(dialect, table.name)}')"  # noqa: S608 - a validated name
-        return (
-            f"age(xmin) >= LEAST((SELECT MIN(age(xmin)) FROM pg_class WHERE oid IN ({indexes})), "  # noqa: S608 - the same
-            "(SELECT age(xmin) FROM pg_database WHERE datname = current_database()))"
-        )
+        return loaded_rows(quoted(dialect, table.name))
     if dialect == "mysql":
         schema, _, name = table.name.rpartition(".")
         where = f"table_schema = {repr(schema) if schema else 'DATABASE()'} AND table_name = '{name}'"
         return f"{quoted(dialect, time.name)} < (SELECT MAX(create_time) FROM information_schema.tables WHERE {where})"  # noqa: S608 - validated names
     return "1 = 1"
+
+
+def loaded_rows(table: str) -> str:
+    """Return the condition that a row was already there when this copy of a PostgreSQL database was made."""
+    # A restore builds a table's indexes after loading it, and CREATE DATABASE follows the rows of its template.
+    indexes = f"SELECT indexrelid FROM pg_index WHERE indrelid = to_regclass('{table}')"  # noqa: S608 - a validated name
+    return (
+        f"age(xmin) >= LEAST((SELECT MIN(age(xmin)) FROM pg_class WHERE oid IN ({indexes})), "  # noqa: S608 - the same
+        "(SELECT age(xmin) FROM pg_database WHERE datname = current_database()))"
+    )
 
 
 def _condition(dialect: str, table: Table) -> Generator[Statement, Rows, str]:

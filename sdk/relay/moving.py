@@ -16,7 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import secrets
-from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Any
@@ -26,12 +26,11 @@ from tallymq._db.steps import Plain, Rows, Statement, begin, now_ms, number, tex
 from tallymq._outbox import reading
 from tallymq._outbox import rows as outbox
 from tallymq.databases import schema
-from tallymq.relay import registration
+from tallymq.relay import registration, source_rows
 from tallymq.relay.encoding import Rejection, encode_rows
 from tallymq.relay.holding import not_held
-from tallymq.relay.identity import Epoch, Numbering
+from tallymq.relay.identity import Epoch
 from tallymq.relay.layout import REJECTED, Layout
-from tallymq.relay.table import MESSAGES
 
 ROWS_MAX = 2_000
 BYTES_MAX = 4 * 1024 * 1024
@@ -59,10 +58,6 @@ _OVERVIEW = (
 """The rows after the first bring the table's notes along. Another relay may have begun an epoch since the last read."""
 
 
-class RowsChanged(Exception):
-    """Deleting by id did not remove exactly the rows that were read. Nothing was moved."""
-
-
 @dataclass(frozen=True, slots=True)
 class Batch:
     """The oldest rows of a table, in order: each one's id, and its values without NULLs, or None if too large."""
@@ -80,18 +75,14 @@ class Batch:
 
     def encoded(self) -> list[Outgoing | Rejection]:
         """Return the message of each row, or why it has none."""
-        layout = self.layout
-        is_retry = layout.table == REJECTED
-        has_microseconds = layout.has_exact_clock or (layout.name == MESSAGES and not is_retry)
-        numbering = Numbering(self.epochs, is_retry, layout.has_exact_clock, has_microseconds)
-        return encode_rows(layout.name, self.rows, numbering)
+        return encode_rows(self.layout.name, self.rows, self.layout.numbering(self.epochs))
 
 
 def probe(layout: Layout) -> Plain:
     """Run the statements of a move on no rows, so that the driver raises for a missing table or right."""
     yield from begin(layout.dialect)
     for each in (layout, layout.retries()):
-        yield Statement(_copying(each, "1 = 0"), [each.name, "", "", 0])
+        yield Statement(source_rows.copying(each, "1 = 0"), [each.name, "", "", 0])
         yield Statement(f"DELETE FROM {each.table} WHERE 1 = 0")
     yield Statement("UPDATE tallymq_intake SET token = 0 WHERE 1 = 0")
     yield Statement("ROLLBACK")
@@ -175,7 +166,7 @@ def _oldest(
         total += number(length)
         if chosen and total > BYTES_MAX:
             break
-        chosen.append((_hashable(identity), number(length)))
+        chosen.append((source_rows.hashable(identity), number(length)))
     return chosen
 
 
@@ -183,11 +174,11 @@ def _values(layout: Layout, ids: Sequence[object]) -> Generator[Statement, Rows,
     parts = layout.values()
     columns = ", ".join(parts.values())
     values: dict[object, dict[str, bytes]] = {}
-    for chunk, condition in _by_ids(layout, ids):
+    for chunk, condition in source_rows.by_ids(layout, ids):
         found: Any = yield Statement(f"SELECT {layout.id}, {columns} FROM {layout.table} WHERE {condition}", chunk)
         for identity, *row in found.rows:
             pairs = zip(parts, row, strict=True)
-            values[_hashable(identity)] = {part: bytes(value) for part, value in pairs if value is not None}
+            values[source_rows.hashable(identity)] = {part: bytes(value) for part, value in pairs if value is not None}
     return values
 
 
@@ -205,7 +196,7 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
         return False
     rejected = [(each, result) for each, result in zip(ids, results, strict=True) if isinstance(result, Rejection)]
     for why, run in groupby(rejected, key=lambda pair: pair[1]):
-        for chunk, condition in _by_ids(layout, [identity for identity, _why in run]):
+        for chunk, condition in source_rows.by_ids(layout, [identity for identity, _why in run]):
             yield _setting_aside(layout, condition, chunk, why)
     if layout.table == REJECTED:
         ids = [each for each, result in zip(ids, results, strict=True) if isinstance(result, Outgoing)]
@@ -215,13 +206,7 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
             "ON CONFLICT (source_table) DO UPDATE SET token = MAX(token, excluded.token)",
             [_highest_id(layout), max(map(number, ids))],
         )
-    deleted = yield from _delete(layout, ids)
-    if not deleted == len(ids) == len(set(ids)):
-        yield Statement("ROLLBACK")
-        raise RowsChanged(
-            f"Deleting {len(ids)} rows of {layout.name} by {layout.id} removed {deleted}, so none were moved. That "
-            "column must be unique and not NULL, and only relays may delete rows."
-        )
+    yield from source_rows.delete(layout, ids)
     if messages := [each for each in results if isinstance(each, Outgoing)]:
         yield from outbox.defer_many(layout.dialect, group, messages)
     yield Statement("COMMIT")
@@ -233,34 +218,4 @@ def _setting_aside(layout: Layout, condition: str, ids: Sequence[object], why: R
     if layout.table == REJECTED:
         # A row that is rejected again keeps its id, which is its place among the rows of its key.
         return Statement(f"UPDATE {REJECTED} SET refusal = ?, reason = ?, rejected_ms = ? WHERE {condition}", values)
-    return Statement(_copying(layout, condition), [layout.name, *values])
-
-
-def _copying(layout: Layout, condition: str) -> str:
-    """Return the insert that copies rows to tallymq_rejected inside the database, since they may be of any size."""
-    return (
-        f"INSERT INTO tallymq_rejected (source_table, refusal, reason, rejected_ms, {', '.join(layout.content)}) "
-        f"SELECT ?, ?, ?, ?, {', '.join(layout.content.values())} FROM {layout.table} WHERE {condition} "
-        f"ORDER BY {layout.order}"
-    )
-
-
-def _delete(layout: Layout, ids: Sequence[object]) -> Generator[Statement, Rows, int]:
-    deleted = 0
-    for chunk, condition in _by_ids(layout, ids):
-        sql = f"DELETE FROM {layout.table} WHERE {condition}"
-        if layout.dialect == "mysql" and layout.id_index:
-            sql = outbox.delete_by_join(layout.table, layout.id, len(chunk), layout.id_index, layout.id_parameter)
-        deleted += (yield Statement(sql, chunk)).count
-    return deleted
-
-
-def _by_ids(layout: Layout, ids: Sequence[object]) -> Iterator[tuple[Sequence[object], str]]:
-    """Yield the ids in chunks that fit one statement, each with its condition."""
-    for start in range(0, len(ids), schema.IDS_MAX):
-        chunk = ids[start : start + schema.IDS_MAX]
-        yield chunk, f"{layout.id} IN ({', '.join('?' * len(chunk))})"
-
-
-def _hashable(identity: object) -> object:
-    return bytes(identity) if isinstance(identity, memoryview | bytearray) else identity
+    return Statement(source_rows.copying(layout, condition), [layout.name, *values])

@@ -20,6 +20,7 @@ from tallymq._db.identity import identify
 from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq._outbox.rows import begin_watched
 from tallymq.databases import schema
+from tallymq.relay import restores
 from tallymq.relay.catalog import columns_of
 from tallymq.relay.identity import Epoch
 from tallymq.relay.layout import REJECTED, Layout
@@ -31,11 +32,18 @@ EPOCHS_MAX = 20
 """The most epochs that are kept. One ends with each restart of the database, and is dropped once its rows are sent."""
 TABLES_MAX = 1_000
 """The most source tables that are listed."""
-FORMER_DATABASE = "former database"
-"""The key of the row by which an operator names the database that a backup without notes was taken from."""
 OF_TABLE = "(source_table = ? OR source_table BETWEEN ? AND ?)"
 """Selects a table's own row and its notes, with the parameters of `keys_of`. In key order, its own row comes first."""
 
+_SET_ASIDE = (
+    "This database is a copy or a restored backup, and the original may have sent %d rows that waited in %s. Inboxes "
+    "would take them for new messages, so they were moved to tallymq_rejected as %s. Delete those that were sent, and "
+    "then run `tallymq relay retry --table %s`"
+)
+_UNKNOWN_ORIGIN = (
+    "The rows that wait in %s are older than the relay's records, and have no ids that survive a restore. If this "
+    "database is a backup whose rows have been sent since, inboxes take them for new messages"
+)
 _HAS_NEW_TABLES = {
     "sqlite": "SELECT 1 FROM pragma_table_info('tallymq_messages') WHERE INSTR(dflt_value, 'random')",
     "postgresql": "SELECT 1 FROM pg_attribute WHERE attrelid = to_regclass('tallymq_messages') "
@@ -59,6 +67,7 @@ class Notes:
     place: str
     """Identifies the server, the database and the table of the last epoch."""
     database: str
+    origin: restores.Origin
     epochs: tuple[Epoch, ...]
     created_at_column: str
     where: str
@@ -107,8 +116,10 @@ def register(layout: Layout) -> Generator[Statement, Rows, str]:
 
     The group is random, because the members of a group answer each other's checks and so must share one database.
     """
-    place = f"{(yield from identify(layout.dialect)).stamp.text} {layout.name}"
-    wanted = Notes(place, layout.database, (), layout.created_at_column, layout.where, layout.allows_row_security)
+    own = yield from identify(layout.dialect)
+    place, origin = f"{own.stamp.text} {layout.name}", (yield from restores.origin_of(layout, own))
+    options = layout.created_at_column, layout.where, layout.allows_row_security
+    wanted = Notes(place, layout.database, origin, (), *options)
     known = yield from find(layout.name)
     if known and known.notes and replace(known.notes, epochs=(), predecessor="") == wanted:
         return known.default_group
@@ -124,16 +135,45 @@ def register(layout: Layout) -> Generator[Statement, Rows, str]:
     if (locked := (yield from find(layout.name))) is None:
         yield Statement("ROLLBACK")
         return (yield from register(layout))
-    if locked.default_group != new_group:
-        epochs = yield from _continued(layout, place, layout.name, locked)
-    elif predecessor:
-        epochs = yield from _continued(layout, place, *predecessor)
+    name, before = (layout.name, locked) if locked.default_group != new_group else predecessor or ("", None)
+    notes = before.notes if before else None
+    database = notes.database if notes else (yield from restores.former_name(layout, own))
+    if before:
+        epochs = yield from _continued(layout, place, before, name, database or layout.database)
     else:
-        epochs = yield from _first_epochs(layout, new_group)
+        epochs = yield from _first_epochs(layout, new_group, database or layout.database)
+    count = yield from _set_repeats_aside(layout, origin, epochs, before, database)
     former_name = locked.notes.predecessor if locked.notes else predecessor[0] if predecessor else ""
     yield from _write(layout.name, replace(wanted, epochs=tuple(epochs), predecessor=former_name))
     yield Statement("COMMIT")
+    if count:
+        log.error(_SET_ASIDE, count, layout.name, restores.POSSIBLY_SENT, layout.name)
     return locked.default_group
+
+
+def _set_repeats_aside(
+    layout: Layout, origin: restores.Origin, epochs: Sequence[Epoch], before: Registration | None, database: str | None
+) -> Generator[Statement, Rows, int]:
+    """Set aside restored rows that would not get the ids that the original gave them, and return their number.
+
+    `database` is the name under which the waiting rows were written, or None if that was another, unknown one.
+    """
+    notes = before.notes if before else None
+    is_copy = origin.is_copy_of(notes.origin, layout.dialect) if notes else database != layout.database
+    if (notes and not is_copy) or not (oldest := (yield from restores.oldest_row(layout))):
+        return 0
+    # Without a registration, the original's relay has chosen another salt.
+    of_original = epochs if before else [replace(each, salt="") for each in epochs]
+    number_here, number_there = (layout.numbering(each).number_of(oldest) for each in (epochs, of_original))
+    has_same_id = number_here != "" and number_here == number_there
+    # A backup with neither a registration nor heartbeats does not show whether it had another name.
+    has_same_scope = database is not None if before or is_copy else not layout.database
+    if has_same_id and (has_same_scope or epochs[0].is_unregistered):
+        return 0
+    count = yield from restores.set_aside(layout, is_copy=is_copy)
+    if not (count or is_copy or has_same_id):
+        log.warning(_UNKNOWN_ORIGIN, layout.name)
+    return count
 
 
 def _predecessor(layout: Layout) -> Generator[Statement, Rows, tuple[str, Registration] | None]:
@@ -166,48 +206,33 @@ def _home_schema(dialect: str) -> Generator[Statement, Rows, str]:
     return text((yield Statement(_HOME_SCHEMA[dialect])).rows[0][0])
 
 
-def _first_epochs(layout: Layout, group: str) -> Generator[Statement, Rows, list[Epoch]]:
+def _first_epochs(layout: Layout, group: str, database: str) -> Generator[Statement, Rows, list[Epoch]]:
     """Return the epochs of a table that has no registration. It may be a backup from before the first relay ran."""
     current = Epoch(layout.scope, group)
     if (yield Statement(_HAS_NEW_TABLES[layout.dialect])).rows:
         name = layout.name.removeprefix(f"{(yield from _home_schema(layout.dialect))}.")
         return [(yield from _ended(layout, Epoch(f" {name}", group, is_unregistered=True))), current]
     # A relay before 0.4.0 may have sent the waiting rows, under the name that their database had.
-    if former := (yield from _former_database()):
-        return [(yield from _ended(layout, Epoch(f"{former} {layout.name}", group))), current]
+    if database != layout.database:
+        return [(yield from _ended(layout, Epoch(f"{database} {layout.name}", group))), current]
     return [current]
 
 
-def _continued(layout: Layout, place: str, name: str, known: Registration) -> Generator[Statement, Rows, list[Epoch]]:
-    """Return the epochs of a table that was registered under this name. A new one begins if the table has moved."""
+def _continued(
+    layout: Layout, place: str, known: Registration, name: str, database: str
+) -> Generator[Statement, Rows, list[Epoch]]:
+    """Return the epochs of a table that was registered under these names. A new one begins if the table has moved."""
     if known.notes is None:
-        database = (yield from _former_database()) or layout.database
-        epochs, has_moved = [Epoch(f"{database} {name}", known.default_group)], True
-        if epochs[0].scope == layout.scope:
-            yield from _warn_of_unknown_origin(layout)
-            return epochs
+        epochs = [Epoch(f"{database} {name}", known.default_group)]
+        has_moved = epochs[0].scope != layout.scope
     else:
-        database, epochs, has_moved = known.notes.database, list(known.notes.epochs), known.notes.place != place
+        epochs, has_moved = list(known.notes.epochs), known.notes.place != place
     # Without serial numbers, only rows with a UUID get derived ids, and those differ in any two databases.
     if not has_moved or layout.serial == "NULL":
         return epochs
     condition = layout.copied_rows if database != layout.database else "1 = 1"
     ended = [*epochs[:-1], (yield from _ended(layout, epochs[-1], condition))]
     return [*(yield from _with_rows(layout, ended))[1 - EPOCHS_MAX :], Epoch(layout.scope, secrets.token_hex(8))]
-
-
-def _former_database() -> Generator[Statement, Rows, str]:
-    found = yield Statement("SELECT producer_group FROM tallymq_intake WHERE source_table = ?", [FORMER_DATABASE])
-    return text(found.rows[0][0]) if found.rows else ""
-
-
-def _warn_of_unknown_origin(layout: Layout) -> Plain:
-    if layout.database and (yield Statement(f"SELECT 1 FROM {layout.table} WHERE {layout.condition} LIMIT 1")).rows:
-        log.warning(
-            "The relay before 0.4.0 did not record the name of this database. If it is a backup that was restored "
-            "under a new name, inboxes take the waiting rows of %s for new messages",
-            layout.name,
-        )
 
 
 def _ended(layout: Layout, epoch: Epoch, condition: str = "1 = 1") -> Generator[Statement, Rows, Epoch]:

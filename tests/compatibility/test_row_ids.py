@@ -16,8 +16,10 @@ ROW = INSERT + "('t', 'k', 'same')"
 SCHEMA = "import sys; from tallymq.databases.schema import statements; print(*statements(sys.argv[1]), sep='\\n')"
 MOVE = """
 import sys
+from tallymq._db import lineage
 from tallymq.relay import database, layout, moving, table
 ask = database.Database(sys.argv[1]).ask
+ask(lineage.heartbeat)
 found = ask(lambda dialect: layout.layout_of(dialect, table.table_of()))
 batch = ask(lambda _dialect: moving.read(found, "bank"))
 assert ask(lambda _dialect: moving.move(batch, batch.encoded(), "bank"))
@@ -51,9 +53,7 @@ def test_rows_keep_the_ids_that_0_3_gave_them(db: Db, copies: Copies, released) 
     new_backup = copies.dump(db)
     assert send(db) == send(copies.restore(new_backup)) == first
 
-    restored, name = copies.restore(old_backup), "" if db.dialect == "sqlite" else db.url.rpartition("/")[2]
-    restored.do(f"INSERT INTO tallymq_intake VALUES ('former database', '{name}', 0)")
-    assert send(restored) == first
+    assert send(copies.restore(old_backup)) == first
 
     # Both versions run side by side.
     keep(ROW)

@@ -38,9 +38,9 @@ class Copies:
             return subprocess.check_output([self._server.program("pg_dump"), db.url])
         return subprocess.check_output([*self._client("mariadb-dump"), db.url.rpartition("/")[2]])
 
-    def restore(self, dump: bytes) -> Db:
+    def restore(self, dump: bytes, prefix: str = "copy") -> Db:
         """Load a dump into a new database with a random name."""
-        name = f"copy_{secrets.token_hex(4)}"
+        name = f"{prefix}_{secrets.token_hex(4)}"
         if self._dialect == "sqlite":
             path = self._folder / f"{name}.db"
             made, url = Db(Bank("sqlite", lambda: sqlite3.connect(path))), f"sqlite:///{path}"

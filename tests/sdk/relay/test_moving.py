@@ -13,7 +13,7 @@ from tallymq import ConfigurationError
 from tallymq._base.records import RECORD_BYTES_MAX
 from tallymq._db.adapter import adapter_of
 from tallymq.proto.headers import RELAYED_HEADER, outbox_id
-from tallymq.relay import moving, status
+from tallymq.relay import moving, source_rows, status
 from tallymq.relay.encoding import Rejection, encode_rows, time_of
 from tallymq.relay.table import table_of
 from tests.sdk.relay.conftest import DIALECTS, GROUP, INSERT, Db, every_dialect
@@ -135,7 +135,7 @@ def test_a_relay_that_freezes_before_its_commit_loses_its_locks(db: Db, monkeypa
 @pytest.mark.parametrize("ids", [("1", "1"), ("1", "NULL")])
 def test_ids_that_do_not_identify_their_rows_move_nothing(db: Db, ids: tuple[str, str]) -> None:
     db.do("CREATE TABLE outbox (id INTEGER, body TEXT)", f"INSERT INTO outbox VALUES ({ids[0]}, 'a'), ({ids[1]}, 'b')")
-    with pytest.raises(moving.RowsChanged, match="unique and not NULL"):
+    with pytest.raises(source_rows.RowsChanged, match="unique and not NULL"):
         db.take(table_of("outbox", topic="t"))
     assert [db.count(each) for each in ("outbox", "tallymq_outbox", "tallymq_rejected")] == [2, 0, 0]
 

@@ -7,8 +7,10 @@ import uuid
 import pytest
 
 from tallymq._base.records import numbered, outgoing
+from tallymq._db import lineage
+from tallymq._db.identity import Identity
 from tallymq._outbox import rows as outbox
-from tallymq.relay import status
+from tallymq.relay import restores, status
 from tallymq.relay.table import table_of
 from tests.sdk.relay.conftest import DIALECTS, GROUP, INSERT, Db, every_dialect
 from tests.sdk.relay.copies import SERIAL, Copies, copies, send  # noqa: F401 - a fixture
@@ -120,6 +122,63 @@ def test_equal_rows_of_two_tables_get_different_ids(db: Db) -> None:
     create_outbox(db)
     db.do(f"CREATE TABLE other (id {SERIAL['sqlite']}, body, created_at)", own_row(2020), own_row(2020, "other"))
     assert send(db, OUTBOX) != send(db, table_of("other", topic="t"))
+
+
+def create_undated_outbox(db: Db) -> None:
+    db.do(f"CREATE TABLE outbox (id {SERIAL[db.dialect]}, body TEXT)")
+
+
+def set_aside(db: Db) -> list[str]:
+    sql = f"SELECT body FROM tallymq_rejected WHERE refusal = '{restores.POSSIBLY_SENT}' ORDER BY id"
+    return [body for (body,) in db.ask(sql)]
+
+
+@every_dialect
+def test_restored_rows_without_stable_ids_are_set_aside(db: Db, copies: Copies, caplog) -> None:
+    create_undated_outbox(db)
+    send(db, OUTBOX)
+    db.do("INSERT INTO outbox (body) VALUES ('a'), ('b')")
+    restored = copies.restore(copies.dump(db))
+    assert (len(send(db, OUTBOX)), set_aside(db), caplog.text) == (2, [], "")
+    assert (send(restored, OUTBOX), set_aside(restored)) == ([], ["a", "b"])
+    assert "may have sent 2 rows" in caplog.text
+    restored.do("INSERT INTO outbox (body) VALUES ('new')", "DELETE FROM tallymq_rejected WHERE body = 'a'")
+    restored.run(status.retry(db.dialect, OUTBOX, "", ()))
+    assert (len(send(restored, OUTBOX)), restored.count("tallymq_rejected")) == (2, 0)
+
+
+@pytest.mark.parametrize("db", DIALECTS[1:2], indirect=True)
+@pytest.mark.parametrize(("is_dated", "has_relay_run"), [(False, True), (False, False), (True, False)])
+def test_postgresql_shows_which_rows_were_restored(db: Db, copies: Copies, is_dated: bool, has_relay_run: bool) -> None:
+    (create_outbox if is_dated else create_undated_outbox)(db)
+    if has_relay_run:
+        send(db, OUTBOX)
+    db.do(own_row(2020) if is_dated else "INSERT INTO outbox (body) VALUES ('same')")
+    restored = copies.restore(copies.dump(db))
+    restored.do("INSERT INTO outbox (body) VALUES ('new')")
+    assert [(len(send(each, OUTBOX)), set_aside(each)) for each in (db, restored)] == [(1, []), (1, ["same"])]
+
+
+def test_a_first_relay_warns_of_waiting_rows_without_stable_ids_once(db: Db, caplog) -> None:
+    create_undated_outbox(db)
+    for _ in range(2):
+        db.do("INSERT INTO outbox (body) VALUES ('a')")
+        assert len(send(db, OUTBOX)) == 1
+    assert caplog.text.count("no ids that survive a restore") == 1
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("db", DIALECTS[1:], indirect=True)
+def test_a_backup_of_an_older_relay_needs_a_trace_of_its_former_name(db: Db, copies: Copies) -> None:
+    """The former database is gone, and only its heartbeat is left."""
+    db.run(lineage.heartbeat(db.dialect))
+    former = Identity(db.dialect, "shop.public" if db.dialect == "postgresql" else "shop", "").stamp
+    db.do(f"UPDATE tallymq_relay SET producer_group = 'server {former.database:016x} 0'")
+    db.do("INSERT INTO tallymq_intake VALUES ('tallymq_messages', 'relay-1', 1)", ROW)
+    dump = copies.dump(db)
+    unrelated = copies.restore(dump)
+    assert (send(unrelated), set_aside(unrelated)) == ([], ["same"])
+    assert send(copies.restore(dump, "shop")) == send(copies.restore(dump, "new_shop")) != []
 
 
 def test_random_digits_of_a_time_do_not_change_the_order(db: Db) -> None:
