@@ -165,7 +165,8 @@ def _copied_rows(dialect: str, table: Table, mapped: Mapping[str, Column]) -> st
         return "1 = 1"
     if dialect == "postgresql":
         return loaded_rows(quoted(dialect, table.name))
-    if dialect == "mysql":
+    # A DATETIME may be in another zone than the server's clock, and so seem hours younger than it is.
+    if dialect == "mysql" and time.type.startswith("timestamp"):
         schema, _, name = table.name.rpartition(".")
         where = f"table_schema = {repr(schema) if schema else 'DATABASE()'} AND table_name = '{name}'"
         return f"{quoted(dialect, time.name)} < (SELECT MAX(create_time) FROM information_schema.tables WHERE {where})"  # noqa: S608 - validated names

@@ -62,6 +62,15 @@ def test_equal_rows_of_two_copies_get_different_ids(db: Db, copies: Copies) -> N
     assert (len(set(restored)), {len(set(ids)) for ids in new}) == (1, {3})
 
 
+@pytest.mark.parametrize("db", DIALECTS[2:], indirect=True)
+def test_a_restored_row_with_a_time_in_another_zone_keeps_its_id(db: Db, copies: Copies) -> None:
+    db.do(f"CREATE TABLE outbox (id {SERIAL['mysql']}, body TEXT, created_at DATETIME)")
+    send(db, OUTBOX)
+    db.do("INSERT INTO outbox (body, created_at) VALUES ('same', NOW() + INTERVAL 8 HOUR)")
+    restored = copies.restore(copies.dump(db))
+    assert send(db, OUTBOX) == send(restored, OUTBOX) != []
+
+
 def test_rows_keep_their_ids_through_a_restore_of_a_restore(db: Db, copies: Copies) -> None:
     chain = [db]
     for _ in range(3):
