@@ -61,7 +61,7 @@ def identity_of_loop(caller: FrameType) -> Identify | None:
 
 
 def _name_of(target: Any, depth: int = 0) -> str:  # noqa: ANN401 - any kind of callable
-    """Name a callable, followed by the functions that it was given: `retry.wrapper(billing.bill)`."""
+    """Name a callable, followed by the code that it was given: `retry.wrapper(billing.bill)`."""
     given: list[object] = []
     while isinstance(target := _undecorated(target), functools.partial):
         given += [*target.args, *(target.keywords[each] for each in sorted(target.keywords))]
@@ -69,6 +69,7 @@ def _name_of(target: Any, depth: int = 0) -> str:  # noqa: ANN401 - any kind of 
     if inspect.ismethod(target):
         # Subclasses that inherit one method may do different work.
         name = f"{_class_name(target.__self__, depth)}.{getattr(target, '__name__', 'method')}"
+        given += _callbacks_of(target.__self__, depth)
     elif inspect.isbuiltin(target):
         name = target.__qualname__
     elif inspect.isfunction(target):
@@ -78,7 +79,8 @@ def _name_of(target: Any, depth: int = 0) -> str:  # noqa: ANN401 - any kind of 
         given += _closure_of(target)
     else:
         name = _class_name(target, depth)
-    functions = [each for each in given if each is not target and _is_function(each)] if depth < DEPTH_MAX else []
+        given += _callbacks_of(target, depth)
+    functions = [each for each in given if each is not target and _is_code(each)] if depth < DEPTH_MAX else []
     return f"{name}({', '.join(_name_of(each, depth + 1) for each in functions)})" if functions else name
 
 
@@ -91,9 +93,24 @@ def _undecorated(target: Any) -> Any:  # noqa: ANN401 - any kind of callable
         return target
 
 
-def _is_function(value: object) -> bool:
+def _is_code(value: object) -> bool:
+    """Return whether a value is a function or a class. Any other may differ between the processes of one program."""
     # Not isinstance(), which would evaluate lazy proxies such as Django's settings.
-    return type(value) in (FunctionType, MethodType, functools.partial)
+    return issubclass(type(value), (FunctionType, MethodType, functools.partial, type))
+
+
+def _callbacks_of(owner: object, depth: int) -> list[object]:
+    """Return the code in an object's attributes, such as `bill` for `Worker(bill)`, except for its own methods.
+
+    Objects deeper in a name often belong to libraries, whose attributes change with their versions.
+    """
+    attributes: dict[str, object] = {}
+    if not depth and not isinstance(owner, type):
+        # Not getattr(), which a proxy would forward.
+        with suppress(AttributeError):
+            attributes = object.__getattribute__(owner, "__dict__")
+    found = [value for _name, value in sorted(attributes.items()) if _is_code(value)]
+    return [each for each in found if getattr(each, "__self__", None) is not owner]
 
 
 def _closure_of(function: FunctionType) -> Iterator[object]:

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from tallymq import Step, Tally
 from tallymq._consume.handler_names import identity_of
 from tallymq.proto.broker_logic.handler_conflicts import Handler, LiveHandlers
 
@@ -68,6 +69,11 @@ class Shipping(Base):
     pass
 
 
+class Worker(Base):
+    def __init__(self, work, host=""):
+        self.work, self.host, self.again = work, host, self.handle
+
+
 def name_of(handler):
     return identity_of(handler)().name
 
@@ -77,6 +83,8 @@ def test_different_work_has_different_names():
         *(bill, ship, hiding(bill), hiding(ship), hiding(hiding(bill)), hiding(hiding(ship))),
         *(functools.partial(run, bill), functools.partial(run, work=ship)),
         *(Billing().handle, Shipping().handle, Billing(), Shipping(), print, [].append),
+        *(Worker(bill).handle, Worker(ship).handle, Worker(bill), Worker(ship)),
+        *(functools.partial(run, Billing), functools.partial(run, Shipping)),
         lambda message: message.ack(),
         lambda message: message.nack(),
     ]
@@ -87,7 +95,15 @@ def test_decorators_and_configured_values_do_not_change_an_identity():
     assert name_of(bill).endswith("test_handler_names.bill")
     for same in (wrapping(wrapping(bill)), functools.partial(wrapping(bill), _secret="private")):
         assert identity_of(same)() == identity_of(bill)()
-    assert identity_of(Billing().handle)() == identity_of(Billing().handle)()
+    assert identity_of(Worker(bill, "a").handle)() == identity_of(Worker(bill, "b").handle)()
+    assert name_of(Worker(bill).handle).endswith("Worker.handle(test_handler_names.bill)")
+
+
+def test_a_saga_is_named_after_itself(tmp_path):
+    tally = Tally("memory://handler-names", service="shop", database=f"sqlite:///{tmp_path}/shop.db")
+    for name in ("order", "refund"):
+        tally.saga(name, [Step("stock", group="warehouse")])
+    assert [each.identify().name for each in tally.consumers] == ["saga order", "saga refund"]
 
 
 def test_a_long_name_is_shortened_and_stays_distinct():
