@@ -1,12 +1,13 @@
 """Chooses the delivery path of a database transaction's messages: the service, or the outbox table.
 
 After the service has been unavailable once, messages go straight to the outbox, so that transactions do not each wait
-for a timeout. The relay detects recovery. While some shards still lack a leader, only transactions that publish to
-topics on those shards keep using the outbox.
+for a timeout. The outbox shipper detects the recovery. While some shards still lack a leader, only transactions that
+publish to topics on those shards keep using the outbox.
 
-A message whose key already has rows in the outbox always goes there too, which keeps the order per key. That query uses
-a separate connection, so it sees all committed rows whatever the application's isolation level. It runs while the
-application holds its row locks, so an earlier writer of the same rows has committed, outbox row included.
+A message whose key already has rows in the outbox always goes there too, which keeps the order per key. The query for
+such rows uses a separate connection, so it sees all committed rows whatever the application's isolation level. The
+query runs while the application holds its row locks, so an earlier writer of the same rows has committed, outbox row
+included.
 """
 
 from __future__ import annotations
@@ -34,31 +35,31 @@ class Deferred(Exception):
 
 
 def holding_topics(engine: Engine) -> frozenset[str]:
-    """Return the known topics on which a key's later rows wait behind a rejected one."""
+    """Return the known topics on which the later rows of a key wait behind a rejected row of that key."""
     return engine.routes.ordered_by_key if engine.settings.on_rejected == "wait" else frozenset()
 
 
 def may_hold_keys(engine: Engine, topic: str) -> bool:
-    """Return whether a topic is one of `holding_topics`, or may be one because its route is unknown."""
+    """Return whether a topic is in `holding_topics`, or might be because its route is still unknown."""
     is_unknown = engine.settings.on_rejected == "wait" and topic not in engine.routes.topics
     return is_unknown or topic in holding_topics(engine)
 
 
 async def refresh_order(engine: Engine, topics: Collection[str], timeout_s: float) -> None:
-    """Ask for the routes of these topics again, before a row passes a rejected one. Raises TallyError.
+    """Fetch the routes of these topics again, before a row is allowed to pass a rejected row. Raises TallyError.
 
     A topic may have been deleted and created again with key order, and a publish with the old route would succeed.
     """
     began, is_fresh = engine.loop.time(), False
     while topics and not is_fresh:
-        # This joins a running request, whose reply may be too old.
+        # This may join a request that is already running, whose reply may be too old. If so, loop again.
         engine.routes.refresh_soon(topics)
         is_fresh = engine.routes.asked_time >= began
         await engine.routes.refresh_by(began + timeout_s)
 
 
 class Outbox:
-    """Runs on the engine's loop. `reader` queries the database."""
+    """Decides whether messages must go to the outbox. Runs on the engine's loop; `reader` queries the database."""
 
     def __init__(self, engine: Engine, reader: Checker) -> None:
         self.group = engine.settings.group
@@ -76,7 +77,8 @@ class Outbox:
         hashes = sorted({outbox.key_hash(each) for each in messages if each.key})
         if not hashes:
             return
-        # The relay decides whether a message may pass a rejected row, since this client's route may be stale.
+        # Count rejected rows too, because this client's route may be stale. The shipper then decides whether the
+        # message may pass the rejected row.
         with_rejected = self._engine.settings.on_rejected == "wait"
         try:
             async with asyncio.timeout(timeout_s):
@@ -85,7 +87,8 @@ class Outbox:
         except ConfigurationError:
             raise
         except Exception as error:
-            # The outbox always keeps the order. If the database is down, the application's own statements will fail.
+            # Use the outbox, which keeps the order in any case. If the database is down, the application's own
+            # statements will fail.
             log.warning(
                 "The outbox cannot be searched for earlier messages of a key: %s: %s", type(error).__name__, error
             )

@@ -1,11 +1,12 @@
-"""Ships outbox rows as half messages, for servers before 0.3.0, and settles what any relay has left of those.
+"""Ships outbox rows as half messages, for servers before 0.3.0, and completes such shipments of other shippers.
 
-It follows the usual producer protocol. It stores half messages, then in one database transaction writes their markers
-and records each row's transaction id, and then sends the decisions. After a crash at any step, the check and the next
-relay agree on each row's outcome.
+The shipper follows the usual producer protocol. It stores half messages, then in one database transaction writes their
+markers and records each row's transaction id, and then sends the decisions. After a crash at any step, the check and
+the next shipper agree on each row's outcome.
 
 The rows of one shard form one transaction, with one marker and one decision, and become visible together in order. A
-transaction never spans shards: they learn of a decision at different times, so a later shipment could overtake it.
+transaction never spans shards: shards learn of a decision at different times, so a later shipment could overtake the
+transaction.
 """
 
 from __future__ import annotations
@@ -49,11 +50,11 @@ ASK_S = 3.0
 SKIP_S = 10.0
 """How long a topic is skipped when it has rows in a transaction whose outcome is not yet known."""
 FOREIGN_S = 600.0
-"""How long a transaction that this client may not decide is left to its own producer and to checks."""
+"""How long a transaction that this client is not allowed to decide is left to its own producer and to checks."""
 
 
 class RelayRuntime(Protocol):
-    """The part of the client's runtime that the relay uses."""
+    """The part of the client's runtime that the outbox shipper uses."""
 
     async def rolled_back(self, handles: Sequence[HalfHandle]) -> None:
         """Send rollbacks for these half messages."""
@@ -63,7 +64,7 @@ class RelayRuntime(Protocol):
 
 
 class ShipmentStamps:
-    """Names the relay's database in its half messages. It asks for the identity again only after that has changed."""
+    """Stamps a shipper's half messages with its database. The identity is cached until the database changes."""
 
     def __init__(self, checker: Checker) -> None:
         self._checker = checker
@@ -79,7 +80,7 @@ class ShipmentStamps:
         return self._identity.stamped(relayed(message))
 
     def record(self, shipping: Generator[Statement, Rows, bool]) -> Generator[Statement, Rows, bool]:
-        """Run `record`. Return False, with no change, if the stamp names another database."""
+        """Run the steps of the function `record`. Return False, with no change, if the stamp names another database."""
         assert self._identity is not None
         try:
             return (yield from only_in(self._identity, shipping))
@@ -90,7 +91,10 @@ class ShipmentStamps:
 
 
 class HalfShipper:
-    """Runs on the engine's loop. It adds the topics that must wait to the relay's `skipped_until`."""
+    """Ships rows as half messages. Runs on the engine's loop.
+
+    It adds the topics that must wait to `skipped_until`, which it shares with the shipper's loop.
+    """
 
     def __init__(
         self,
@@ -108,7 +112,9 @@ class HalfShipper:
         self._cross_shard = CrossShardPreparer(engine, self._stamps.mark)
         self._skipped_until = skipped_until
         self._left_until: dict[str, float] = {}
-        """Topics with transactions that this client may not decide, each with the loop time until which others may."""
+        """The topics with transactions that this client is not allowed to decide. Each has the loop time until which
+        the decision is left to others.
+        """
 
     async def ship(self, held: Round, chosen: Sequence[Row], timeout_s: float) -> list[Failure]:
         """Ship rows and delete them. Raises TallyError or a driver error; `settle` then completes the shipment."""
@@ -124,20 +130,20 @@ class HalfShipper:
             return [Failure(chosen, error)]
         except BaseException:
             if stored:
-                # With no handles the call would mean "outbox rows were written", and wake the relay in a busy loop.
+                # With no handles the call would mean "outbox rows were written", and wake the shipper in a busy loop.
                 await self._halves.leave_to_check(_distinct(stored))
             raise
         if not _is_in_order(chosen, stored):
             await self._halves.rolled_back(_distinct(stored))
-            return [Failure(chosen, Unavailable("A retried frame was overtaken by a later one."))]
+            return [Failure(chosen, Unavailable("A retried frame was overtaken by a later frame."))]
         identities = [(row.number, stored[row.number].id) for row in chosen]
         try:
             if await self._checker.run_in_time(lambda dialect: self._stamps.record(record(dialect, held, identities))):
                 await self._delete(await self._confirm(stored))
                 return []
         finally:
-            # Until now checks were answered UNKNOWN, since they would commit in arbitrary order. If only the reply to
-            # COMMIT was lost, the next round finds the transaction ids in the rows.
+            # Until now checks were answered UNKNOWN, since checks would commit the messages in arbitrary order. If only
+            # the reply to COMMIT was lost, the next round finds the transaction ids in the rows.
             await self._halves.leave_to_check(_distinct(stored))
         await self._halves.rolled_back(_distinct(stored))
         return []
@@ -145,7 +151,7 @@ class HalfShipper:
     def _by_shard(self, chosen: Sequence[Row]) -> list[list[Row]]:
         """Group the rows by shard, in order. Rows without a key are grouped by topic, since they go to one queue.
 
-        No group spans shards: it would have to wait for each of them.
+        No group spans shards, because such a group would have to wait for each of its shards.
         """
         shards: dict[int | str, list[Row]] = {}
         for row in chosen:
@@ -155,9 +161,9 @@ class HalfShipper:
         return list(shards.values())
 
     async def _store(self, rows_of_shard: Sequence[Row], stored: dict[int, HalfHandle], deadline: float) -> None:
-        """Store the rows as one transaction, or as one each if some node does not support that."""
+        """Store the rows as one transaction, or as one transaction per row if some node does not support that."""
         messages = [row.outgoing for row in rows_of_shard]
-        # A check sees only the first message, so that one must have space for the outbox header.
+        # A check sees only the first message, so that message must have room for the outbox header.
         may_combine = len(rows_of_shard) > 1 and is_relayed(relayed(messages[0]))
         cross_shard = await self._cross_shard.prepare(messages, deadline) if may_combine else None
         if cross_shard is not None:
@@ -196,7 +202,7 @@ class HalfShipper:
         self._cleaner.confirmed(handle.id)
 
     async def settle(self, held: Round) -> None:
-        """Resolve rows that a relay shipped but did not confirm.
+        """Resolve the rows that a shipper has sent as half messages, but whose commit it has not confirmed.
 
         While an outcome is unknown, only later rows of the same topics wait.
         """
@@ -211,8 +217,8 @@ class HalfShipper:
                     # The service forgets a transaction an hour after its decision. The marker shows that it committed.
                     pass
                 except AlreadyRolledBack as error:
-                    # An operator rolled it back, or a check that found no marker. The application's work did commit, so
-                    # the rows are kept for inspection.
+                    # The transaction was rolled back by an operator, or by a check that found no marker. The
+                    # application's work did commit, so the rows are kept for inspection.
                     log.error("Transaction %s of the outbox was rolled back in the service; its rows stay", identity)
                     await self._set_aside(numbers, error, identity)
                     continue
@@ -240,7 +246,7 @@ class HalfShipper:
         request = admin_pb2.GetTransactionRequest(transaction_id=message_id_bytes(identity))
         reply = await self._engine.cluster.call(ADMIN + "GetTransaction", request, admin_pb2.GetTransactionReply, ASK_S)
         if reply.transaction.state == admin_pb2.TRANSACTION_STATE_COMMITTED:
-            # Do not send the commit again: that may be rejected if the relay that shipped it had another certificate.
+            # Do not send the commit again. It might be rejected if the original shipper had another certificate.
             self._cleaner.confirmed(identity)
         else:
             await self._decide(handle_of(reply.transaction, identity))
@@ -256,7 +262,7 @@ class HalfShipper:
 def record(dialect: str, held: Round, identities: Sequence[tuple[int, str]]) -> Generator[Statement, Rows, bool]:
     """Record each row's transaction and write the markers. Return False, with no change, if the lease was lost.
 
-    It may be repeated after the reply to its COMMIT was lost.
+    These steps may be repeated if the reply to their COMMIT was lost.
     """
     yield from begin_watched(dialect)
     transactions = _by_transaction(identities)
@@ -311,7 +317,7 @@ def _is_in_order(chosen: Sequence[Row], stored: Mapping[int, HalfHandle]) -> boo
 
 
 def _distinct(stored: Mapping[int, HalfHandle]) -> list[HalfHandle]:
-    """Return the distinct handles. Several rows may share one."""
+    """Return the distinct handles. Several rows may share a handle."""
     return list({half.id: half for half in stored.values()}.values())
 
 

@@ -1,14 +1,17 @@
-"""The SQL of a relay's rounds, and of the lease that lets one relay of a producer group ship at a time.
+"""The SQL of the outbox shipper's rounds, and of the lease that lets one shipper of a producer group work at a time.
 
-A round is one transaction. It raises the fencing token, deletes the rows of the last shipment, and reads the next. Its
-COMMIT proves that the relay is not superseded, that it has read the primary, and that a synchronous replica has both
-the deletion and the rows.
+A round is one database transaction. It raises the fencing token, deletes the rows of the last shipment, and reads the
+rows of the next. The invariant is that rows are published only after the round that read them has committed. That
+COMMIT proves that the shipper has not been superseded, that it has read the primary, and that a synchronous replica has
+both the deletion and the rows.
 
 A group has two rows in `tallymq_relay`, which every release has created:
-    - The lease, under the group's name. Its token fences shipments of half messages. It is LOCKED for as long as a
-        waiting row may have been published.
-    - The source, under a name that no group can have. Its token fences publishes, and `until_ms` is its id: a
-        random half, and a hash of the database, so that a copy does not replace what shards remember of the original.
+    - The lease row, under the group's name. Its token is the fencing token for shipments of half messages. The token is
+      LOCKED for as long as any waiting row may already have been published.
+    - The source row, under a name that no group can have. The source is this outbox as the shards know it. The row's
+      token is the fencing token for publishes, and its `until_ms` holds the source's id. Half of that id is random, and
+      half is a hash of the database, so that a copy of the database does not overwrite what shards remember of the
+      original.
 """
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"
@@ -30,17 +33,18 @@ from tallymq.databases import schema
 LEASE_MS = 5_000
 """The lease duration, by the database's clock. An early takeover wastes a shipment but loses no message."""
 LEASE_MS_MAX = 60_000
-"""A lease that lasts longer came from a wrong clock, and is ignored. Released clients take 30 s."""
+"""A lease that lasts longer than this came from a wrong clock, and is ignored. Released clients take 30 s leases."""
 LOCKED = 2**63 - 1
-"""Relays before 0.3.0 would send published rows again, but cannot raise this token. On SQLite it becomes a float, with
-which they cannot record a shipment."""
+"""The highest possible token, which locks out shippers before 0.3.0. They would send published rows again, but they
+cannot raise this token. On SQLite the raised token becomes a float, with which they cannot record a shipment.
+"""
 
 _HELD = "producer_group = ? AND owner = ? AND token = ?"
 
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """The lease and its work: rows that were sent as half messages but not confirmed, or else rows to ship."""
+    """A held lease and its work: half messages that were shipped but not confirmed, or else the rows to ship."""
 
     group: str
     owner: str
@@ -50,26 +54,28 @@ class Round:
     topics: Mapping[str, Collection[str]] = field(default_factory=dict)
     """The topics of each shipped transaction."""
     source: bytes = b""
-    """The id under which to publish the rows. Empty for half messages."""
+    """The source id under which to publish the rows. Empty if they are shipped as half messages."""
     unfenced: frozenset[str] = frozenset()
-    """The topics of waiting rows that an earlier relay may have published."""
+    """The topics whose waiting rows an earlier shipper may have published. Each must be taken over with `Tenure.fence`
+    before its rows are shipped.
+    """
 
 
 @dataclass(slots=True)
 class Published:
-    """What a relay has learned from the service since its last round."""
+    """What a shipper has learned from the service since its last round."""
 
     numbers: list[int] = field(default_factory=list)
-    """The rows that it has published."""
+    """The ids of the rows that this shipper has published."""
     names: list[bytes] = field(default_factory=list)
-    """The rows that an earlier relay has published, as `rows.names_of` gave them."""
+    """The rows that an earlier shipper has published, encoded by `rows.names_of`."""
     token_min: int = 0
     fenced: set[str] = field(default_factory=set)
-    """The topics that it has fenced, or that no longer exist."""
+    """The topics that this shipper has taken over, or that no longer exist."""
 
 
 HELD_ELSEWHERE = Round("", "", 0)
-"""The result when another relay holds the lease. If that relay is dead, its lease expires after LEASE_MS."""
+"""The result when another shipper holds the lease. If that shipper is dead, its lease expires after LEASE_MS."""
 
 
 def claim(
@@ -82,12 +88,12 @@ def claim(
 ) -> Generator[Statement, Rows, Round | None]:
     """Take a group's lease and read its next work, leaving out the topics in `held_back`.
 
-    Return HELD_ELSEWHERE if another relay has the lease, and None if there is nothing to do.
+    Return HELD_ELSEWHERE if another shipper has the lease, and None if there is nothing to do.
     """
     holder, has_work = yield from _look(dialect, group)
     if not has_work and holder == owner:
         # Release the lease, so that the next client to write a row can ship it at once. Then look again: a client that
-        # has just found the lease taken relies on this relay.
+        # has just found the lease taken relies on this shipper.
         yield from leave(group, owner)
         holder, has_work = yield from _look(dialect, group)
     if not has_work:
@@ -104,7 +110,8 @@ def claim(
     shipped, topics = yield from reading.unconfirmed(group, held_back)
     found = Round(group, owner, taken[0], shipped=shipped, topics=topics)
     if not shipped and taken[0] == LOCKED:
-        # The source comes first: until it is taken, a relay whose lease has expired can still read and delete rows.
+        # Take the source row before reading. Until it is taken, a shipper whose lease has expired can still read and
+        # delete rows.
         found = replace((yield from _take_source(dialect, found)), unfenced=(yield from reading.topics(group)))
     if not shipped:
         found = replace(found, rows=(yield from reading.oldest(dialect, group, held_back, holding)))
@@ -120,7 +127,7 @@ def claim(
 def advance(
     dialect: str, last: Round, published: Published, held_back: Collection[str] = (), holding: Collection[str] = ()
 ) -> Generator[Statement, Rows, Round | None]:
-    """Run the next round of a relay that publishes. Return None, with no change, if it was superseded."""
+    """Run the next round of a shipper that publishes. Return None, with no change, if the shipper was superseded."""
     if not (token := (yield from _finish(dialect, last, published))):
         return None
     if published.fenced:
@@ -131,7 +138,7 @@ def advance(
 
 
 def release(dialect: str, last: Round, published: Published, *, has_doubt: bool) -> Plain:
-    """End the rounds of a relay that publishes. The lease stays locked if a waiting row may have been published."""
+    """End the rounds of a shipper that publishes. The lease stays locked if a waiting row may have been published."""
     if token := (yield from _finish(dialect, last, published, is_last=True)):
         if not has_doubt and last.unfenced <= published.fenced:
             yield Statement("UPDATE tallymq_relay SET token = ? WHERE producer_group = ?", [token, last.group])
@@ -139,19 +146,19 @@ def release(dialect: str, last: Round, published: Published, *, has_doubt: bool)
 
 
 def renew(dialect: str, group: str, owner: str) -> Plain:
-    """Extend the lease, unless it was released or another relay has taken it."""
+    """Extend the lease, unless it was released or another shipper has taken it."""
     sql = f"UPDATE tallymq_relay SET until_ms = {_expiry(dialect)} WHERE producer_group = ? AND owner = ?"
     yield Statement(f"{sql} AND until_ms > 0", [group, owner])
 
 
 def leave(group: str, owner: str) -> Plain:
-    """Release the lease if this relay holds it, so that others need not wait for it to expire."""
+    """Release the lease if this shipper holds it, so that others need not wait for it to expire."""
     sql = "UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = ? AND owner = ? AND until_ms > 0"
     yield Statement(sql, [group, owner])
 
 
 def raise_token(held: Round, token: int) -> Generator[Statement, Rows, bool]:
-    """Replace the token of a round. Return False if its relay was superseded."""
+    """Replace the fencing token of a round. Return False if its shipper was superseded."""
     name = _source_row(held.group) if held.source else held.group
     sql = f"UPDATE tallymq_relay SET token = ? WHERE {_HELD}"
     return (yield Statement(sql, [token, name, held.owner, held.token])).count == 1
@@ -163,7 +170,7 @@ def _finish(
     """Begin a round and delete the published rows. Return its token, or roll back and return 0."""
     yield from begin_watched(dialect)
     if is_last:
-        # Like a claim, lock the lease before the source.
+        # Lock the lease row before the source row, in the same order as `claim`.
         yield Statement("UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = ?", [last.group])
     token = max(last.token + 1, published.token_min)
     if not (yield from raise_token(last, token)):
@@ -174,7 +181,7 @@ def _finish(
 
 
 def _look(dialect: str, group: str) -> Generator[Statement, Rows, tuple[str, bool]]:
-    """Return the lease's holder, and whether there are rows or a lease that a dead relay has left locked."""
+    """Return the lease's holder, and whether there is work: rows, or a lease that a dead shipper has left locked."""
     lease = "FROM tallymq_relay WHERE producer_group = ?"
     abandoned = f"SELECT 0 {lease} AND token >= {LOCKED} AND NOT {_is_leased(dialect)}"
     work = f"COALESCE(({reading.ANY_WAITING}), ({reading.ANY_UNCONFIRMED}), ({abandoned}))"
@@ -185,11 +192,14 @@ def _look(dialect: str, group: str) -> Generator[Statement, Rows, tuple[str, boo
 def _take(
     dialect: str, taking: Statement, name: str, owner: str, first_ms: int
 ) -> Generator[Statement, Rows, tuple[int, int] | None]:
-    """Update a row of `tallymq_relay`, which may be missing. Return its two numbers if `owner` has it now."""
+    """Run `taking` on a row of `tallymq_relay`, after inserting the row if it is missing.
+
+    Return the row's `token` and `until_ms` if `owner` holds the row now, and otherwise None.
+    """
     query = Statement("SELECT owner, token, until_ms FROM tallymq_relay WHERE producer_group = ?", [name])
     yield taking
     if not (found := (yield query).rows):
-        # Insert only if the row is missing. On MySQL the insert would lock an existing row and block other relays.
+        # Insert only if the row is missing. On MySQL the insert would lock an existing row and block other shippers.
         verb, ending = schema.INSERT_OR_IGNORE[dialect]
         columns = "producer_group, owner, token, until_ms"
         yield Statement(f"{verb} tallymq_relay ({columns}) VALUES (?, '', 0, ?){ending}", [name, first_ms])
@@ -207,7 +217,7 @@ def _take_source(dialect: str, claimed: Round) -> Generator[Statement, Rows, Rou
 
 
 def _with_own_id(dialect: str, held: Round) -> Generator[Statement, Rows, Round]:
-    """Tie the source's id to this database, once no waiting row can have been published under the former one."""
+    """Tie the source's id to this database, once no waiting row can have been published under the former id."""
     if held.unfenced:
         return held
     database = xxhash.xxh32_digest(repr((yield from identify(dialect)).stamp[:2]).encode())

@@ -1,4 +1,4 @@
-"""Decides how long a relay gathers rows before its next round."""
+"""Decides how long the outbox shipper lets rows accumulate before its next round."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ WINDOW_S = 0.15
 
 
 class Pacing:
-    """A round has a fixed cost, here, in the database and on each node.
+    """Computes the pause between rounds. Every round has a fixed cost in this process, the database and the nodes.
 
-    The load is the number of cores that this process would need to give each row a round of its own. At a low one, a
-    pause only delays messages. At a high one, rounds would run back to back and take their time from the senders. The
-    size of a shipment says nothing, since every pause makes the next one large.
+    The load is the number of cores that this process would need to give each row a round of its own. At a low load, a
+    pause only delays messages. At a high load, rounds would run back to back and take CPU time from the application's
+    transactions. The size of a shipment is no measure of load, since every pause makes the next shipment large.
     """
 
     def __init__(self) -> None:
@@ -26,6 +26,6 @@ class Pacing:
     def pause_s(self, now_s: float, rows: int, cpu_s: float) -> float:
         """Return the pause after a round that has left no backlog, given the process's CPU time during it."""
         self._rate = self._rate * math.exp(min(0.0, self._time_s - now_s) / WINDOW_S) + rows / WINDOW_S
-        # One slow round, as with a garbage collection, does not count.
+        # Use the cheaper of the last two rounds, so that one slow round, as with a garbage collection, does not count.
         cost_s, self._cpu_s, self._time_s = min(cpu_s, self._cpu_s), cpu_s, now_s
         return min(PAUSE_S_MAX, GAIN * cost_s * max(0.0, self._rate * cost_s - LOAD_MIN))

@@ -1,7 +1,8 @@
 """The SQL that finds the outbox rows to ship next.
 
-Every read starts at the oldest row. There is no cursor, which a slow transaction's row would appear behind. A row waits
-behind another group's row of its key and, on the topics that a relay passes as `holding`, behind a rejected one.
+Every read starts at the oldest row. A cursor would miss the row of a slow transaction, which gets its id early and
+becomes visible late. A row waits behind an earlier row of its key that belongs to another producer group. On the topics
+that the shipper passes as `holding`, it also waits behind a rejected row of its key.
 
 Each statement sees its own snapshot, and a retry or a slow commit can add a waiting row between two of them. So a later
 statement must confirm that the pages hold all earlier rows of a key. Otherwise the key waits for the next round.
@@ -30,7 +31,9 @@ ROWS_MAX = 2_000
 BYTES_MAX = 4 * 1024 * 1024
 """The most record bytes per shipment. A single larger row is still shipped."""
 INLINE_BYTES_MAX = 2_048
-"""A page brings records up to this size along. The others are read once they are chosen: one may have 4 MiB."""
+"""The query for a page includes records up to this size. Larger records, which may have 4 MiB, are read only once they
+are chosen.
+"""
 
 _NUMBER_MAX = 2**63 - 1
 ANY_WAITING, ANY_UNCONFIRMED = (
@@ -60,7 +63,8 @@ _KEYS = (
 )
 """For each key: a checksum of the group's waiting rows, the first row of another group, and the first rejected row.
 
-A rejected half message keeps its transaction when it is retried, and counts as rejected until that is settled.
+A row that was rejected as a half message keeps its transaction id when it is retried. It counts as rejected until that
+transaction is settled.
 """
 
 
@@ -95,8 +99,9 @@ def is_backlog(messages: Sequence[Outgoing]) -> bool:
 def unconfirmed(
     group: str, held_back: Collection[str]
 ) -> Generator[Statement, Rows, tuple[list[tuple[int, str]], dict[str, set[str]]]]:
-    """Return the rows that were sent as half messages, with their transactions, and the topics of each of those."""
-    # These are at most a shipment or two, whatever the backlog. Sort them here, so that the query can use the index.
+    """Return the rows that were sent as half messages, with their transactions, and each transaction's topics."""
+    # These rows are at most a shipment or two, whatever the backlog. Sort them here, so that the query can use the
+    # index.
     found = yield Statement(
         "SELECT row_id, txn_id, topic FROM tallymq_outbox WHERE producer_group = ? AND txn_id > '' AND refusal IS NULL",
         [group],
@@ -135,7 +140,10 @@ def has_rows(group: str, up_to: int, holding: Collection[str] = ()) -> Generator
 
 
 def not_held(holding: Collection[str]) -> str:
-    """Return the condition that a row's key has no rejected row. The topics are its parameters. It scans the table."""
+    """Return the SQL condition that a row's key has no rejected row.
+
+    Its parameters are the topics in `holding`. Evaluating it scans the table.
+    """
     rejected = f"refusal IS NOT NULL AND key_hash <> 0 AND {one_of('topic', holding)}"
     return f"key_hash NOT IN (SELECT key_hash FROM tallymq_outbox WHERE {rejected})" if holding else "1 = 1"
 
@@ -162,7 +170,7 @@ def _page(
             if found.rows:
                 rows = sorted([*rows, *found.rows], key=lambda row: number(row[0]))[:ROWS_MAX]
             if len(rows) == ROWS_MAX:
-                # There may be thousands of topics. From the remaining ones, only older rows matter.
+                # There may be thousands of topics. From the remaining topics, only older rows matter.
                 before = number(rows[-1][0])
     return rows
 

@@ -1,7 +1,10 @@
-"""The loop that sends a producer group's outbox rows, once each and in order per key, however many relays run.
+"""The outbox shipper: the loop that sends a producer group's outbox rows, once each and in order per key.
 
-In outbox mode the relay lingers: after a shipment it keeps the lease and polls quickly for a moment. A shipment then
-costs one database commit and one publish, and the rows of other processes are as prompt as its own.
+That holds however many shippers of the group run. `leases` and `shipping` state the invariants behind it.
+
+In outbox mode the shipper lingers: after a shipment it keeps the lease and polls quickly for a moment. A shipment then
+costs one database commit and one publish, and the rows of other processes go out as promptly as the rows of its own
+process.
 """
 
 from __future__ import annotations
@@ -46,9 +49,9 @@ PAUSE_S = 1.0
 IDLE_S_MAX = 30.0
 """The longest poll interval of an idle fallback. Every such client polls forever, each time on a new connection."""
 LINGER_S = 0.25
-"""How long the relay of outbox mode keeps its lease after a shipment."""
+"""How long the shipper keeps its lease after a shipment, in outbox mode."""
 LINGER_POLL_S, LINGER_POLL_S_MAX = 0.01, 0.04
-"""The poll interval meanwhile. It grows slowly for as long as no poll finds the rows of another process."""
+"""The poll interval while the shipper lingers. It grows slowly for as long as no poll finds another process's rows."""
 STORE_S = 10.0
 """The timeout for a shipment."""
 RELEASE_S = 1.0
@@ -56,13 +59,13 @@ RELEASE_S = 1.0
 WARN_S = 60.0
 """How often a lasting error is logged as a warning."""
 TOPICS_AT_ONCE = 32
-"""The most topics that are fenced or looked up between two rounds."""
+"""The most topics that are taken over or looked up between two rounds."""
 RETRY_S = 0.1
 """The shortest pause before a topic that the service has rejected is tried again."""
 
 
 class Relay:
-    """The relay of one client. Runs on the engine's loop."""
+    """The outbox shipper of one client. Runs on the engine's loop."""
 
     def __init__(
         self, engine: Engine, checker: Checker, outbox: Outbox, halves: RelayRuntime, cleaner: MarkerCleaner
@@ -72,7 +75,7 @@ class Relay:
         self._outbox = outbox
         self._reach = Reach(checker, ["tallymq_outbox"])
         self._holding: frozenset[str] = frozenset()
-        """The `holding_topics` when this round read its rows."""
+        """The result of `holding_topics` at the time when this round read its rows."""
         self._owner = secrets.token_hex(16)
         self._support = Support(engine)
         self._tenure: Tenure | None = None
@@ -101,12 +104,12 @@ class Relay:
         self._is_held_elsewhere = False
         self._has_written = False
         self._is_resting = False
-        """True while it waits after a round that left nothing to ship."""
+        """True while the shipper waits after a round that left nothing to ship."""
         self._wake = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Start the relay task."""
+        """Start the shipper's task."""
         if self._task is None:
             self._task = asyncio.create_task(self._run())
 
@@ -123,12 +126,13 @@ class Relay:
             self._wake.set()
 
         note()
-        # Another relay may have looked for the topic just before it was created, and reject its rows only now.
+        # Another shipper may have looked for the topic just before it was created, and may reject the topic's rows only
+        # now. So retry once more later.
         self._engine.loop.call_later(STORE_S, note)
 
     @property
     def is_woken(self) -> bool:
-        """Whether it will look for this client's rows again without a further `wake`. Thread-safe."""
+        """Whether the shipper will look for this client's rows again without a further `wake`. Thread-safe."""
         return self._has_written and self._wake.is_set()
 
     @property
@@ -137,7 +141,7 @@ class Relay:
         return not self._is_primary or (self._is_resting and not self._wake.is_set())
 
     async def close(self, deadline: float) -> None:
-        """Stop and release the lease. The next relay completes an interrupted shipment.
+        """Stop and release the lease. The next shipper completes an interrupted shipment.
 
         In outbox mode, first wait until the rows that exist now are shipped, at most until `deadline` (loop time).
         """
@@ -151,7 +155,7 @@ class Relay:
                 self._outbox.group,
             )
         with contextlib.suppress(TimeoutError):
-            # An interrupted round would leave the lease locked.
+            # Let the running round finish, because an interrupted round would leave the lease locked.
             async with asyncio.timeout(0 if self._failed else RELEASE_S):
                 await self._stepping.acquire()
         await stop_tasks([self._task])
@@ -160,10 +164,10 @@ class Relay:
                 await self._release()
                 await self._checker.run(lambda _dialect: leases.leave(self._outbox.group, self._owner))
         except Exception as error:  # noqa: BLE001 - the lease also expires by itself
-            log.info("The outbox relay's lease could not be released: %s: %s", type(error).__name__, error)
+            log.info("The outbox shipper's lease could not be released: %s: %s", type(error).__name__, error)
 
     async def _drain(self, deadline: float) -> bool:
-        """Return True once any relay has shipped the rows that exist now, and False if that fails or takes too long."""
+        """Wait until any shipper has sent the rows that exist now. Return False if that fails or takes too long."""
         self._wake.set()
         failures = self._failures
         with contextlib.suppress(Exception):
@@ -205,7 +209,8 @@ class Relay:
         """Wait for new rows or the next poll.
 
         While a topic is unavailable, every commit adds rows for it, so wake-ups are ignored. Rows of other topics then
-        wait for up to a second too. They are also ignored while another relay lingers, because that one finds the rows.
+        wait for up to a second too. Wake-ups are also ignored while another shipper lingers, because that shipper will
+        find the rows.
         """
         if not self._outbox.is_fully_available or (self._is_primary and self._failed):
             await asyncio.sleep(jitter(PAUSE_S))
@@ -226,7 +231,7 @@ class Relay:
         try:
             return await self._step(is_woken)
         except Exception:
-            # Another relay may fare better.
+            # Release the lease, because another shipper may fare better.
             with contextlib.suppress(Exception):
                 await self._release()
             raise
@@ -255,17 +260,17 @@ class Relay:
         if found is not None and found.rows:
             return await self._ship(found, routes, held_back, cpu_s)
         if must_probe:
-            # The outbox is empty or another relay holds the lease, so no shipment will show that the service is back.
+            # The outbox is empty or another shipper holds the lease, so no shipment will show that the service is back.
             self._failed = False
             self._outbox.mark_available(held_back)
         return False
 
     async def _next_round(self, skipped: frozenset[str], is_woken: bool) -> Round | None:
-        """Continue the tenure while there are rows or the relay lingers. Otherwise claim the lease anew."""
+        """Continue the tenure while there are rows or the shipper lingers. Otherwise claim the lease anew."""
         group, tenure, run = self._outbox.group, self._tenure, self._checker.run_in_time
         lingers = self._engine.loop.time() < self._linger_until
         if tenure is not None and not tenure.must_end and tenure.skipped <= skipped and (tenure.has_work or lingers):
-            # If the round fails, its token is unknown.
+            # Drop the tenure until the round has succeeded. If the round fails, the current fencing token is unknown.
             self._tenure = None
             if await run(lambda dialect: tenure.advance(dialect, skipped, self._holding, is_woken)):
                 self._tenure = tenure
@@ -287,7 +292,7 @@ class Relay:
         return found
 
     async def _renew(self) -> None:
-        """Keep the lease while rows are shipped. Otherwise slow relays would supersede each other forever."""
+        """Keep the lease while rows are shipped. Otherwise slow shippers would supersede each other forever."""
         while True:
             await asyncio.sleep(leases.LEASE_MS / 3_000)
             # If the lease is lost, the next round finds that out.
@@ -305,7 +310,7 @@ class Relay:
     async def _ship(
         self, found: Round, routes: Mapping[str, Sequence[int]], held_back: frozenset[str], cpu_s: float
     ) -> bool:
-        """Ship a round's rows, or prepare the next round for that. Return whether to continue at once."""
+        """Ship a round's rows, or learn what the next round needs to ship them. Return whether to continue at once."""
         chosen, tenure, loop = found.rows[: self._rows_max], self._tenure, self._engine.loop
         if not await self._is_ready(chosen, routes):
             return True
@@ -356,11 +361,12 @@ class Relay:
         except Refused as error:
             if not error.retry_after_s and error.name != PERMISSION_DENIED:
                 raise
-            # The rows cannot be set aside, since a retry might repeat them.
+            # The rows cannot be set aside. They may have been published already, and a later retry would then repeat
+            # them.
             self._skip(topic, error, error.retry_after_s or SKIP_S)
 
     def _skip(self, topic: str, error: TallyError, skip_s: float) -> None:
-        """Let the rows of other topics go first."""
+        """Skip a topic for `skip_s`, so that the rows of other topics can go first."""
         log.log(self._level_of(error), "Messages of topic %s wait in the outbox: %s", topic, error)
         self._skipped_until[topic] = self._engine.loop.time() + skip_s
         self._engine.loop.call_later(skip_s, self._wake.set)
@@ -375,7 +381,8 @@ class Relay:
         """Halve the size of shipments, and set a row aside once it is rejected alone. Raise if no row is at fault."""
         topic = failed[0].outgoing.topic
         if isinstance(error, Refused) and (error.topic or (self._tenure and error.retry_after_s)):
-            # The topic is paused, throttled or shed. Half messages wait in the client, and so are tried less often.
+            # The topic is paused, throttled or shed. A shipment of half messages waits in the client for such a topic,
+            # so it is tried less often.
             self._skip(error.topic or topic, error, max(RETRY_S if self._tenure else SKIP_S, error.retry_after_s))
             return
         if error.name in SUPERSEDED:

@@ -1,7 +1,7 @@
-"""The SQL that changes the outbox table, where messages wait for the relay.
+"""The SQL that changes the outbox table, where messages wait for the outbox shipper.
 
 Invariants:
-    - A row is written in the application's transaction, so it exists if and only if that committed.
+    - A row is written in the application's transaction, so it exists if and only if that transaction committed.
     - A row is deleted only after the service has confirmed its message. Until then no message of its key can overtake
         it, from any producer group of this database.
 """
@@ -32,13 +32,13 @@ from tallymq.databases import schema
 Value = TypeVar("Value", int, str)
 
 SILENT_S_MAX = 10
-"""The database ends the transaction of a relay that is silent for this long."""
+"""The database ends the transaction of a shipper or relay that is silent for this long."""
 INSERT_BYTES_MAX = 1024 * 1024
 """The most record bytes in an insert of several rows. MySQL limits the size of a statement."""
 
 WAITING = "WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND row_id > ?"
 _COLUMNS = "producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, created_ms"
-"""In older tables `txn_id` has no default, and queries would miss a NULL."""
+"""The columns to insert. They include `txn_id`, which has no default in older tables: queries would miss a NULL."""
 _NAME = struct.Struct(">qQ")
 
 
@@ -49,7 +49,7 @@ class Row:
     number: int
     outgoing: Outgoing
     passes_rejected: bool = False
-    """Whether its key has a rejected row, which it may pass only if its topic has no key order."""
+    """Whether the row's key has a rejected row. This row may pass it only if the topic has no key order."""
 
 
 def key_hash(outgoing: Outgoing) -> int:
@@ -69,7 +69,7 @@ def defer(group: str, messages: Sequence[Outgoing]) -> Plain:
 
 
 def defer_many(dialect: str, group: str, messages: Sequence[Outgoing]) -> Plain:
-    """Like `defer`, in a relay's transaction."""
+    """Like `defer`, but faster for many rows. The relay uses it in its own transaction."""
     if dialect != "postgresql" or sum([len(each.record) for each in messages]) > INSERT_BYTES_MAX:
         yield from defer(group, messages)
         return
@@ -106,13 +106,16 @@ def is_waiting(hashes: Sequence[int], with_rejected: bool = False) -> Generator[
 
 
 def begin_watched(dialect: str, *, is_durable: bool = True) -> Plain:
-    """Begin a relay's transaction. If the relay freezes or its host dies, the locks must not block all others.
+    """Begin a transaction that the database ends if this process freezes or its host dies.
 
-    Without `is_durable`, PostgreSQL's COMMIT waits for neither the disk nor a replica. The next durable one covers it.
+    Otherwise its locks would block every other shipper and relay.
+
+    Without `is_durable`, PostgreSQL's COMMIT waits for neither the disk nor a replica. The next durable COMMIT covers
+    this one too.
     """
     if dialect == "postgresql":
         yield Statement("BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE")
-        # A session that is stuck sending a result is not idle.
+        # tcp_user_timeout is needed too, because a session that is stuck sending a result does not count as idle.
         timeouts_s = dict.fromkeys(("idle_in_transaction_session", "tcp_user"), SILENT_S_MAX) | {"lock": LOCK_TIMEOUT_S}
         settings = [f"set_config('{name}_timeout', '{seconds}s', true)" for name, seconds in timeouts_s.items()]
         if not is_durable:
@@ -130,12 +133,15 @@ def one_of(column: str, values: Collection[object]) -> str:
 
 
 def names_of(rows: Sequence[Row]) -> bytes:
-    """Return what a shard remembers of rows. A failover may give a row's id to another, so a hash goes with it."""
+    """Encode the ids of rows for a shard to remember.
+
+    After a failover another row may get the same id, so each id comes with a hash of its record.
+    """
     return b"".join([_NAME.pack(row.number, xxhash.xxh64_intdigest(row.outgoing.record)) for row in rows])
 
 
 def named(names: Sequence[bytes]) -> Generator[Statement, Rows, list[int]]:
-    """Return the ids of the rows that still exist, of those that `names_of` has named."""
+    """Return the ids of the rows that `names_of` has encoded in `names`, and that still exist."""
     wanted = {name for each in names for name in _NAME.iter_unpack(each)}
     found: list[int] = []
     for chunk, marks in chunks(sorted({row_id for row_id, _hash in wanted})):
@@ -145,7 +151,7 @@ def named(names: Sequence[bytes]) -> Generator[Statement, Rows, list[int]]:
 
 
 def delete(dialect: str, numbers: Sequence[int]) -> Plain:
-    """Delete rows, in a relay's transaction."""
+    """Delete rows, in a shipper's transaction."""
     if dialect == "postgresql" and numbers:
         # One text for any number of rows, which the driver and the server need not parse again.
         sql = "DELETE FROM tallymq_outbox WHERE row_id IN (SELECT unnest(CAST(string_to_array(?, ',') AS bigint[])))"
@@ -157,7 +163,7 @@ def delete(dialect: str, numbers: Sequence[int]) -> Plain:
 
 
 def delete_by_join(table: str, column: str, count: int, index: str = "PRIMARY", parameter: str = "?") -> str:
-    """Return MySQL's DELETE of so many ids.
+    """Return MySQL's DELETE of `count` rows by id.
 
     For a list of most of a table's ids, MariaDB scans the table despite any hint, and waits for each row of an open
     application transaction. A join looks up each id.
@@ -170,7 +176,8 @@ def delete_by_join(table: str, column: str, count: int, index: str = "PRIMARY", 
 def set_aside(dialect: str, numbers: Sequence[int], reason: str, identity: str = "") -> Plain:
     """Mark rows as permanently rejected, with the error name. They stay until they are retried or deleted.
 
-    `identity` is the transaction that they were shipped as. If it has changed, another relay has taken them over.
+    `identity` is the transaction in which the rows were shipped. A row that has another transaction id by now was taken
+    over by another shipper, and is left alone.
     """
     yield from begin_watched(dialect)
     for chunk, marks in chunks(numbers):
@@ -203,7 +210,10 @@ def retry_topic(dialect: str, group: str, topic: str, reason: str) -> Plain:
 
 
 def probe_outbox(dialect: str, group: str) -> Plain:
-    """Query the tables, so that a missing one raises. Also adopt rows that older clients left with a NULL `txn_id`."""
+    """Query the tables, so that the driver raises if one is missing.
+
+    Also repair the rows that older clients left with a NULL `txn_id`.
+    """
     yield Statement("SELECT token FROM tallymq_relay WHERE producer_group = ?", [""])
     yield from require_all_rows(dialect, "tallymq_outbox", allow_filter=True)
     unnamed = "producer_group = ? AND txn_id IS NULL"

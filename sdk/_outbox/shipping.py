@@ -1,8 +1,13 @@
 """Ships outbox rows with one publish for each topic and shard.
 
-The shard remembers the rows of the last shipment, and rejects a lower token. A relay that inherits a locked lease
-fences the topics of all waiting rows, and deletes the rows that the shards name. After any doubt about its own
-shipment, a relay leaves the lease locked, and so recovers in the same way.
+For each source and topic, a shard remembers the fencing token and the rows of the last shipment, and rejects a shipment
+with a lower token. The invariant is that the lease stays locked for as long as a row that is still in the outbox may
+have been published.
+
+A shipper that inherits a locked lease therefore takes over the topics of all waiting rows. It sends its higher token to
+their shards (FenceSource), which then reject the previous shipper and reply with the rows that they remember. The new
+shipper deletes those rows instead of sending them again. A shipper that does not know the outcome of its own shipment
+leaves the lease locked, and so recovers in the same way.
 """
 
 from __future__ import annotations
@@ -26,16 +31,18 @@ from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
 
 SUPERSEDED = frozenset((Error.SHIPMENT_FENCED, Error.SHIPMENT_TOO_LARGE))
-"""Errors that mean that another relay has used a higher token, or the same."""
+"""Errors that mean that another shipper has used a higher fencing token, or the same token."""
 UNSUPPORTED = frozenset((Error.UPGRADE_UNFINISHED, Error.WRONG_BATCH_COUNT))
 UNSUPPORTED_S = 60.0
-"""How long a relay uses half messages after it has found a server that does not support shipments."""
+"""How long a shipper uses half messages after it has found a server that does not support shipments."""
 LEAP = 1 << 20
-"""How far a token moves past one that the database lacks. The relay of a copy may be raising that one."""
+"""If a shard knows a higher token than the database, the next token exceeds the shard's by this much. The shipper of a
+copy of the database may still be raising the shard's token.
+"""
 
 
 class Failure(NamedTuple):
-    """Rows that were not shipped, or not certainly."""
+    """Rows that were not shipped, or whose outcome is unknown."""
 
     rows: Sequence[Row]
     error: TallyError
@@ -50,7 +57,7 @@ class Support:
         self.is_known = False
 
     async def ask(self, timeout_s: float) -> bool:
-        """Return whether it does, and False if that cannot be found out now."""
+        """Return whether the cluster accepts shipments. Return False if that cannot be found out now."""
         if self._engine.loop.time() >= self._ask_time:
             request, reply = messaging_pb2.EnableShipmentsRequest(), messaging_pb2.EnableShipmentsReply
             try:
@@ -61,17 +68,17 @@ class Support:
         return self.is_known
 
     def deny(self, for_s: float = UNSUPPORTED_S) -> None:
-        """Note that a server does not."""
+        """Record that a server does not accept shipments, and do not ask again for `for_s`."""
         self.is_known, self._ask_time = False, self._engine.loop.time() + for_s
 
 
 class Tenure:
-    """The shipments of one relay from its claim of the lease to the release. `round` is the latest."""
+    """One shipper's shipments, from its claim of the lease to the release. `round` is its latest round."""
 
     def __init__(self, engine: Engine, claimed: Round, skipped: frozenset[str]) -> None:
         self._engine = engine
         self._in_doubt = 0
-        """The frames whose outcome is unknown."""
+        """The number of frames whose outcome is unknown."""
         self.round = claimed
         self.skipped = skipped
         """The topics that the claim left out. Only another claim finds their unconfirmed half messages."""
@@ -91,7 +98,7 @@ class Tenure:
     def advance(
         self, dialect: str, skipped: Collection[str], holding: Collection[str], is_woken: bool
     ) -> Generator[Statement, Rows, bool]:
-        """Run the next round, unless it would have nothing to do. Return False if the relay was superseded."""
+        """Run the next round, unless it would have nothing to do. Return False if the shipper was superseded."""
         group, is_poll = self.round.group, not (is_woken or self.has_work)
         if is_poll and not (yield from reading.has_waiting(group)):
             return True
@@ -108,7 +115,10 @@ class Tenure:
         return leases.release(dialect, self.round, self._published, has_doubt=self.must_end)
 
     async def fence(self, topic: str, timeout_s: float) -> None:
-        """Take a topic over. Its rows can be shipped after the next round. Raises TallyError."""
+        """Take a topic over: give its shards this round's fencing token, and learn which rows they already have.
+
+        The topic's rows can be shipped after the next round, which deletes those rows. Raises TallyError.
+        """
         request = messaging_pb2.FenceSourceRequest(topic=topic, source=self.round.source, token=self.round.token)
         reply = messaging_pb2.FenceSourceReply()
         with contextlib.suppress(UnknownTopic):
@@ -123,7 +133,8 @@ class Tenure:
     async def ship(self, rows: Sequence[Row], routes: Mapping[str, Sequence[int]], deadline: float) -> list[Failure]:
         """Publish rows of the latest round.
 
-        `routes` must be older than that round. A successor then fences every shard that these frames can reach.
+        `routes` must have been fetched before that round. A successor's takeover of a topic then reaches every shard
+        that these frames can reach.
         """
         parts: dict[tuple[str, int], list[tuple[Row, int]]] = {}
         spread = random.getrandbits(16)
