@@ -40,9 +40,9 @@ class Column:
     type: str
     is_serial: bool = False
     index: str = ""
-    """On MySQL, the name of an index that begins with it."""
+    """On MySQL, the name of an index that begins with this column."""
     collation: str = ""
-    """On MySQL, that of a text column."""
+    """On MySQL, the collation of a text column."""
     is_required: bool = False
     is_exact_clock: bool = False
     """Whether its default is the database's time in microseconds."""

@@ -21,7 +21,10 @@ _GRANTS = "Grant SELECT and DELETE on the table, and all four rights on tallymq_
 
 
 class Database:
-    """A database URL. Raises ConfigurationError if it is invalid, with `problem` if it is no URL at all."""
+    """A validated database URL.
+
+    Raises ConfigurationError if the URL is invalid. `problem` is the error's text if the argument is no URL at all.
+    """
 
     def __init__(self, url: str, problem: str = _NEITHER, *, may_be_new: bool = False) -> None:
         if not urls.is_url(url):
@@ -30,7 +33,7 @@ class Database:
         self._secrets = sorted(parsed.secrets, key=len, reverse=True)
         self.source = source_of(url)
         if parsed.family == "sqlite" and not may_be_new and not Path(file := parsed.file).is_file():
-            # Connecting would create it.
+            # Connecting would create the file.
             raise ConfigurationError(f"There is no file {file}.", hint="An absolute path has four slashes: sqlite:////")
 
     def redacted(self, text: str) -> str:

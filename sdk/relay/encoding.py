@@ -25,7 +25,9 @@ UNIX_S_MAX = 1e11
 _JULIAN_DAY_OF_EPOCH = 2_440_587.5
 _JULIAN_DAY = re.compile(r"2[45]\d{5}(\.\d*)?")
 _BASIC_DATE = re.compile(r"((?:19|20)\d{6})(\d{4}|\d{6})?")
-"""As a Unix time, a number of 8, 12 or 14 digits that begins like a year is before 1977 or after 2500."""
+"""Matches a date such as 20310506, with an optional time. Read as a Unix time, such a number of 8, 12 or 14 digits
+would be before 1977 or after 2500.
+"""
 _check_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 
@@ -43,7 +45,7 @@ TOO_LARGE = Rejection(Error.BATCH_TOO_LARGE.name, f"The row has more than {RECOR
 def encode_rows(
     table: str, rows: Sequence[tuple[object, Mapping[str, bytes] | None]], numbering: Numbering | None = None
 ) -> list[Outgoing | Rejection]:
-    """Encode the rows of a batch. Those of a user's own table carry their id in the header `id`, as with Debezium.
+    """Encode the rows of a batch. Rows of a user's own table carry their id in the header `id`, as with Debezium.
 
     Without `numbering`, the outbox ids are random.
     """
@@ -88,7 +90,8 @@ def time_of(value: str) -> datetime | None:
             return datetime.fromtimestamp(round((float(value) - _JULIAN_DAY_OF_EPOCH) * 86_400, 3), UTC)
         elif value.replace(".", "", 1).removeprefix("-").isdecimal():
             seconds = float(value) / (1000 if float(value) > UNIX_S_MAX else 1)
-            # Numbers such as 0 mean "now". A larger one may be a delay, or a date in some other form.
+            # Numbers such as 0 mean "now". A larger number below UNIX_S_MIN is refused: it may be a delay, or a date in
+            # some other form.
             return None if 1 < seconds < UNIX_S_MIN else datetime.fromtimestamp(seconds, UTC)
         time = datetime.fromisoformat(value)
         return (time if time.tzinfo else time.replace(tzinfo=UTC)).astimezone(UTC)

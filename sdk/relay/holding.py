@@ -1,4 +1,4 @@
-"""Keeps a key's later rows in the source table while an earlier one is rejected."""
+"""Keeps the later rows of a key in the source table while an earlier row of that key is rejected."""
 
 # ruff: noqa: S608 - the SQL holds only a Layout's fragments and "?"
 
@@ -12,7 +12,10 @@ from tallymq.relay.layout import AS_HEX, REJECTED, Layout
 
 
 def not_held(layout: Layout, topics: Collection[str]) -> tuple[str, list[object]]:
-    """Return the condition, and its parameters, that no rejected row of these topics precedes a row in its key."""
+    """Return the SQL condition that no rejected row of the same key precedes a row, and its parameters.
+
+    The condition applies only to rows of these topics.
+    """
     if not topics or layout.content.keys().isdisjoint({"message_key", "key_bytes"}):
         return "1 = 1", []
     rejected, parameters = layout.retries(), [layout.name, *(each.encode() for each in topics)]
@@ -26,7 +29,7 @@ def not_held(layout: Layout, topics: Collection[str]) -> tuple[str, list[object]
 
 
 def _topic_and_key(layout: Layout) -> str:
-    """Return one expression for both, which a database can hash. It is never NULL, and ignores collations."""
+    """Return one hashable SQL expression for a row's topic and key. It is never NULL, and ignores collations."""
     parts = [each for each in ("topic", "message_key", "key_bytes") if each in layout.content]
     topic, *keys = (f"COALESCE({AS_HEX[layout.dialect].format(layout.as_bytes(each))}, '')" for each in parts)
     if layout.dialect == "mysql":
@@ -45,7 +48,8 @@ def free_positions(
     free: list[int] = []
     for position, ((_id, values), result) in enumerate(zip(rows, results, strict=True)):
         if values is None and names:
-            # The row was too large to read, so only the next query knows its key.
+            # The row was too large to read, so its key is unknown here. End the batch with it: the next query holds
+            # back the later rows of its key.
             return [*free, position]
         parts = values or {}
         topic, key = parts.get("topic", b""), parts.get("message_key") or parts.get("key_bytes", b"")

@@ -1,13 +1,14 @@
-"""Derives a message's outbox id from its source row, so that an inbox knows a row that comes back after a restore.
+"""Derives a message's outbox id from its source row, so that an inbox recognizes a row that a restore brings back.
 
-Taking a new message for a repeat would lose it. A row number is used again after a failover, and a UUID may be that of
-an entity with many events. So the id is derived only if the row has two of these: a UUID or ULID, a serial number, and
-the time of the INSERT. Otherwise it is random.
+Mistaking a new message for a repeat would lose the message, and no single column rules that out: a serial number is
+used again after a failover, and a UUID may identify an entity that has many events. So the id is derived only if the
+row has two of these: a UUID or ULID, a serial number, and the time of the INSERT. Otherwise the id is random.
 
 Two copies of one database may still write equal rows, so the id also covers the row's epoch: the period for which the
-table had one name, in one database, on one server. The epochs are stored in the database. A relay that finds itself in
-another place ends the last epoch after the rows that wait there. So restored rows keep their ids, whatever the database
-is called now, and new rows get ids that no other copy gives.
+table had one name, in one database, on one server. The epochs are stored in the database. When a relay finds that the
+table's name, database or server has changed, it ends the last epoch after the rows that are waiting, and begins a new
+epoch. So restored rows keep their ids, whatever the database is called now, and new rows get ids that no other copy of
+the database produces.
 """
 
 from __future__ import annotations
@@ -25,31 +26,32 @@ _FRACTION_OF_MILLISECOND = re.compile(rb"\.\d{3}0*[1-9]")
 
 @dataclass(frozen=True, slots=True)
 class Epoch:
-    """What the ids of a range of rows are derived from, besides the rows."""
+    """The values that go into the outbox ids of a range of rows, besides the contents of each row."""
 
     scope: str
-    """The names that the database and the table had. Relays before 0.4.0 use the current ones."""
+    """The names that the database and the table had during the epoch. Relays before 0.4.0 use the current names."""
     salt: str
     """A random value, for rows to which another database of that name may give the same number and time."""
     is_unregistered: bool = False
-    """Whether its rows precede the first relay. A backup may have them without the epoch, so `scope` has no database,
-    and the salt is used only where the time is too coarse to tell databases apart.
+    """Whether the epoch's rows were written before any relay ran. A backup may hold those rows without the epoch, and
+    must give them the same ids. So `scope` names no database, and the salt is used only if the row's time is too coarse
+    to tell databases apart.
     """
     serial_max: int = 0
     rejected_id_max: int = 0
-    """Its last row in the source table, and in tallymq_rejected. The last epoch has no end."""
+    """The epoch's last row in the source table (`serial_max`) and in tallymq_rejected. The last epoch has no end."""
 
 
 @dataclass(frozen=True, slots=True)
 class Numbering:
-    """Gives the rows of a source table, or its retried rows in tallymq_rejected, their numbers."""
+    """Computes the first half of the outbox id for rows of a source table, or for its rows in tallymq_rejected."""
 
     epochs: Sequence[Epoch]
     is_retry: bool = False
     has_exact_clock: bool = False
     """Whether PostgreSQL's clock sets the time of a row."""
     has_microseconds: bool = False
-    """Whether any database sets that time, with six digits."""
+    """Whether the database, of whichever kind, sets the time of a row with six fractional digits."""
 
     def number_of(self, values: Mapping[str, bytes]) -> str:
         """Return the first 16 digits of a row's outbox id, or an empty string if nothing identifies the row."""
@@ -62,7 +64,8 @@ class Numbering:
         if epoch.is_unregistered:
             is_exact = bool((_FRACTION if self.has_microseconds else _FRACTION_OF_MILLISECOND).search(created_at))
         salt = "" if is_universal or is_exact else epoch.salt
-        # Relays of different versions must agree on this. The id's other digits cover the topic, the key and the body.
+        # Relays of all versions must compute the same digits. The id's other digits cover the topic, the key and the
+        # body.
         parts = [epoch.scope.encode(), salt.encode(), identity, serial, created_at]
         parts += [values.get(part, b"") for part in ("tag", "headers", "deliver_at")]
         return hashlib.sha256(b"".join(b"%d:%b" % (len(each), each) for each in parts)).hexdigest()[:16]

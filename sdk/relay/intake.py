@@ -1,4 +1,4 @@
-"""The loop that polls a source table and hands its rows to the client's relay."""
+"""The intake: the loop that polls a source table and moves its rows into the outbox, for the outbox shipper."""
 
 from __future__ import annotations
 
@@ -29,27 +29,27 @@ from tallymq.types import jitter
 log = logging.getLogger("tallymq.relay")
 
 POLL_S_MIN, POLL_S_MAX = 0.005, 0.25
-"""The poll interval grows by a quarter from the first to the second while no rows arrive."""
+"""While no rows arrive, the poll interval grows from the minimum to the maximum, by a quarter with each poll."""
 FULL_S = 0.05
 """The poll interval while the outbox has enough rows."""
 PAUSE_S = 1.0
 """The pause after an error, or after another relay moved the rows first."""
 IDLE_SHARE = 0.2
-"""The most time spent on queries that find nothing. Passing over a stalled topic's backlog reads all of it."""
+"""The largest share of time spent on queries that find nothing. Skipping a stalled topic reads its whole backlog."""
 IDLE_S_MAX = 15.0
 """The longest pause after such a query."""
 LOOKUP_S = 3.0
 """The timeout for looking up the topics of a batch."""
 LOOKUPS_MAX = 100
-"""The most topics looked up for a batch. The client's relay finds out about the others."""
+"""The most topics looked up for a batch. The outbox shipper looks up the remaining topics."""
 UNRESOLVED_S = 10.0
-"""How long a topic whose lookup failed is taken for a key-ordered one."""
+"""How long a topic whose lookup has failed is assumed to be key-ordered."""
 REPEAT_S = 60.0
 """How often a lasting error is logged."""
 
 
 class Intake:
-    """Moves the rows of one table to the outbox. Runs on the engine's loop; `wake` wakes the client's relay."""
+    """Moves the rows of one table to the outbox. Runs on the engine's loop; `wake` wakes the outbox shipper."""
 
     def __init__(self, engine: Engine, database: Checker, table: Table, group: str, wake: Callable[[], None]) -> None:
         self._engine = engine
@@ -115,7 +115,7 @@ class Intake:
         topics = {each.topic for each in results if isinstance(each, Outgoing) and each.key}
         has_rejected = batch.has_rejected or any(isinstance(each, Rejection) for each in results)
         if missed := await self._may_hold_keys(topics - holding, has_rejected=has_rejected):
-            # The read did not hold back the keys of these topics.
+            # The read did not hold back the keys of these topics, so read again with them included.
             self._unresolved |= missed
             self._unresolved_until = self._engine.loop.time() + UNRESOLVED_S
             return 0.0
@@ -134,13 +134,13 @@ class Intake:
         return max(POLL_S_MIN, self._pacing.pause_s(started, len(results), time.process_time() - cpu_s))
 
     def _registered_layout(self, dialect: str) -> Generator[Statement, Rows, Layout]:
-        # After an error, the URL may lead to another server.
+        # This runs again after every error, because the URL may lead to another server by then.
         layout = yield from layout_of(dialect, self._table)
         yield from registration.register(layout)
         return layout
 
     async def _may_hold_keys(self, topics: set[str], *, has_rejected: bool) -> set[str]:
-        """Return those of the topics on which a row must not, or perhaps must not, pass a rejected one."""
+        """Return the topics, among `topics`, on which a row may have to wait behind a rejected row of its key."""
         if has_rejected and self._engine.settings.on_rejected == "wait":
             try:
                 await refresh_order(self._engine, topics, LOOKUP_S)
@@ -151,7 +151,7 @@ class Intake:
     def _idle(self, batch: moving.Batch, took_s: float) -> float:
         now = self._engine.loop.time()
         if batch.waiting and now >= self._wake_time:
-            # A client or a dead relay may have left these rows, and an idle relay polls rarely.
+            # A client or a dead relay may have left these rows, and an idle outbox shipper polls rarely.
             self._wake_time = now + PAUSE_S
             self._wake()
         if batch.is_full:
@@ -160,7 +160,10 @@ class Intake:
         return max(self._poll_s, min(IDLE_S_MAX, took_s / IDLE_SHARE - took_s))
 
     async def _without_unknown_topics(self, results: Sequence[Outgoing | Rejection]) -> list[Outgoing | Rejection]:
-        """Reject rows for topics that do not exist. The relay would too, but in the outbox SQL cannot correct them."""
+        """Reject the rows of topics that do not exist.
+
+        The outbox shipper would reject them too, but a row in the outbox is encoded and cannot be corrected with SQL.
+        """
         unknown: dict[str, Rejection] = {}
         routes, deadline = self._engine.routes, self._engine.loop.time() + LOOKUP_S
         topics = list({each.topic for each in results if isinstance(each, Outgoing)} - routes.topics.keys())[

@@ -1,4 +1,4 @@
-"""Assembles and runs a stand-alone relay: a client, the intake in front of its outbox, and the metrics."""
+"""Assembles and runs the relay: a client with its outbox shipper, the intake that feeds it, and the metrics."""
 
 from __future__ import annotations
 

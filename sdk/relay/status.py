@@ -114,10 +114,11 @@ def _readable(value: object) -> str:
 def retry(dialect: str, table: Table, group: str, ids: Sequence[int]) -> Generator[Statement, Rows, int]:
     """Let the table's rejected rows, or else the group's in the outbox, be tried again. Return their number.
 
-    With `ids`, only those rows. A message that was rolled back, perhaps on purpose, is sent again only if it is named.
+    With `ids`, only those rows are retried. A message that was rolled back, perhaps on purpose, is sent again only if
+    `ids` names it.
     """
     if group:
-        # In this order: MySQL's assignments see the earlier ones.
+        # `txn_id` must be assigned first, because on MySQL an assignment sees the results of earlier assignments.
         update = f"{OUTBOX} SET txn_id = CASE WHEN refusal = '{_ROLLED_BACK}' THEN '' ELSE txn_id END, refusal = NULL"
         owner, key = "producer_group", "row_id"
     else:

@@ -22,11 +22,13 @@ DEFAULT_COLUMNS = {
     "deliver_at": "deliver_at",
     "created_at": "created_at",
 }
-"""The columns of tallymq_messages. In another table, a column of such a name is used unless its field is mapped."""
+"""The columns of tallymq_messages. In another table, a column with one of these names is used unless the user maps its
+field to another column.
+"""
 FIELDS = (*DEFAULT_COLUMNS, "order")
 PRESETS = {"debezium": {"id": "id", "topic": "aggregatetype", "key": "aggregateid", "tag": "type", "body": "payload"}}
 IDENTIFIER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_$-]{0,63}")
-"""No quotes, and neither `?` nor `%`, which drivers take for parameters."""
+"""The allowed names of tables and columns: without quotes, and without `?` or `%`, which mark parameters."""
 WHERE_LENGTH_MAX = 1_000
 _NOT_IN_CONDITION = re.compile(r"[;?%]|--|/\*")
 _OWN_TABLES = re.compile(r"tallymq_(txn|inbox|turn|outbox|relay|intake|rejected)", re.IGNORECASE)
@@ -34,7 +36,10 @@ _OWN_TABLES = re.compile(r"tallymq_(txn|inbox|turn|outbox|relay|intake|rejected)
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A validated description. `columns` are those that the user named, by field; an empty one is not to be used."""
+    """A validated description of a source table.
+
+    `columns` maps each field that the user named to its column. An empty column name means that the field is unused.
+    """
 
     name: str
     columns: Mapping[str, str]
