@@ -94,7 +94,7 @@ def _undecorated(target: Any) -> Any:  # noqa: ANN401 - any kind of callable
 
 
 def _is_code(value: object) -> bool:
-    """Return whether a value is a function or a class. Any other may differ between the processes of one program."""
+    """Return whether a value is a function or a class. Other values may differ between a program's processes."""
     # Not isinstance(), which would evaluate lazy proxies such as Django's settings.
     return issubclass(type(value), (FunctionType, MethodType, functools.partial, type))
 

@@ -142,7 +142,7 @@ def _may_be_replicating() -> Generator[Statement, Rows, bool]:
 
 
 def periods_by_database() -> Generator[Statement, Rows, dict[int, Period]]:
-    """Return when this database has had which name, by the hash of the name."""
+    """Return the period in which this database had each of its names, by the hash of the name."""
     found = yield Statement(
         f"SELECT SUBSTR(producer_group, {len(_SERVER) + 2}, 16), MIN(token), MAX(until_ms) FROM tallymq_relay "  # noqa: S608 - a constant
         "WHERE owner = ? GROUP BY 1",

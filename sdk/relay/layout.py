@@ -15,7 +15,7 @@ from tallymq.relay.table import DEFAULT_COLUMNS, IDENTIFIER, MESSAGES, Table
 MIGRATE_HINT = "Create it with the SQL that `tallymq migrate` prints."
 REJECTED = "tallymq_rejected"
 UNIX_S_MIN = 1_000_000_000
-"""A smaller number, before September 2001, is not taken for a Unix time. Earlier timestamps are read as this one."""
+"""The smallest number that counts as a Unix time, in September 2001. Earlier timestamps are read as this time."""
 CONTENT = ("source_id", "topic", "message_key", "key_bytes", "tag", "headers", "deliver_at", "body", "body_bytes")
 """The parts of a message, named like the columns of tallymq_rejected. All are text, except those named `_bytes`."""
 _PARTS = {"key": "message_key"}
@@ -45,7 +45,7 @@ _SENT_FLAG = re.compile(
     r"(is|was|date|time)?(processed|sent|published|dispatched|delivered|relayed|handled|completed|completion|done)"
     r"(at|on|date|time|timestamp|flag)?(utc)?|(outbox|delivery|publish|processing|send)?(status|state)"
 )
-"""The names, without underscores, of columns by which other relays mark a row as sent."""
+"""Matches the names, without underscores, of columns in which other outbox tools mark a row as sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,9 +64,11 @@ class Layout:
     condition: str = "1 = 1"
     id_index: str = ""
     id_parameter: str = "?"
-    """On MySQL, the id's index, and a parameter of the id's type. A join can use the index only with such a value."""
+    """On MySQL, the name of the id's index (`id_index`), and a placeholder that is cast to the id's type. A join can
+    use the index only with a value of that type.
+    """
     serial: str = "NULL"
-    """A number that the database gives each row, and does not use again unless it fails over."""
+    """The expression for a number that the database gives each row, and uses again only after a failover."""
     database: str = ""
     """The name of the database. Empty on SQLite."""
     copied_rows: str = "1 = 1"
@@ -87,7 +89,7 @@ class Layout:
         return f"{self.database} {self.name}"
 
     def values(self) -> dict[str, str]:
-        """Return the expressions that read each part as bytes, and what identifies the row."""
+        """Return the expressions that read each part of the message as bytes, and the values that identify the row."""
         inserted_at = self.created_at if self.is_dated else "NULL"
         marks = {"serial": _AS_TEXT[self.dialect].format(self.serial), "inserted_at": inserted_at}
         parts = {part: self.as_bytes(part) for part in self.content}
@@ -99,7 +101,7 @@ class Layout:
         return self.content[part] if is_bytes else text_as_bytes(self.dialect, self.content[part])
 
     def numbering(self, epochs: Sequence[Epoch]) -> Numbering:
-        """Return what derives the ids of these rows."""
+        """Return the `Numbering` that derives the outbox ids of this table's rows."""
         is_retry = self.table == REJECTED
         has_microseconds = self.has_exact_clock or (self.name == MESSAGES and not is_retry)
         return Numbering(epochs, is_retry, self.has_exact_clock, has_microseconds)
@@ -159,7 +161,11 @@ def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, Layout]:
 
 
 def _copied_rows(dialect: str, table: Table, mapped: Mapping[str, Column]) -> str:
-    """Tell restored rows from those written since, if a time is so coarse that two copies may write equal rows."""
+    """Return the SQL condition that a row came with a restore, and was not written since.
+
+    The distinction is needed only if the table's time is so coarse that two copies of the database may write equal
+    rows. Otherwise, and if the database cannot tell, the condition holds for every row.
+    """
     time = mapped.get("created_at")
     if not (time and time.is_time and mapped["id"].is_integer) or time.is_exact_clock or time.type.endswith("(6)"):
         return "1 = 1"
@@ -175,7 +181,8 @@ def _copied_rows(dialect: str, table: Table, mapped: Mapping[str, Column]) -> st
 
 def loaded_rows(table: str) -> str:
     """Return the condition that a row was already there when this copy of a PostgreSQL database was made."""
-    # A restore builds a table's indexes after loading it, and CREATE DATABASE follows the rows of its template.
+    # A restore builds a table's indexes after loading its rows, and a database that is created from a template is newer
+    # than the template's rows. So the copied rows are older than the indexes or the database.
     indexes = f"SELECT indexrelid FROM pg_index WHERE indrelid = to_regclass('{table}')"  # noqa: S608 - a validated name
     return (
         f"age(xmin) >= LEAST((SELECT MIN(age(xmin)) FROM pg_class WHERE oid IN ({indexes})), "  # noqa: S608 - the same
@@ -197,7 +204,11 @@ def _condition(dialect: str, table: Table) -> Generator[Statement, Rows, str]:
 def _sent_flags(
     dialect: str, table: Table, mapped: Mapping[str, Column], columns: Sequence[Column]
 ) -> Generator[Statement, Rows, list[str]]:
-    """Refuse a column that marks rows as sent. Only return a warning if the last move took any row regardless."""
+    """Raise ConfigurationError if a column seems to mark rows as sent.
+
+    If the table was last relayed without `--where`, its rows were already taken regardless of that column. Then only
+    return a warning.
+    """
     took_any = Statement("SELECT 1 FROM tallymq_intake WHERE source_table = ? AND token > 0", [table.name])
     for each in columns:
         is_flag = _SENT_FLAG.fullmatch(each.name.lower().replace("_", "")) and not (each.is_time and each.is_required)

@@ -2,13 +2,15 @@
 
 Invariants:
     - A row is deleted in the transaction that inserts its copy, and only if exactly the rows that were read are still
-        there. So it is moved once, whenever a relay dies.
-    - Every read starts at the oldest row. There is no cursor, which a slow transaction's row would appear behind.
-    - A move replaces the table's token in `tallymq_intake`, and only if that is unchanged since before the read. So
-        moves are serial, and each takes the oldest rows. Reading and encoding hold no lock.
-    - A move need not be durable. A relay commits a round between reading outbox rows and publishing them, and that
-        COMMIT waits for all earlier ones. So a crash can undo only a move whose rows were not published.
-    - The token is negative after a move under `--where`, so that a relay which has lost that option is refused.
+      there. So each row is moved exactly once, no matter when a relay dies.
+    - Every read starts at the oldest row. A cursor would miss the row of a slow transaction, which gets its id early
+      and becomes visible late.
+    - A move replaces the table's token in `tallymq_intake`, and commits only if the token is unchanged since before the
+      read. So moves happen one at a time, and each takes the oldest rows. Reading and encoding hold no lock.
+    - A move need not be durable. The outbox shipper commits a round between reading outbox rows and publishing them,
+      and that COMMIT makes all earlier commits durable. So a crash can undo only a move whose rows were not published.
+    - The token is negative after a move under `--where`, so that a relay which is started without that option can be
+      refused.
 """
 
 # ruff: noqa: S608 - the SQL holds only a Layout's fragments and "?"
@@ -40,7 +42,7 @@ WAITING_MAX = 2 * ROWS_MAX
 STALLED_MS = 10_000
 """A topic whose row has waited in the outbox for this long, such as a paused one, is passed over."""
 STALLED_ROWS_MAX = 50_000
-"""No rows are taken while this many wait in the outbox, including those of stalled topics."""
+"""No rows are taken while this many wait in the outbox, including the rows of stalled topics."""
 
 _WAITING = (
     "SELECT topic, COUNT(*), MIN(created_ms) FROM (SELECT topic, created_ms FROM tallymq_outbox "
@@ -55,18 +57,23 @@ _OVERVIEW = (
     f"FROM (SELECT created_ms FROM tallymq_outbox {outbox.WAITING} ORDER BY row_id LIMIT {{}}) AS page) AS outbox "
     f"WHERE {registration.OF_TABLE} ORDER BY source_table"
 )
-"""The rows after the first bring the table's notes along. Another relay may have begun an epoch since the last read."""
+"""The first result row has the table's token and the state of the outbox. The further rows hold the table's notes,
+which are read each time because another relay may have begun an epoch since the last read.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """The oldest rows of a table, in order: each one's id, and its values without NULLs, or None if too large."""
+    """The oldest rows of a table, in order.
+
+    Each entry of `rows` is a row's id and its values without NULLs. The values are None if the row is too large.
+    """
 
     layout: Layout
     token: int
     rows: Sequence[tuple[object, Mapping[str, bytes] | None]]
     waiting: int
-    """The group's unshipped rows in the outbox."""
+    """The number of the group's unshipped rows in the outbox."""
     is_full: bool = False
     """Whether no rows were read because the outbox is being shipped and has enough."""
     has_rejected: bool = False
@@ -89,9 +96,11 @@ def probe(layout: Layout) -> Plain:
 
 
 def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator[Statement, Rows, Batch]:
-    """Read the next rows to move: those to retry, or else the table's own. None while the outbox has enough.
+    """Read the next rows to move: rejected rows that are to be retried, or else rows of the source table.
 
-    On the topics in `holding`, it leaves out the rows behind a rejected one of their key.
+    The batch is empty while the outbox has enough rows.
+
+    On the topics in `holding`, the rows behind a rejected row of their key are left out.
     """
     if layout.dialect == "mysql":
         # The server's default may show uncommitted rows.
@@ -105,7 +114,7 @@ def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator
     stalled: list[str] = []
     flowing = waiting
     if waiting and now_ms() - number(oldest_ms) > STALLED_MS:
-        # Rows behind a rejected one must not stall the other keys of their topic.
+        # Rows behind a rejected row must not stall the other keys of their topic.
         counts, stalled = yield from _waiting(group, holding)
         waiting = sum(counts.values())
         flowing = waiting - sum(counts[topic] for topic in stalled)
@@ -133,7 +142,7 @@ def _waiting(group: str, holding: Collection[str]) -> Generator[Statement, Rows,
 
 
 def _with_unique_ids(batch: Batch) -> Generator[Statement, Rows, Batch]:
-    """Add a random suffix to each id that an earlier row may have had, since consumers drop repeats by that header."""
+    """Add a random suffix to each id that an earlier row may have had: consumers drop repeats by the `id` header."""
     found = yield Statement("SELECT token FROM tallymq_intake WHERE source_table = ?", [_highest_id(batch.layout)])
     rows = list(batch.rows)
     for at, (identity, values) in enumerate(rows):

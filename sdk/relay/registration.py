@@ -29,7 +29,7 @@ log = logging.getLogger("tallymq.relay")
 
 PIECE_LENGTH = 255
 EPOCHS_MAX = 20
-"""The most epochs that are kept. One ends with each restart of the database, and is dropped once its rows are sent."""
+"""The most epochs that are kept. Each database restart ends an epoch, which is dropped once its rows are sent."""
 TABLES_MAX = 1_000
 """The most source tables that are listed."""
 OF_TABLE = "(source_table = ? OR source_table BETWEEN ? AND ?)"
@@ -78,7 +78,7 @@ class Notes:
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """A table that a relay has drained. It has no notes if only relays before 0.4.0 have."""
+    """A table that a relay has drained. `notes` is None if only relays before 0.4.0 have drained it."""
 
     default_group: str
     token: int
@@ -156,13 +156,14 @@ def _set_repeats_aside(
 ) -> Generator[Statement, Rows, int]:
     """Set aside restored rows that would not get the ids that the original gave them, and return their number.
 
-    `database` is the name under which the waiting rows were written, or None if that was another, unknown one.
+    `database` is the name of the database in which the waiting rows were written. It is None if the database had
+    another name then, and that name is unknown.
     """
     notes = before.notes if before else None
     is_copy = origin.is_copy_of(notes.origin, layout.dialect) if notes else database != layout.database
     if (notes and not is_copy) or not (oldest := (yield from restores.oldest_row(layout))):
         return 0
-    # Without a registration, the original's relay has chosen another salt.
+    # If the backup has no registration, the original's relay has registered later, and has chosen another salt.
     of_original = epochs if before else [replace(each, salt="") for each in epochs]
     number_here, number_there = (layout.numbering(each).number_of(oldest) for each in (epochs, of_original))
     has_same_id = number_here != "" and number_here == number_there
@@ -177,7 +178,7 @@ def _set_repeats_aside(
 
 
 def _predecessor(layout: Layout) -> Generator[Statement, Rows, tuple[str, Registration] | None]:
-    """Return the registered table that this one was before a rename, or before a restore into another schema."""
+    """Return this table's registration from before a rename, or from before a restore into another schema."""
     schema_name, _, bare_name = layout.name.rpartition(".")
     is_at_home = schema_name in {"", (yield from _home_schema(layout.dialect))}
     same_name: dict[str, Registration] = {}
@@ -221,13 +222,16 @@ def _first_epochs(layout: Layout, group: str, database: str) -> Generator[Statem
 def _continued(
     layout: Layout, place: str, known: Registration, name: str, database: str
 ) -> Generator[Statement, Rows, list[Epoch]]:
-    """Return the epochs of a table that was registered under these names. A new one begins if the table has moved."""
+    """Return the epochs of a table that was registered as `name` in `database`.
+
+    A new epoch begins if the table's name, database or server has changed.
+    """
     if known.notes is None:
         epochs = [Epoch(f"{database} {name}", known.default_group)]
         has_moved = epochs[0].scope != layout.scope
     else:
         epochs, has_moved = list(known.notes.epochs), known.notes.place != place
-    # Without serial numbers, only rows with a UUID get derived ids, and those differ in any two databases.
+    # Without serial numbers, only rows with a UUID get derived ids, and UUIDs differ in any two databases.
     if not has_moved or layout.serial == "NULL":
         return epochs
     condition = layout.copied_rows if database != layout.database else "1 = 1"
@@ -242,7 +246,7 @@ def _ended(layout: Layout, epoch: Epoch, condition: str = "1 = 1") -> Generator[
 
 
 def _with_rows(layout: Layout, epochs: Sequence[Epoch]) -> Generator[Statement, Rows, list[Epoch]]:
-    """Return those of the ended epochs that still have rows."""
+    """Return the ended epochs that still have rows."""
     kept: list[Epoch] = []
     serial_after = rejected_id_after = -(2**63)
     for epoch in epochs:
@@ -260,7 +264,7 @@ def _with_rows(layout: Layout, epochs: Sequence[Epoch]) -> Generator[Statement, 
 def _extremes(
     layout: Layout, function: str, condition: str, rejected_condition: str = "1 = 1"
 ) -> Generator[Statement, Rows, list[int | None]]:
-    """Return the MIN or MAX of the serial numbers of the waiting rows, and that of the ids of the rejected ones."""
+    """Return the MIN or MAX of the waiting rows' serial numbers, and of the rejected rows' ids."""
     serial = "0" if layout.serial == "NULL" else layout.serial
     found = yield Statement(
         f"SELECT (SELECT {function}({serial}) FROM {layout.table} WHERE {layout.condition} AND {condition}), "

@@ -30,12 +30,14 @@ _DATABASES = {
     "mysql": "SELECT schema_name FROM information_schema.schemata",
 }
 _HAS_XMIN = "SELECT 1 FROM pg_attribute WHERE attrelid = to_regclass(?) AND attname = 'xmin'"
-"""A view has no such column."""
+"""Tests whether the source table has the system column xmin, which a view lacks."""
 _LOADED_BY_PG_RESTORE = (
     "age(xmin) < (SELECT age(xmin) FROM pg_type WHERE typrelid = to_regclass('tallymq_intake')) AND age(xmin) > "
     "(SELECT age(xmin) FROM pg_constraint WHERE conrelid = to_regclass('tallymq_intake') AND contype = 'p')"
 )
-"""A migration creates a table together with its primary key. Only a restore loads rows between the two."""
+"""The condition that pg_restore has loaded a row: the row is newer than the table `tallymq_intake`, but older than that
+table's primary key. A migration creates the two together, and only a restore loads rows between them.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +100,8 @@ def oldest_row(layout: Layout) -> Generator[Statement, Rows, dict[str, bytes]]:
 def set_aside(layout: Layout, *, is_copy: bool) -> Generator[Statement, Rows, int]:
     """Move the rows that came with a backup to `tallymq_rejected`, in the caller's transaction. Return their number.
 
-    PostgreSQL shows which rows a restore has loaded. Elsewhere these are all waiting rows of a known copy.
+    PostgreSQL shows which rows a restore has loaded. On other databases, all waiting rows are moved if the database is
+    known to be a copy.
     """
     if layout.dialect == "postgresql" and (yield Statement(_HAS_XMIN, [layout.table])).rows:
         is_restored = loaded_rows(layout.table) if is_copy else _LOADED_BY_PG_RESTORE
