@@ -71,8 +71,7 @@ def run(line: str, folder: Path) -> str:
 @pytest.mark.long
 def test_one_node_runs_as_documented(tmp_path: Path) -> None:
     (block,) = blocks("sh", "One node")
-    install, node, create, publish, tail = block.splitlines()
-    assert install == "pip install -e '.[server]'"
+    node, create, publish, tail = block.splitlines()
     # The commands name no port: each gets a free one as an option.
     port = free_port()
     node = f"{node.split('#')[0]} --listen 127.0.0.1:{port} --listen-metrics 127.0.0.1:{free_port()}"

@@ -92,9 +92,9 @@ def test_the_tutorial_runs_as_pasted(cluster, tmp_path):
     terminal = Terminal("docs/tutorial.md", cluster, tmp_path)
     send, dead_letters, crash = terminal.blocks("sh")
     terminal.run(send)
-    with terminal.running("python warehouse.py") as warehouse:
-        assert warehouse.stdout.readline() == "packed lamp\n"
-        wait_for("the dead letter", lambda: "not in stock" in terminal.run(dead_letters))
-    assert "orders" in terminal.run(crash)
-    with terminal.running("python shop.py wait"):
-        wait_for("the rollback", lambda: "orders" not in terminal.run(crash.splitlines()[-1]))
+    with terminal.running("python bank_b.py") as receiver:
+        assert receiver.stdout.readline() == "bob has 1100\n"
+        wait_for("the dead letter", lambda: "no such account" in terminal.run(dead_letters))
+    assert "transfers" in terminal.run(crash)
+    with terminal.running("python bank_a.py wait"):
+        wait_for("the rollback", lambda: "transfers" not in terminal.run(crash.splitlines()[-1]))

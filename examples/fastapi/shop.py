@@ -1,6 +1,6 @@
 """A shop that stores an order and its message together, and ships each order exactly once.
 
-Run it from this folder, beside a node: `uvicorn --factory shop:create_app`. See docs/guides/fastapi.md.
+Run it from this folder, beside a node: `uvicorn --factory shop:create_app`. See docs/guides/web-servers.md.
 """
 
 import os

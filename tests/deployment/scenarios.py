@@ -52,10 +52,12 @@ def three_machines(engine):
     machines[2].shell(recover)
     engine.operator.shell(enable)
     expect_strangers_to_be_denied(engine, "tallymq-cluster/ca.pem", "mq3.example.com")
+    engine.operator.shell(" && ".join(runbook("deployment", "Connecting the applications")))
+    engine.operator.shell("tallymq --credential-file bank-a.key message publish transfers hello --key bob")
 
 
 def one_container(engine):
-    _build, run = runbook("deployment", "The image")
+    _build, run = runbook("kubernetes", "The image")
     container = engine.container("tallymq")
     container.environment = image_environment()
     container.writable[image_stage()["VOLUME"]] = engine.volume("data")
@@ -68,7 +70,7 @@ def one_container(engine):
 
 
 def compose(engine):
-    up, health = runbook("deployment", "Docker Compose")
+    up, health = runbook("kubernetes", "Docker Compose")
     containers = []
     for name, service in render_compose(up.partition(" -f ")[2].split()[0]).items():
         container = engine.container(name)
