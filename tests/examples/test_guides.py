@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tallymq._db.adapter import _MODULES
+from tallymq._db.adapter import _PACKAGES
 
 ROOT = Path(__file__).resolve().parents[2]
 GUIDES = ROOT / "docs" / "guides"
@@ -39,7 +39,7 @@ def test_a_guide_shows_code_that_runs(page: Path) -> None:
 
 
 def test_every_adapter_has_a_guide() -> None:
-    assert {name.replace("MySQLdb", "mysqlclient") for name in _MODULES} == NAMES
+    assert {name.replace("MySQLdb", "mysqlclient") for name in _PACKAGES} == NAMES
     index = (GUIDES.parent / "README.md").read_text(encoding="utf-8")
     for name in NAMES:
         assert name in index.lower()
