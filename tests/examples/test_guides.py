@@ -28,7 +28,9 @@ NAMES = {
 }
 
 
-@pytest.mark.parametrize("page", [*sorted(GUIDES.glob("*.md")), GUIDES.parent / "reference.md"], ids=lambda page: page.name)
+@pytest.mark.parametrize(
+    "page", [*sorted(GUIDES.glob("*.md")), GUIDES.parent / "reference.md"], ids=lambda page: page.name
+)
 def test_a_guide_shows_code_that_runs(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     code = [path.read_text(encoding="utf-8") for path in EXAMPLES]
