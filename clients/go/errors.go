@@ -27,8 +27,10 @@ var (
 	// ErrTxControl means that a function tried to commit or roll back the transaction that a store gave to it.
 	ErrTxControl = tables.ErrControl
 	// ErrTxEnded means that a function returned nil although its transaction had failed or ended. If a statement
-	// committed implicitly, as DDL does on MySQL, the work before it stays committed without its messages.
+	// committed unseen, as a stored procedure can, the work before it stays committed without its messages.
 	ErrTxEnded = tables.ErrEnded
+	// ErrTxUndone means that a function rolled back a savepoint inside which it had published a message.
+	ErrTxUndone = tables.ErrUndone
 	// ErrUnknownTopic means that the topic does not exist.
 	ErrUnknownTopic error = &Error{Name: "UNKNOWN_TOPIC"}
 	// ErrAlreadyCommitted means that a half message cannot be rolled back, because it has been committed.

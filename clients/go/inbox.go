@@ -24,7 +24,9 @@ const (
 )
 
 var (
-	errStale = errors.New("the delivery came too late: the group has handled a later delivery of its key")
+	errStale         = errors.New("the delivery came too late: the group has handled a later delivery of its key")
+	errPartlyApplied = errors.New("the handler failed after it had committed a part of its work, together with the inbox " +
+		"row; complete the work by hand, since the inbox skips a redrive")
 	// The cluster recognizes the first two words.
 	errPruned = errors.New("inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it")
 )
@@ -196,7 +198,20 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery) error {
 	if err != nil && t.rollBack(ctx) && !isVerdict(err) {
 		return &outage{cause: err, lostConnection: true}
 	}
+	if err != nil && in.hasRow(ctx, m) {
+		// The next attempt would find the inbox row, and acknowledge a message whose work is incomplete.
+		return Reject(fmt.Errorf("%w: %w", errPartlyApplied, err))
+	}
 	return err
+}
+
+// hasRow reports whether a message's inbox row is known to have been committed.
+func (in *inbox[Tx]) hasRow(ctx context.Context, m *Delivery) (found bool) {
+	_ = in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+		_, found, err = conn.Lookup(ctx, in.place, m.inboxID)
+		return err
+	})
+	return found
 }
 
 // rowsOf returns a message's inbox rows. An outbox or a handler that has lost its progress sends a message again under

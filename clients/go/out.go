@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync"
 
+	"tallymq.example/tallymq/internal/tables"
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -22,7 +23,8 @@ type Out struct {
 	ctx    context.Context
 	client *Client
 	// cause is the delivery whose handler is publishing, or nil in Transact.
-	cause *Delivery
+	cause      *Delivery
+	savepoints *tables.Savepoints
 
 	mu       sync.Mutex
 	messages []outgoing
@@ -54,6 +56,7 @@ func (o *Out) Publish(message Message) error {
 		return o.err
 	}
 	o.messages = append(o.messages, encode(&message, record))
+	o.savepoints.NoteMessage()
 	return nil
 }
 

@@ -63,8 +63,8 @@ func (s *Store[Tx]) Migrate(ctx context.Context) error {
 // dies. After ErrOutcomeUnknown, both may have happened. After any other error, neither has. Transact does not run work
 // again. Once COMMIT is sent, Transact waits for its result even if ctx ends.
 //
-// The transaction has the default isolation level of the pool's connections. Rolling back to a savepoint does not
-// withdraw messages, so publish after the savepoint is released.
+// The transaction has the default isolation level of the pool's connections. It fails with ErrTxUndone if work rolls
+// back a savepoint inside which it has published, so publish after the savepoint is released.
 func (s *Store[Tx]) Transact(ctx context.Context, work func(tx Tx, out *Out) error) error {
 	if ctx.Value(inHandler{s.db}) != nil {
 		return errors.New("tallymq: Transact was called in a handler, where it would commit apart from the inbox row " +
@@ -137,7 +137,7 @@ func (s *Store[Tx]) begin(ctx context.Context) (*transaction[Tx], error) {
 	ctx, cancel := context.WithTimeout(ctx, s.client.config.Timeout)
 	defer cancel()
 	err := s.db.open(ctx)
-	t := &transaction[Tx]{db: s.db}
+	t := &transaction[Tx]{db: s.db, guard: tables.Guard{Dialect: s.db.dialect}}
 	if err == nil {
 		t.inner, t.tx, err = s.driver.Begin(ctx, &t.guard)
 	}
@@ -151,6 +151,7 @@ func (s *Store[Tx]) begin(ctx context.Context) (*transaction[Tx], error) {
 // call runs the application's function, and returns the reason why the transaction must not commit, if there is one.
 func (t *transaction[Tx]) call(out *Out, work func(Tx, *Out) error) error {
 	defer out.close()
+	out.savepoints = &t.guard.Savepoints
 	err := work(t.tx, out)
 	for _, ignored := range []error{t.guard.Err(), out.close()} {
 		if ignored != nil && !errors.Is(err, ignored) {

@@ -56,6 +56,21 @@ func TestHandlerOutcomes(t *testing.T) {
 	})
 }
 
+func TestPartlyCommittedHandlerMakesDeadLetter(t *testing.T) {
+	forDrivers(t, []string{"mysql"}, func(d *database) {
+		d.exec("CREATE PROCEDURE commits() COMMIT")
+		s := d.store(1, tallymq.Config{})
+		s.handle(tallymq.HandlerOptions{}, func(_ context.Context, exec execer, _ *tallymq.Delivery, _ *tallymq.Out) error {
+			return errors.Join(exec("CREATE TEMPORARY TABLE scratch (n INTEGER)"), exec(insert("before")),
+				exec("CALL commits()"), exec(insert("after")))
+		})
+		d.start(s.run)
+		d.publish(s.client, "k", "a")
+		equal(d.T, strings.Contains(d.deadLetters(1)[0].Reason, "a part of its work"), true)
+		equal(d.T, d.effects(), []string{"before"})
+	})
+}
+
 func (d *database) sendIn(ctx context.Context, s *store) error {
 	return s.transact(ctx, func(exec execer, _ *tallymq.Out) error { return exec(insert("nested")) })
 }

@@ -35,6 +35,15 @@ func TestTransactCommitsBothOrNeither(t *testing.T) {
 		for _, statement := range []string{"COMMIT", " /* done */ commit;", "ROLLBACK", "SELECT 1; COMMIT", "BEGIN"} {
 			fails(tallymq.ErrTxControl, func(exec execer, _ *tallymq.Out) error { exec(statement); return nil })
 		}
+		if d.driver == "mysql" {
+			for _, statement := range []string{"CREATE TABLE other (n INTEGER)", "truncate effect", "SET autocommit = 1"} {
+				fails(tallymq.ErrTxControl, func(exec execer, _ *tallymq.Out) error { exec(statement); return nil })
+			}
+		}
+		fails(tallymq.ErrTxUndone, func(exec execer, out *tallymq.Out) error {
+			return errors.Join(exec("SAVEPOINT own"), out.Publish(d.message("k", "lost")), exec("SAVEPOINT own2"),
+				exec("rollback to savepoint OWN"))
+		})
 		fails(tallymq.ErrInvalidMessage, func(_ execer, out *tallymq.Out) error { out.Publish(tallymq.Message{}); return nil })
 		fails(tallymq.ErrInvalidMessage, func(_ execer, out *tallymq.Out) error { return out.Publish(d.message("", "no key")) })
 		fails(tallymq.ErrUnknownTopic, func(_ execer, out *tallymq.Out) error { return out.Publish(tallymq.Message{Topic: "missing"}) })
@@ -150,7 +159,15 @@ func TestPgxTransactionCannotBeEnded(t *testing.T) {
 			must(d.T, err)
 			pgx.BeginFunc(d.ctx, tx, func(inner pgx.Tx) error { _, err := inner.Exec(d.ctx, "nonsense"); return err })
 		}))
-		equal(d.T, d.delivered(client), []string{"a"})
+		nested := func(result error) error {
+			return s.Transact(d.ctx, func(tx pgx.Tx, out *tallymq.Out) error {
+				pgx.BeginFunc(d.ctx, tx, func(pgx.Tx) error { return errors.Join(out.Publish(d.message("k", "b")), result) })
+				return nil
+			})
+		}
+		wantError(d.T, nested(errExpected), tallymq.ErrTxUndone)
+		must(d.T, nested(nil))
+		equal(d.T, d.delivered(client), []string{"a", "b"})
 	})
 }
 

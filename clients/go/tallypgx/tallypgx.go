@@ -94,6 +94,8 @@ type guarded struct {
 	pgx.Tx
 	guard       *tables.Guard
 	isSavepoint bool
+	// messages is how many messages had been published when the savepoint was set.
+	messages int
 }
 
 func (g *guarded) Begin(ctx context.Context) (pgx.Tx, error) {
@@ -101,7 +103,7 @@ func (g *guarded) Begin(ctx context.Context) (pgx.Tx, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &guarded{Tx: savepoint, guard: g.guard, isSavepoint: true}, nil
+	return &guarded{Tx: savepoint, guard: g.guard, isSavepoint: true, messages: g.guard.Savepoints.Messages()}, nil
 }
 
 func (g *guarded) Commit(ctx context.Context) error {
@@ -115,7 +117,11 @@ func (g *guarded) Rollback(ctx context.Context) error {
 	if !g.isSavepoint {
 		return g.guard.Refuse()
 	}
-	return g.Tx.Rollback(ctx)
+	err := g.Tx.Rollback(ctx)
+	if !errors.Is(err, pgx.ErrTxClosed) {
+		g.guard.Savepoints.NoteRollback(g.messages)
+	}
+	return err
 }
 
 func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {

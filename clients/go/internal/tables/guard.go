@@ -26,17 +26,26 @@ var (
 		`BEGIN\s+NOT\s+ATOMIC)\b`)
 	// At the very end of the text, these words cannot be part of a string.
 	lastControl = regexp.MustCompile(`(?i);\s*(?:COMMIT|ROLLBACK)[\s;]*$`)
+	// MySQL commits before each of these statements, unless it concerns a temporary table or a prepared statement.
+	implicitCommit = regexp.MustCompile(`(?is)^(?:` + space + `|;)*(?:CREATE|DROP|ALTER|RENAME|TRUNCATE|GRANT|REVOKE|LOCK|` +
+		`CHECK|OPTIMIZE|REPAIR|FLUSH|ANALYZE\s+TABLE|SET\s+(?:SESSION\s+|@@(?:SESSION\.)?)?autocommit\s*=\s*(?:1|ON|TRUE))\b`)
+	temporary = regexp.MustCompile(`(?is)^(?:` + space + `|;)*(?:CREATE(?:\s+OR\s+REPLACE)?|DROP)\s+(?:TEMPORARY|PREPARE)\b`)
+
+	errImplicitCommit = fmt.Errorf("%w; on MySQL, statements such as CREATE, TRUNCATE and LOCK commit", ErrControl)
 )
 
 // Guard refuses the application's attempts to end a transaction. After one attempt the transaction cannot commit,
 // because the application may have ignored the error. Whatever the guard does not recognize, Conn.Confirm detects.
 type Guard struct {
-	refused atomic.Bool
+	Dialect    Dialect
+	Savepoints Savepoints
+
+	refused atomic.Pointer[error]
 }
 
 // Refuse records an attempt to end the transaction, and returns the error for it.
 func (g *Guard) Refuse() error {
-	g.refused.Store(true)
+	g.refused.Store(&ErrControl)
 	return ErrControl
 }
 
@@ -46,6 +55,11 @@ func (g *Guard) Admit(sql string) error {
 		strings.Contains(sql, ";") && lastControl.MatchString(sql) {
 		return g.Refuse()
 	}
+	if g.Dialect == MySQL && implicitCommit.MatchString(sql) && !temporary.MatchString(sql) {
+		g.refused.Store(&errImplicitCommit)
+		return errImplicitCommit
+	}
+	g.Savepoints.noteSQL(sql)
 	return nil
 }
 
@@ -60,12 +74,12 @@ func (g *Guard) Context(ctx context.Context, sql string) context.Context {
 	return ctx
 }
 
-// Err returns ErrControl if anything was refused.
+// Err returns ErrControl if anything was refused, and ErrUndone if a rollback has passed a message.
 func (g *Guard) Err() error {
-	if g.refused.Load() {
-		return ErrControl
+	if err := g.refused.Load(); err != nil {
+		return *err
 	}
-	return nil
+	return g.Savepoints.Err()
 }
 
 // Mark returns the statement with which a driver marks a transaction of the application, right after BEGIN. On

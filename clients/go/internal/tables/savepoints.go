@@ -1,0 +1,89 @@
+package tables
+
+import (
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// ErrUndone means that a rollback to a savepoint has undone the work that a message was published with.
+var ErrUndone = errors.New("tallymq: a savepoint was rolled back after a message had been published inside it, so " +
+	"nothing was committed; publish after the savepoint is released")
+
+var savepointStatement = regexp.MustCompile(`(?is)^` + space + `*(SAVEPOINT|RELEASE|ROLLBACK(?:\s+WORK|\s+TRANSACTION)?\s+TO)\b` +
+	`(?:` + space + `+SAVEPOINT\b)?` + space + "*[\"'`]?([^\\s;\"'`]+)")
+
+// Savepoints detects a rollback to a savepoint that is older than a message. Such a transaction must fail. Withdrawing
+// the message instead would lose it in silence if a statement was misread.
+type Savepoints struct {
+	mu       sync.Mutex
+	messages int
+	open     []savepoint
+	err      error
+}
+
+type savepoint struct {
+	name     string
+	messages int
+}
+
+// NoteMessage records that the application has published a message.
+func (s *Savepoints) NoteMessage() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.messages++
+}
+
+// Messages returns the number of messages so far, which a driver keeps with each savepoint that it sets.
+func (s *Savepoints) Messages() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.messages
+}
+
+// NoteRollback records a rollback to a savepoint that was set after this number of messages.
+func (s *Savepoints) NoteRollback(messages int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.messages > messages {
+		s.err = ErrUndone
+	}
+}
+
+// Err returns ErrUndone if a rollback has passed a message.
+func (s *Savepoints) Err() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.err
+}
+
+// noteSQL follows the savepoint statements of the application. A savepoint that it has not seen counts as the oldest.
+func (s *Savepoints) noteSQL(sql string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for more := true; more; _, sql, more = strings.Cut(sql, ";") {
+		match := savepointStatement.FindStringSubmatch(sql)
+		if match == nil {
+			continue
+		}
+		verb, name := strings.ToUpper(match[1]), strings.ToLower(match[2])
+		if verb == "SAVEPOINT" {
+			s.open = append(s.open, savepoint{name, s.messages})
+			continue
+		}
+		messages := 0
+		for i, candidate := range slices.Backward(s.open) {
+			if candidate.name == name {
+				if messages, s.open = candidate.messages, s.open[:i+1]; verb == "RELEASE" {
+					s.open = s.open[:i]
+				}
+				break
+			}
+		}
+		if verb != "RELEASE" && s.messages > messages {
+			s.err = ErrUndone
+		}
+	}
+}
