@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 
 from tallymq._base.records import check_name
+from tallymq.databases.schema import table_names
 from tallymq.exceptions import ConfigurationError, Refused
 
 MESSAGES = "tallymq_messages"
@@ -31,7 +32,7 @@ IDENTIFIER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_$-]{0,63}")
 """The allowed names of tables and columns: without quotes, and without `?` or `%`, which mark parameters."""
 WHERE_LENGTH_MAX = 1_000
 _NOT_IN_CONDITION = re.compile(r"[;?%]|--|/\*")
-_OWN_TABLES = re.compile(r"tallymq_(txn|inbox|turn|outbox|relay|intake|rejected)", re.IGNORECASE)
+_OWN_TABLES = frozenset(table_names()) - {MESSAGES}
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +67,7 @@ def table_of(
         raise ConfigurationError(
             f"{name!r} is not a table name.", hint="Write TABLE or SCHEMA.TABLE, with letters, digits, _, $ and -."
         )
-    if _OWN_TABLES.fullmatch(parts[-1]):
+    if parts[-1].lower() in _OWN_TABLES:
         raise ConfigurationError(f"{name} cannot be a source table.", hint="The relay ships tallymq_outbox anyway.")
     try:
         check_name(topic.replace("{}", "x", 1), "Topic")

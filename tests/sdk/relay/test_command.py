@@ -131,6 +131,7 @@ def test_a_rejected_row_is_shown_counted_and_retried_and_a_clients_rows_are_sent
     [
         (("--table", 'a"; DROP TABLE account'), "not a table name"),
         (("--table", "tallymq_outbox"), "cannot be a source"),
+        (("--table", "TallyMQ_Saga"), "cannot be a source"),
         (("--table", "nothing"), "no table nothing"),
         (("--table", "account"), "known to hold the topic and body"),
         (("--columns", "key=a b"), "neither FIELD=COLUMN"),
