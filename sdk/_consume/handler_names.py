@@ -25,6 +25,8 @@ from tallymq.proto.messaging_pb2 import Handler
 NAME_BYTES_MAX = 255
 DEPTH_MAX = 4
 """How many levels of decorators and partials a name describes."""
+TABLE_ENTRIES_MAX = 1_024
+"""A larger collection is taken for data, and is not searched for functions."""
 CACHED_MAX = 1_024
 
 Identify = Callable[[], Handler]
@@ -81,7 +83,11 @@ def _name_of(target: Any, depth: int = 0) -> str:  # noqa: ANN401 - any kind of 
         name = _class_name(target, depth)
         given += _callbacks_of(target, depth)
     functions = [each for each in given if each is not target and _is_code(each)] if depth < DEPTH_MAX else []
-    return f"{name}({', '.join(_name_of(each, depth + 1) for each in functions)})" if functions else name
+    names = [_name_of(each, depth + 1) for each in functions]
+    if not depth:
+        # The order in which a table was filled may differ between processes.
+        names += sorted({_name_of(each, 1) for table in given for each in _code_in(table)})
+    return f"{name}({', '.join(names)})" if names else name
 
 
 def _undecorated(target: Any) -> Any:  # noqa: ANN401 - any kind of callable
@@ -99,6 +105,13 @@ def _is_code(value: object) -> bool:
     return issubclass(type(value), (FunctionType, MethodType, functools.partial, type))
 
 
+def _code_in(table: Any) -> list[object]:  # noqa: ANN401 - any value that a handler was given
+    """Return the functions and classes in a dispatch table or a list of steps, such as `{"placed": bill}`."""
+    if type(table) not in (dict, list, tuple) or len(table) > TABLE_ENTRIES_MAX:
+        return []
+    return [each for each in list(table.values() if type(table) is dict else table) if _is_code(each)]
+
+
 def _callbacks_of(owner: object, depth: int) -> list[object]:
     """Return the code in an object's attributes, such as `bill` for `Worker(bill)`, except for its own methods.
 
@@ -109,7 +122,7 @@ def _callbacks_of(owner: object, depth: int) -> list[object]:
         # Not getattr(), which a proxy would forward.
         with suppress(AttributeError):
             attributes = object.__getattribute__(owner, "__dict__")
-    found = [value for _name, value in sorted(attributes.items()) if _is_code(value)]
+    found = [value for _name, value in sorted(attributes.items()) if _is_code(value) or _code_in(value)]
     return [each for each in found if getattr(each, "__self__", None) is not owner]
 
 

@@ -85,6 +85,7 @@ def test_different_work_has_different_names():
         *(Billing().handle, Shipping().handle, Billing(), Shipping(), print, [].append),
         *(Worker(bill).handle, Worker(ship).handle, Worker(bill), Worker(ship)),
         *(functools.partial(run, Billing), functools.partial(run, Shipping)),
+        *(hiding({"placed": Billing}), hiding({"placed": Shipping}), Worker([run, bill]), Worker([run, ship])),
         lambda message: message.ack(),
         lambda message: message.nack(),
     ]
@@ -96,6 +97,7 @@ def test_decorators_and_configured_values_do_not_change_an_identity():
     for same in (wrapping(wrapping(bill)), functools.partial(wrapping(bill), _secret="private")):
         assert identity_of(same)() == identity_of(bill)()
     assert identity_of(Worker(bill, "a").handle)() == identity_of(Worker(bill, "b").handle)()
+    assert name_of(Worker({"a": bill, "b": ship, "host": "a"})) == name_of(Worker({"b": ship, "a": bill}))
     assert name_of(Worker(bill).handle).endswith("Worker.handle(test_handler_names.bill)")
 
 
