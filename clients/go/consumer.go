@@ -3,6 +3,7 @@ package tallymq
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"sync"
@@ -258,6 +259,10 @@ func (k *consumer) attempt(w *work) error {
 		err = recovered(func() error {
 			ctx, cancel := context.WithCancel(k.handling)
 			defer cancel()
+			defer time.AfterFunc(k.options.Lease, func() {
+				k.logRarely(slog.LevelWarn, "tallymq: a handler may be stuck", fmt.Errorf("it has run for over %v on message "+
+					"%v; a handler that uses the pool instead of its tx can wait for ever", k.options.Lease, m.ID))
+			}).Stop()
 			if extract := k.client.config.ExtractTrace; extract != nil {
 				ctx = extract(ctx, m.Headers)
 			}

@@ -169,6 +169,7 @@ func TestLeaseIsRenewedAndShutdownGivesBack(t *testing.T) {
 	w.consume(client, options, func(_ context.Context, m *tallymq.Delivery) error { attempts.add(m.Attempt); return nil })
 	attempts.waitFor(t, 12)
 	eventually(t, "the first lease to be over", func() bool { return time.Since(began) > 4*time.Second })
+	w.waitForLog("a handler may be stuck")
 	close(release)
 	must(t, <-closed)
 	w.waitUntilDrained()
