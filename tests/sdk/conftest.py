@@ -13,6 +13,7 @@ from tallymq.databases.schema import statements
 from tallymq.memory import Broker
 from tests.support.nodes import QUICK_CHECKS, Cluster
 from tests.support.servers import MariaDb, MySql, Postgres
+from tests.support.tcp_proxy import TcpProxy
 
 Bank = Callable[[str], Path]
 
@@ -24,6 +25,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1, settings=settings) as made:
         made.nodes[0].program = QUICK_CHECKS
         made.start()
+        yield made
+
+
+@pytest.fixture
+def proxy(cluster: Cluster) -> Iterator[TcpProxy]:
+    """A proxy in front of the node. A client of a single node keeps using the address that it was given."""
+    with TcpProxy(cluster.nodes[0].client_address) as made:
         yield made
 
 

@@ -1,4 +1,4 @@
-"""A loopback TCP proxy that can black-hole its connections, and a fake DNS resolver."""
+"""A loopback TCP proxy that injects faults in front of a node or a database, and a fake DNS resolver."""
 
 import contextlib
 import select
@@ -12,15 +12,23 @@ from tallymq._transport.dial import split_address
 
 
 class TcpProxy:
-    """Forwards a port of 127.0.0.1 to `targets` (host:port) in round-robin. `accepted` counts its connections."""
+    """Forwards a port of 127.0.0.1 to `targets` (host:port) in round-robin. `accepted` counts its connections.
 
-    def __init__(self, *targets: str, port: int = 0) -> None:
+    `rewrite_reply` may change each chunk of bytes that a target sends.
+    """
+
+    def __init__(self, *targets: str, port: int = 0, rewrite_reply: Callable[[bytes], bytes] = bytes) -> None:
+        self._rewrite_reply = rewrite_reply
         self._targets = [split_address(target) for target in targets]
         self._listener = socket.create_server(("127.0.0.1", port))
-        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self.port = self._listener.getsockname()[1]
+        self.address = f"127.0.0.1:{self.port}"
+        self.url = f"tally://{self.address}"
         self.accepted = 0
+        self._clients: list[socket.socket] = []
         self._forgotten = 0
         self._is_muted = False
+        self._mute_after = b""
         self._stopping = threading.Event()
         self._threads = [threading.Thread(target=self._accept)]
 
@@ -38,9 +46,17 @@ class TcpProxy:
         """Discard from now on whatever arrives on the connections that exist, without closing them."""
         self._forgotten = self.accepted
 
-    def mute(self) -> None:
-        """Discard all replies from now on. Requests still reach their targets."""
-        self._is_muted = True
+    def mute(self, *, after: bytes = b"") -> None:
+        """Discard all replies from now on, or once a request contains `after`. Requests still reach their targets."""
+        self._mute_after, self._is_muted = after, not after
+
+    def cut(self) -> None:
+        """Close the connections that exist, and end `mute`. New connections work as usual."""
+        self.forget()
+        self._mute_after, self._is_muted = b"", False
+        for client in self._clients[: self._forgotten]:
+            with contextlib.suppress(OSError):
+                client.shutdown(socket.SHUT_RDWR)
 
     def _readable(self, *ends: socket.socket) -> Iterator[socket.socket]:
         while not self._stopping.is_set():
@@ -49,6 +65,7 @@ class TcpProxy:
     def _accept(self) -> None:
         for _ in self._readable(self._listener):
             near, _ = self._listener.accept()
+            self._clients.append(near)
             self.accepted += 1
             self._threads.append(threading.Thread(target=self._forward, args=(near, self.accepted)))
             self._threads[-1].start()
@@ -56,11 +73,21 @@ class TcpProxy:
     def _forward(self, near: socket.socket, number: int) -> None:
         with near, contextlib.suppress(OSError), socket.socket() as far:
             far.connect(self._targets[(number - 1) % len(self._targets)])
+            for end in (near, far):
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             for end in self._readable(near, far):
                 if not (data := end.recv(65_536)):
                     return
-                if number > self._forgotten and (end is near or not self._is_muted):
-                    (far if end is near else near).sendall(data)
+                # Read first: `cut` forgets a connection before it ends `mute`, so no muted reply slips through.
+                is_muted = self._is_muted
+                if number <= self._forgotten:
+                    continue
+                if end is near:
+                    if self._mute_after and self._mute_after in data:
+                        self._is_muted = True
+                    far.sendall(data)
+                elif not is_muted:
+                    near.sendall(self._rewrite_reply(data))
 
 
 def serve_name(monkeypatch: pytest.MonkeyPatch, name: str, answer: Callable[[int], list[str]]) -> None:

@@ -26,6 +26,7 @@ from tallymq.databases.schema import table_names
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.adapters import delivered
 from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
+from tests.support.faulty_broker import FaultyBroker
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, Postgres
 from tests.support.traces import recorded
@@ -75,7 +76,7 @@ def mariadb(project: None) -> Iterator[MariaDb]:
 class World:
     """A bank in one of the project's databases, and an in-memory broker."""
 
-    def __init__(self, alias: str, place: Broker) -> None:
+    def __init__(self, alias: str, place: FaultyBroker) -> None:
         self.alias = alias
         self.place = place
 
@@ -118,7 +119,7 @@ def world(request: pytest.FixtureRequest, project: None) -> Iterator[World]:
     if request.param != "default":
         request.getfixturevalue({"postgresql": "postgres", "mysql": "mariadb"}[request.param])
     told = {"GROUP": "bank-a", "DATABASE": request.param}
-    with Broker() as place, override_settings(TALLYMQ={**told, "URL": place.url}):
+    with FaultyBroker() as place, override_settings(TALLYMQ={**told, "URL": place.url}):
         made = World(request.param, place)
         made.prepare()
         yield made

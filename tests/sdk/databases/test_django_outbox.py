@@ -17,7 +17,7 @@ from tallymq._db.checker import Checker
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Outbox
 from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.outbox.test_checks import leave_unanswered
+from tests.support.faulty_broker import Frame
 from tests.support.waiting import wait_for
 
 TOPICS = "SELECT topic FROM tallymq_outbox ORDER BY row_id"
@@ -94,6 +94,12 @@ def test_an_unacknowledged_half_message_is_not_committed_by_the_users_check(
     from tallymq.django import publish
 
     asked: list[HalfMessage] = []
+    unanswered: list[Frame] = []
+
+    async def drop_first_reply(frame: Frame) -> None:
+        unanswered.append(frame)
+        world.place.on_frame = None
+        await frame.deliver_and_drop_reply()
 
     def check(half: HalfMessage) -> Decision:
         asked.append(half)
@@ -101,7 +107,7 @@ def test_an_unacknowledged_half_message_is_not_committed_by_the_users_check(
 
     monkeypatch.setitem(world.tally.functions, "transfers", check)
     world.tally.start()
-    unanswered = leave_unanswered(world.tally)
+    world.place.on_frame = drop_first_reply
     with transaction.atomic(using=world.alias):
         publish("transfers", "once", key="it")
     assert unanswered

@@ -2,9 +2,6 @@
 
 import contextlib
 import re
-import socket
-import socketserver
-import threading
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -18,6 +15,7 @@ from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk import adapters
 from tests.sdk.databases.test_adapters import WAIT_S, place  # noqa: F401 - fixtures
 from tests.support.servers import Postgres
+from tests.support.tcp_proxy import TcpProxy
 
 pytestmark = pytest.mark.needs_postgres
 RETURNING = " RETURNING balance"
@@ -112,34 +110,16 @@ async def test_an_async_pipeline_commits_with_and_without_messages(
     assert len(place.messages("transfers")) == 1
 
 
-class PgBouncer(socketserver.BaseRequestHandler):
-    """A proxy that reports a made-up backend process ID, which is how the client detects PgBouncer."""
-
-    port = 0
-
-    def handle(self) -> None:
-        with socket.create_connection(("127.0.0.1", self.port)) as server:
-            asking = threading.Thread(target=self._pass_on, args=(self.request, server))
-            asking.start()
-            self._pass_on(server, self.request)
-            asking.join()
-
-    @staticmethod
-    def _pass_on(source: socket.socket, target: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            while data := source.recv(65_536):
-                # BackendKeyData is 12 bytes long and starts with the process ID.
-                target.sendall(re.sub(rb"K\0\0\0\x0c.{4}", b"K\0\0\0\x0c\x7f\xff\xff\xff", data, flags=re.DOTALL))
-            target.shutdown(socket.SHUT_WR)
-
-
 @pytest.fixture
 def behind_pgbouncer(bank: adapters.Bank) -> Iterator[adapters.Bank]:
-    handler = type("Handler", (PgBouncer,), {"port": bank.port})
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler) as server:
-        threading.Thread(target=server.serve_forever).start()
-        yield replace(bank, port=server.server_address[1])
-        server.shutdown()
+    """The bank behind a proxy that reports a made-up backend process ID, which is how the client detects PgBouncer."""
+
+    def change_process_id(reply: bytes) -> bytes:
+        # BackendKeyData is 12 bytes long and starts with the process ID.
+        return re.sub(rb"K\0\0\0\x0c.{4}", b"K\0\0\0\x0c\x7f\xff\xff\xff", reply, flags=re.DOTALL)
+
+    with TcpProxy(f"127.0.0.1:{bank.port}", rewrite_reply=change_process_id) as proxy:
+        yield replace(bank, port=proxy.port)
 
 
 @pytest.mark.parametrize("place_of_bank", ["bank", "behind_pgbouncer"])

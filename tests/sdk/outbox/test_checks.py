@@ -15,8 +15,8 @@ from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_halves import dies  # noqa: F401 - a fixture
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, client, put, spend
 from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
-from tests.sdk.transactions.test_unknown_outcomes import dispatcher_of
 from tests.support.nodes import Cluster
+from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import wait_for
 
 COMMITTED, ROLLED_BACK = admin_pb2.TRANSACTION_STATE_COMMITTED, admin_pb2.TRANSACTION_STATE_ROLLED_BACK
@@ -91,32 +91,17 @@ def test_a_prepared_but_unshipped_row_is_not_committed_by_the_users_check(
     assert (states, asked) == (True, [])
 
 
-def leave_unanswered(tally: Tally) -> list[int]:
-    """Drop every reply to this client's next frame, however often it is resent."""
-    dispatcher = dispatcher_of(tally)
-    answered, unanswered = dispatcher._answered, list[int]()
-
-    def hear(reply: Any) -> None:
-        if not unanswered:
-            unanswered.append(reply.correlation)
-        if reply.correlation != unanswered[0]:
-            answered(reply)
-
-    dispatcher._answered = hear
-    return unanswered
-
-
 @pytest.mark.long
 def test_an_unacknowledged_half_message_resent_by_the_outbox_is_visible_once(
-    cluster: Cluster, topic: str, bank: Bank
+    cluster: Cluster, topic: str, bank: Bank, proxy: TcpProxy
 ) -> None:
     path = bank("lilei")
-    with client(cluster, path, fallback_after_s=1.0) as tally:
+    with client(proxy, path, fallback_after_s=1.0) as tally:
         asked = answering(tally, topic, Decision.COMMIT)
         tally.start()
-        unanswered = leave_unanswered(tally)
-        assert spend(tally, path, topic, 1, "a") is DeliveryPath.OUTBOX
-        assert unanswered
+        proxy.mute(after=b"unanswered")
+        assert spend(tally, path, topic, 1, "unanswered") is DeliveryPath.OUTBOX
+        proxy.cut()
         wait_for(
             "the check", lambda: [each.state for each in transactions(cluster, topic)] == [ROLLED_BACK], FOR_EVER_S
         )

@@ -20,19 +20,19 @@ from tallymq._outbox import halves, leases
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.leases import Round
 from tallymq.databases import schema
-from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.transactions.test_fence import Database, begin, checker, database  # noqa: F401 - fixtures
 from tests.sdk.transactions.test_transactions import transactions
-from tests.sdk.transactions.test_unknown_outcomes import dispatcher_of
 from tests.support.nodes import Cluster
+from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import wait_for
 
 ROWS = "SELECT COUNT(*) FROM tallymq_outbox"
 FOR_EVER_S = 120.0
 
 
-def client(cluster: Cluster, path: Path, group: str = "bank", **options: Any) -> Tally:
+def client(cluster: Cluster | TcpProxy, path: Path, group: str = "bank", **options: Any) -> Tally:
     told = {"checker": f"sqlite:///{path}", "fallback": "outbox", "timeout_s": FOR_EVER_S, **options}
     return Tally(cluster.url, group=group, **told)
 
@@ -156,26 +156,15 @@ def test_a_key_that_waits_in_the_outbox_is_not_overtaken(cluster: Cluster, topic
 
 @pytest.mark.long
 def test_a_half_whose_prepare_timed_out_is_rolled_back_by_its_check_and_its_message_arrives_once(
-    cluster: Cluster, topic: str, bank: Bank
+    cluster: Cluster, topic: str, bank: Bank, proxy: TcpProxy
 ) -> None:
     path = bank("lilei")
-    with Seen(cluster, topic) as seen, client(cluster, path, fallback_after_s=1.0) as tally:
+    with Seen(cluster, topic) as seen, client(proxy, path, fallback_after_s=1.0) as tally:
         tally.start()
-        dispatcher = dispatcher_of(tally)
-        answered = dispatcher._answered
-        unanswered: list[messaging_pb2.ProduceReply] = []
-
-        def answer(reply: messaging_pb2.ProduceReply) -> None:
-            # Drop every reply to the first frame, however often it is resent.
-            if not unanswered or reply.correlation == unanswered[0].correlation:
-                unanswered.append(reply)
-            else:
-                answered(reply)
-
-        dispatcher._answered = answer
-        assert spend(tally, path, topic, 0, "a") is DeliveryPath.OUTBOX
-        stored = transactions(cluster, topic)[0]
-        assert unanswered[0].prepare.batches
+        proxy.mute(after=b"unanswered")
+        assert spend(tally, path, topic, 0, "unanswered") is DeliveryPath.OUTBOX
+        proxy.cut()
+        stored = wait_for("the half message", lambda: transactions(cluster, topic))[0]
         wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
         assert seen.wait(1) == [0]
 
@@ -191,7 +180,7 @@ def test_a_half_whose_prepare_timed_out_is_rolled_back_by_its_check_and_its_mess
         identity = stored.transaction_id.hex()
         # The check left a fence, so the original transaction can no longer commit the half either.
         assert ask(path, f"SELECT state FROM tallymq_txn WHERE txn_id = '{identity}'") == [(schema.ABORTED,)]
-        assert spend(tally, path, topic, 1, "a") is DeliveryPath.SERVICE
+        assert spend(tally, path, topic, 1, "unanswered") is DeliveryPath.SERVICE
         assert seen.wait(2) == [0, 1]
 
 

@@ -6,7 +6,6 @@ import pytest
 
 from tallymq import AsyncTally, Unavailable
 from tallymq._produce import batcher, engine
-from tallymq._produce.connection import ProduceLink
 from tallymq._transport import leaders, routes
 from tallymq._transport.channel import StreamCut
 from tallymq.exceptions import refusal_error
@@ -27,23 +26,21 @@ async def test_a_later_frame_does_not_overtake_one_that_is_retried(broker, monke
     monkeypatch.setattr(batcher, "BYTES_MAX", 1)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally.publish("a", "0")
-        Refusing(monkeypatch, error).names[:] = [error]
+        Refusing(broker, error).names[:] = [error]
         assert await offsets(start(tally, range(1, 6))) == [1, 2, 3, 4, 5]
 
 
 async def test_the_parts_of_a_split_frame_keep_their_order(broker, monkeypatch):  # noqa: F811
     """A proxy refuses the whole frame, and then cuts the stream before the first part has reached the node."""
     failures = [StreamCut("The stream was reset."), refusal_error("BATCH_TOO_LARGE")]
-    write = ProduceLink._write
 
-    async def through_proxy(link, stream):
+    async def through_proxy(frame):
         if failures:
-            link._stream_requests, link._stream_bytes = 1, len(link._take_request())
             raise failures.pop()
-        await write(link, stream)
+        await frame.deliver()
 
     pauses = [0.1]
-    monkeypatch.setattr(ProduceLink, "_write", through_proxy)
+    broker.on_frame = through_proxy
     monkeypatch.setattr(leaders, "backoff_s", lambda *_limits: pauses.pop() if pauses else 0)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally._runtime.engine.routes.queue_shards("a", asyncio.get_running_loop().time() + PATIENCE_S)
@@ -55,7 +52,7 @@ async def test_frames_without_a_common_key_are_still_pipelined(broker, monkeypat
     monkeypatch.setattr(batcher, "BYTES_MAX", 1)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally.publish("a", "0")
-        refusing = Refusing(monkeypatch, "TOPIC_NOT_READY")
+        refusing = Refusing(broker, "TOPIC_NOT_READY")
         refusing.held = held = []
         tasks = [*start(tally, [1, 2], key=""), *start(tally, [3], key="one"), *start(tally, [4], key="two")]
         await until(lambda: len(held) == 4)
@@ -66,15 +63,16 @@ async def test_frames_without_a_common_key_are_still_pipelined(broker, monkeypat
 
 
 @pytest.fixture
-def late_route(monkeypatch):
+def late_route(broker, monkeypatch):  # noqa: F811
     """The first route lookup fails, and its first caller backs off for longer than the others."""
-    refresh, pauses = routes.Routes._refresh, [0.3]
+    pauses = [0.3]
 
-    async def fail_once(_routes):
-        monkeypatch.setattr(routes.Routes, "_refresh", refresh)
-        raise Unavailable("No node answered.")
+    async def fail_once(method):
+        if method == "Route":
+            broker.on_call = None
+            raise Unavailable("No node answered.")
 
-    monkeypatch.setattr(routes.Routes, "_refresh", fail_once)
+    broker.on_call = fail_once
     monkeypatch.setattr(routes, "backoff_s", lambda *_limits: pauses.pop() if pauses else 0)
 
 
@@ -105,7 +103,7 @@ async def test_a_message_behind_a_waiting_one_keeps_its_own_timeout(broker, monk
     monkeypatch.setattr(engine, "HELD_ITEMS_MAX", 1)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally.publish("a", "0")
-        refusing = Refusing(monkeypatch, "TOPIC_NOT_READY")
+        refusing = Refusing(broker, "TOPIC_NOT_READY")
         patient, (hasty,) = start(tally, [1, 2]), start(tally, [3], timeout_s=0.05)
         with pytest.raises(Unavailable, match="earlier message"):
             await hasty

@@ -16,14 +16,11 @@ from tallymq._base.records import outgoing, queue_of_key
 from tallymq._produce import batcher, dispatch
 from tallymq._produce import engine as _engine
 from tallymq._produce.dispatch import TOPIC_ERRORS
-from tallymq._transport.routes import Routes
-from tallymq.memory import Broker, produce
-from tallymq.proto import admin_pb2, admin_pb2_grpc, frames_pb2, messaging_pb2
-from tallymq.proto.broker_logic import errors
-from tallymq.proto.broker_logic.encoding import to_message
+from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.sdk.conftest import Bank, balance
 from tests.sdk.cross_shard import WAIT_S, WITHDRAW, runtime_of
 from tests.sdk.transactions.test_transactions import received
+from tests.support.faulty_broker import FaultyBroker, Frame
 from tests.support.nodes import Cluster
 from tests.support.waiting import until, wait_for
 from tests.workloads.publishing import browse_all
@@ -36,48 +33,38 @@ SOON_S = PATIENCE_S / 3
 class Refusing:
     """Rejects frames with messages of topic "a", using up one error name each time."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    def __init__(self, broker: FaultyBroker, name: str) -> None:
         self.names = [name] * 10_000
         """Taken from the end."""
         self.seen: list[set[str]] = []
         self.held: list[Callable[[], None]] | None = None
         """While this is a list, rejections are held back in it."""
-        self._received = produce.ProduceStream.received
-        monkeypatch.setattr(produce.ProduceStream, "received", lambda *frame: self._take(*frame))
+        broker.on_frame = self._take
 
-    def _take(self, producing: Any, raw: bytes) -> None:
-        request = frames_pb2.ProduceRequest.FromString(raw)
-        kind = request.WhichOneof("request")
-        topics = set() if kind == "decide" else {each.header.topic for each in getattr(request, str(kind)).batches}
-        self.seen.append(topics)
-        if "a" in topics and self.names:
-            refusal = to_message(errors.Refused(errors.Error[self.names.pop()]))
-            reply = messaging_pb2.ProduceReply(correlation=request.correlation, refusal=refusal)
-            say = functools.partial(producing._replies.send, reply)
-            if self.held is None:
-                say()
-            else:
-                self.held.append(say)
+    async def _take(self, frame: Frame) -> None:
+        self.seen.append(frame.topics)
+        if "a" not in frame.topics or not self.names:
+            await frame.deliver()
+        elif self.held is None:
+            frame.refuse(self.names.pop())
         else:
-            self._received(producing, raw)
+            self.held.append(functools.partial(frame.refuse, self.names.pop()))
 
 
 @pytest.fixture
-def broker() -> Iterator[Broker]:
-    with Broker() as made:
+def broker() -> Iterator[FaultyBroker]:
+    with FaultyBroker(make_topics=False) as made:
         for name in ("a", "b"):
             made.create_topic(name, 1)
         yield made
 
 
 @pytest.mark.parametrize("name", sorted(TOPIC_ERRORS))
-async def test_a_message_of_another_topic_leaves_the_frame_that_is_refused(
-    broker: Broker, monkeypatch: pytest.MonkeyPatch, name: str
-) -> None:
+async def test_a_message_of_another_topic_leaves_the_frame_that_is_refused(broker: FaultyBroker, name: str) -> None:
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         for topic in ("a", "b"):
             await tally.publish(topic, "first")
-        refusing = Refusing(monkeypatch, name)
+        refusing = Refusing(broker, name)
         refused, other = (asyncio.create_task(tally.publish(topic, "second")) for topic in ("a", "b"))
         await asyncio.wait_for(other, SOON_S)
         assert refusing.seen[0] == {"a", "b"}
@@ -90,12 +77,10 @@ async def test_a_message_of_another_topic_leaves_the_frame_that_is_refused(
         assert [message.text() for message in broker.messages(topic)] == ["first", "second"]
 
 
-async def test_what_is_published_after_a_message_that_is_refused_does_not_overtake_it(
-    broker: Broker, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_is_published_after_a_message_that_is_refused_does_not_overtake_it(broker: FaultyBroker) -> None:
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally.publish("a", "0", key="one")
-        refusing = Refusing(monkeypatch, "TOPIC_NOT_READY")
+        refusing = Refusing(broker, "TOPIC_NOT_READY")
         refusing.held = held = []
         tasks = [asyncio.create_task(tally.publish("a", "1", key="one"))]
         await until(lambda: held)
@@ -113,13 +98,13 @@ async def test_what_is_published_after_a_message_that_is_refused_does_not_overta
 
 
 async def test_a_frame_that_may_be_stored_is_sent_as_it_is_and_holds_up_its_own_topics_alone(
-    broker: Broker, monkeypatch: pytest.MonkeyPatch
+    broker: FaultyBroker,
 ) -> None:
     broker.create_topic("c", 1)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         for topic in ("a", "b", "c"):
             await tally.publish(topic, "first")
-        refusing = Refusing(monkeypatch, "METADATA_BEHIND")
+        refusing = Refusing(broker, "METADATA_BEHIND")
         refusing.names.append("OUTCOME_UNKNOWN")
         tasks = [asyncio.create_task(tally.publish(topic, "second")) for topic in ("a", "b")]
         await until(lambda: len(refusing.seen) > 2)
@@ -135,21 +120,18 @@ async def test_a_frame_that_may_be_stored_is_sent_as_it_is_and_holds_up_its_own_
 
 @pytest.mark.parametrize(("before", "told"), [("METADATA_BEHIND", UnknownTopic), ("OUTCOME_UNKNOWN", OutcomeUnknown)])
 async def test_all_callers_waiting_for_a_deleted_topic_get_an_error(
-    broker: Broker, monkeypatch: pytest.MonkeyPatch, before: str, told: type[TallyError]
+    broker: FaultyBroker, before: str, told: type[TallyError]
 ) -> None:
-    async def is_gone(_routes: Routes, _topic: str, _deadline: float) -> tuple[int, ...]:
-        raise UnknownTopic("It is gone.")
-
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally.publish("a", "first")
-        refusing = Refusing(monkeypatch, "METADATA_BEHIND")
+        refusing = Refusing(broker, "METADATA_BEHIND")
         refusing.names.append(before)
         refusing.held = held = []
         refused = asyncio.create_task(tally.publish("a", "second"))
         await until(lambda: held)
         behind = asyncio.create_task(tally.publish("a", "third"))
         await asyncio.sleep(0)
-        monkeypatch.setattr(Routes, "queue_shards", is_gone)
+        broker.delete_topic("a")
         refusing.held = None
         held[0]()
         with pytest.raises(told):
@@ -158,26 +140,25 @@ async def test_all_callers_waiting_for_a_deleted_topic_get_an_error(
             await asyncio.wait_for(behind, SOON_S)
 
 
-async def test_a_topic_rejection_is_reported_in_time_even_without_a_route(
-    broker: Broker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def ask_in_vain(_routes: Routes) -> None:
-        raise Unavailable("Nobody knows.")
+async def test_a_topic_rejection_is_reported_in_time_even_without_a_route(broker: FaultyBroker) -> None:
+    async def fail_routes(method: str) -> None:
+        if method == "Route":
+            raise Unavailable("Nobody knows.")
 
     async with AsyncTally(broker.url) as tally:
         await tally.publish("a", "first")
-        refusing = Refusing(monkeypatch, "METADATA_BEHIND")
+        refusing = Refusing(broker, "METADATA_BEHIND")
         refusing.held = held = []
-        with monkeypatch.context() as patched:
-            patched.setattr(Routes, "_refresh", ask_in_vain)
-            patient = asyncio.create_task(tally.publish("a", "second", timeout_s=PATIENCE_S))
-            hasty = asyncio.create_task(tally.publish("a", "third", timeout_s=0.5))
-            await until(lambda: held)
-            (await tally._opened()).engine.routes.forget_topic("a")
-            held[0]()
-            # The frame is still retried for the other caller, with both messages.
-            with pytest.raises(OutcomeUnknown):
-                await asyncio.wait_for(hasty, SOON_S)
+        broker.on_call = fail_routes
+        patient = asyncio.create_task(tally.publish("a", "second", timeout_s=PATIENCE_S))
+        hasty = asyncio.create_task(tally.publish("a", "third", timeout_s=0.5))
+        await until(lambda: held)
+        (await tally._opened()).engine.routes.forget_topic("a")
+        held[0]()
+        # The frame is still retried for the other caller, with both messages.
+        with pytest.raises(OutcomeUnknown):
+            await asyncio.wait_for(hasty, SOON_S)
+        broker.on_call = None
         assert not patient.done()
         refusing.names.clear()
         await asyncio.wait_for(patient, SOON_S)
@@ -185,11 +166,11 @@ async def test_a_topic_rejection_is_reported_in_time_even_without_a_route(
 
 
 def test_a_transaction_that_waits_for_its_topics_holds_up_no_other_and_is_stored_once(
-    broker: Broker, monkeypatch: pytest.MonkeyPatch, path: Path
+    broker: FaultyBroker, path: Path
 ) -> None:
     with Tally(broker.url, group="bank", checker=f"sqlite:///{path}", timeout_s=PATIENCE_S) as tally:
         tally.start()
-        refusing = Refusing(monkeypatch, "TOPIC_NOT_READY")
+        refusing = Refusing(broker, "TOPIC_NOT_READY")
         engine = runtime_of(tally).engine
 
         async def both() -> None:

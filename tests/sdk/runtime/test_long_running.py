@@ -5,7 +5,7 @@ import contextlib
 import shutil
 import socket
 import ssl
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tests.sdk.transport.test_routes import Knowing, serving
 from tests.support.certificates import Authority
 from tests.support.nodes import Cluster
+from tests.support.tcp_proxy import TcpProxy, serve_name
 from tests.support.waiting import until
 
 LAST_STREAM = 2**31 - 1
@@ -182,37 +183,11 @@ def silent_port() -> Iterator[int]:
         yield listening.getsockname()[1]
 
 
-@pytest.fixture
-async def forwarding(cluster: Cluster, silent_port: int) -> AsyncIterator[int]:
-    """The same port number on 127.0.0.1, forwarded to the node."""
-
-    async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(OSError):
-            while content := await reader.read(65_536):
-                writer.write(content)
-                await writer.drain()
-        writer.close()
-
-    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        there = await asyncio.open_connection("127.0.0.1", cluster.nodes[0].client_port)
-        await asyncio.gather(carry(reader, there[1]), carry(there[0], writer))
-
-    async with await asyncio.start_server(forward, "127.0.0.1", silent_port):
-        yield silent_port
-
-
 async def test_a_machine_that_is_off_does_not_hide_the_others_of_its_name(
-    cluster: Cluster, topic: str, forwarding: int, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, topic: str, silent_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A name may resolve to all nodes, and the resolver may always list the dead one first."""
-    find = socket.getaddrinfo
-
-    def find_both(host: str, port: int, *others: Any, **options: Any) -> list[Any]:
-        if host != "nodes.example":
-            return find(host, port, *others, **options)
-        kind = (socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "")
-        return [(*kind, (address, port)) for address in ("127.0.0.2", "127.0.0.1")]
-
-    monkeypatch.setattr(socket, "getaddrinfo", find_both)
-    async with AsyncTally(f"tally://nodes.example:{forwarding}", timeout_s=30) as tally:
-        assert (await tally.publish(topic, b"")).offset == 0
+    serve_name(monkeypatch, "nodes.example", lambda _family: ["127.0.0.2", "127.0.0.1"])
+    with TcpProxy(cluster.nodes[0].client_address, port=silent_port):
+        async with AsyncTally(f"tally://nodes.example:{silent_port}", timeout_s=30) as tally:
+            assert (await tally.publish(topic, b"")).offset == 0

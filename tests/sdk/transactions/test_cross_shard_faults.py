@@ -1,23 +1,21 @@
 """Cross-shard transactions whose frames fail, using the in-memory broker's fault injection."""
 
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tallymq import Tally
-from tallymq._produce.batcher import Frame
+from tallymq._produce import batcher
 from tallymq._produce.dispatch import Dispatcher
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import MemoryFull, OutcomeUnknown, Refused, SimulatedCrash
-from tallymq.memory import Broker, produce
-from tallymq.proto import frames_pb2, messaging_pb2
-from tallymq.proto.broker_logic import errors
-from tallymq.proto.broker_logic.encoding import to_message
+from tallymq.memory import Broker
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.cross_shard import WAIT_S, WITHDRAW, bodies, runtime_of, transfer
+from tests.support.faulty_broker import FaultyBroker, Frame
 from tests.support.waiting import wait_for
 
 
@@ -27,8 +25,8 @@ def lilei(bank: Bank) -> Path:
 
 
 @pytest.fixture
-def broker() -> Iterator[Broker]:
-    with Broker() as made:
+def broker() -> Iterator[FaultyBroker]:
+    with FaultyBroker() as made:
         yield made
 
 
@@ -65,22 +63,17 @@ def test_a_lost_reply_changes_nothing(broker: Broker, lilei: Path) -> None:
         assert [each.state for each in broker.transactions()] == ["committed"] * 2
 
 
-def older(received: Callable[[produce.ProduceStream, bytes], None]) -> Callable[[produce.ProduceStream, bytes], None]:
+async def as_older_service(frame: Frame) -> None:
     """Simulate a service of the previous version, which ignores unknown fields of a frame."""
-
-    def without(self: produce.ProduceStream, raw: bytes) -> None:
-        request = frames_pb2.ProduceRequest.FromString(raw)
-        if request.WhichOneof("request") == "prepare":
-            request.prepare.ClearField("participants")
-        received(self, request.SerializeToString())
-
-    return without
+    if frame.request.HasField("prepare"):
+        frame.request.prepare.ClearField("participants")
+    await frame.deliver()
 
 
 def test_an_older_service_gets_separate_half_messages_and_the_first_attempt_is_rolled_back(
-    broker: Broker, lilei: Path, monkeypatch: pytest.MonkeyPatch
+    broker: FaultyBroker, lilei: Path
 ) -> None:
-    monkeypatch.setattr(produce.ProduceStream, "received", older(produce.ProduceStream.received))
+    broker.on_frame = as_older_service
     with Tally(broker.url, group="bank", checker=f"sqlite:///{lilei}") as tally:
         for _ in range(2):
             transfer(tally, lilei, ["a", "b"])
@@ -90,43 +83,26 @@ def test_an_older_service_gets_separate_half_messages_and_the_first_attempt_is_r
         assert (states.count("rolled back"), states.count("committed")) == (9, 18)
 
 
-class Produced:
-    """Rejects frames of these kinds with `answer`. Without one, it stores them and drops the reply.
+def fail_frames(broker: FaultyBroker, kinds: set[str], error_name: str = "", frames_max: int = 1_000) -> list[str]:
+    """Reject the first `frames_max` frames of these kinds. Without an error, store them and drop their replies.
 
-    Only the first `frames_max` frames are affected.
+    Returns a list that collects the kinds of the failed frames.
     """
+    failed: list[str] = []
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, kinds: set[str], answer: str, frames_max: int = 1_000) -> None:
-        self.seen: list[str] = []
-        self._received = produce.ProduceStream.received
-        self._kinds = kinds
-        self._answer = answer
-        self._frames_max = frames_max
-        monkeypatch.setattr(produce.ProduceStream, "received", lambda *frame: self._take(*frame))
-
-    def _take(self, producing: Any, raw: bytes) -> None:
-        request = frames_pb2.ProduceRequest.FromString(raw)
-        kind = request.prepare.WhichOneof("joint") or ""
-        if kind not in self._kinds or len(self.seen) == self._frames_max:
-            self._received(producing, raw)
+    async def fail(frame: Frame) -> None:
+        kind = frame.request.prepare.WhichOneof("joint")
+        if kind not in kinds or len(failed) == frames_max:
+            await frame.deliver()
             return
-        self.seen.append(kind)
-        line, producing._replies = producing._replies, Silence()
-        try:
-            if self._answer:
-                refusal = to_message(errors.Refused(errors.Error[self._answer]))
-                line.send(messaging_pb2.ProduceReply(correlation=request.correlation, refusal=refusal))
-            else:
-                self._received(producing, raw)
-        finally:
-            producing._replies = line
+        failed.append(kind)
+        if error_name:
+            frame.refuse(error_name)
+        else:
+            await frame.deliver_and_drop_reply()
 
-
-class Silence:
-    """A reply queue that drops every reply."""
-
-    def send(self, _message: object) -> None:
-        pass
+    broker.on_frame = fail
+    return failed
 
 
 CROSS_SHARD = {"coordinator", "participants"}
@@ -148,27 +124,25 @@ def publish_large(tally: Tally, path: Path) -> None:
         connection.close()
 
 
-def test_a_mixed_version_service_gets_separate_half_messages_for_a_while(
-    broker: Broker, lilei: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    produced = Produced(monkeypatch, CROSS_SHARD, "JOINT_UNSUPPORTED")
+def test_a_mixed_version_service_gets_separate_half_messages_for_a_while(broker: FaultyBroker, lilei: Path) -> None:
+    failed = fail_frames(broker, CROSS_SHARD, "JOINT_UNSUPPORTED")
     with client(broker, lilei) as tally:
         for _ in range(2):
             transfer(tally, lilei, ["a", "b"])
-        assert len(produced.seen) == 1
+        assert len(failed) == 1
         # End the fallback period.
         runtime_of(tally)._cross_shard._unsupported_until = 0.0
         transfer(tally, lilei, ["a", "b"])
-        assert len(produced.seen) == 2
+        assert len(failed) == 2
         broker.wait_until_idle(WAIT_S)
     assert bodies(broker) == sorted([*range(9)] * 3)
     assert [each.state for each in broker.transactions()] == ["committed"] * 27
 
 
 def test_all_that_a_transaction_waits_for_has_one_deadline(
-    broker: Broker, lilei: Path, monkeypatch: pytest.MonkeyPatch
+    broker: FaultyBroker, lilei: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    Produced(monkeypatch, CROSS_SHARD, "JOINT_UNSUPPORTED")
+    fail_frames(broker, CROSS_SHARD, "JOINT_UNSUPPORTED")
     deadlines: list[float] = []
     ask_routes, send = Routes.queue_shards, Dispatcher.send
 
@@ -176,7 +150,7 @@ def test_all_that_a_transaction_waits_for_has_one_deadline(
         deadlines.append(deadline)
         return await ask_routes(self, topic, deadline)
 
-    def sent(self: Dispatcher, frame: Frame) -> None:
+    def sent(self: Dispatcher, frame: batcher.Frame) -> None:
         if frame.kind == "prepare":
             deadlines.append(frame.deadline)
         send(self, frame)
@@ -204,15 +178,15 @@ def test_what_was_stored_before_a_part_that_is_refused_is_rolled_back(lilei: Pat
 
 @pytest.mark.parametrize("unanswered", ["coordinator", "participants"])
 def test_what_is_stored_and_never_answered_is_rolled_back_once(
-    broker: Broker, lilei: Path, monkeypatch: pytest.MonkeyPatch, unanswered: str
+    broker: FaultyBroker, lilei: Path, unanswered: str
 ) -> None:
     """Each part names its coordinator, and the coordinator its participants."""
-    produced = Produced(monkeypatch, {unanswered}, "")
+    failed = fail_frames(broker, {unanswered})
     with client(broker, lilei, timeout_s=1.0) as tally:
         tally.start()
         with pytest.raises(OutcomeUnknown):
             publish_large(tally, lilei)
-        assert produced.seen
+        assert failed
         assert len(broker.in_doubt()) == (1 if unanswered == "coordinator" else 3)
         broker.advance(6.1)
         broker.wait_until_idle(WAIT_S)
@@ -220,14 +194,12 @@ def test_what_is_stored_and_never_answered_is_rolled_back_once(
         assert (broker.messages("a"), balance(lilei)) == ([], 1_000)
 
 
-def test_what_was_stored_and_went_by_the_outbox_too_is_visible_once(
-    broker: Broker, lilei: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    produced = Produced(monkeypatch, {"participants"}, "", frames_max=1)
+def test_what_was_stored_and_went_by_the_outbox_too_is_visible_once(broker: FaultyBroker, lilei: Path) -> None:
+    failed = fail_frames(broker, {"participants"}, frames_max=1)
     with client(broker, lilei, fallback="outbox", fallback_after_s=0.5) as tally:
         tally.start()
         publish_large(tally, lilei)
-        assert produced.seen == ["participants"]
+        assert failed == ["participants"]
         wait_for("shipped", lambda: len(broker.messages("a")) >= 9)
         broker.advance(6.1)
         broker.wait_until_idle(WAIT_S)

@@ -20,6 +20,7 @@ from tallymq.databases import schema
 from tallymq.proto import admin_pb2
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.transactions.test_transactions import transactions, wait_decided
+from tests.support.faulty_broker import FaultyBroker
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -114,16 +115,16 @@ def test_markers_that_the_service_has_forgotten_long_ago_hide_no_others(
 
 
 def test_markers_are_deleted_while_the_service_says_nothing_of_others(
-    cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
+    bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If deletion waited for the service, the bounded backlog would overflow and the excess markers would stay."""
     asked = threading.Event()
 
-    async def ask_in_vain(*_: object) -> None:
-        asked.set()
-        await asyncio.get_running_loop().create_future()
+    async def hang(method: str) -> None:
+        if method == "GetTransaction":
+            asked.set()
+            await asyncio.get_running_loop().create_future()
 
-    monkeypatch.setattr(markers.MarkerCleaner, "_ask", ask_in_vain)
     monkeypatch.setattr(markers, "PAUSE_S", 0.1)
     path = bank("lilei")
     left = secrets.token_hex(16)
@@ -131,14 +132,16 @@ def test_markers_are_deleted_while_the_service_says_nothing_of_others(
     with contextlib.closing(sqlite3.connect(path)) as connection, connection:
         connection.execute("UPDATE tallymq_txn SET created_ms = created_ms - ?", [2 * markers.LEFT_AFTER_MS])
     with (
-        Tally(cluster.url, group="sweeps", checker=f"sqlite:///{path}") as tally,
+        FaultyBroker() as broker,
         contextlib.closing(sqlite3.connect(path, timeout=30, isolation_level=None)) as connection,
     ):
-        tally.publish(topic, b"")
-        assert asked.wait(60)
-        with tally.transaction(connection) as tx:
-            tx.publish(topic, b"")
-        wait_for("its own marker deleted", lambda: ask(path, MARKERS) == [(left, 1)])
+        broker.on_call = hang
+        with Tally(broker.url, group="sweeps", checker=f"sqlite:///{path}") as tally:
+            tally.publish("t", b"")
+            assert asked.wait(60)
+            with tally.transaction(connection) as tx:
+                tx.publish("t", b"")
+            wait_for("its own marker deleted", lambda: ask(path, MARKERS) == [(left, 1)])
 
 
 def test_a_marker_the_service_did_not_confirm_is_never_swept(

@@ -23,15 +23,15 @@ from tallymq import (
     Receipt,
     Tally,
     TallyError,
-    Unavailable,
 )
 from tallymq._produce.batcher import Frame
 from tallymq._produce.dispatch import Dispatcher
-from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2
+from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.support.nodes import Cluster
-from tests.support.waiting import wait_for
+from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import DEADLINE_S, SHORT_PAUSE_S, wait_for
 
 pytestmark = pytest.mark.long
 
@@ -44,51 +44,42 @@ def dispatcher_of(tally: Tally | AsyncTally) -> Dispatcher:
     return runtime.engine._dispatcher
 
 
-def lose_first_answers(dispatcher: Dispatcher) -> list[Frame]:
-    """Drop the first reply to each later frame, as if the connection broke after the service stored it."""
-    answered = dispatcher._answered
-    lost: list[Frame] = []
-
-    def answer(reply: messaging_pb2.ProduceReply) -> None:
-        frame = dispatcher._frames[reply.correlation]
-        if frame in lost:
-            answered(reply)
-        else:
-            lost.append(frame)
-            dispatcher._failed(frame, Unavailable("The connection broke."))
-
-    dispatcher._answered = answer
-    return lost
+async def wait_stored(cluster: Cluster, topic: str, count: int) -> None:
+    """Ask the node directly, until the topic has that many messages."""
+    async with AsyncTally(cluster.url) as direct, asyncio.timeout(DEADLINE_S):
+        while (await direct.admin.describe_topic(topic)).messages < count:  # noqa: ASYNC110 - the node sends no event
+            await asyncio.sleep(SHORT_PAUSE_S)
 
 
-async def test_what_is_sent_again_is_stored_once(cluster: Cluster, topic: str) -> None:
-    async with AsyncTally(cluster.url) as tally:
-        await tally.start()
-        lost = lose_first_answers(dispatcher_of(tally))
-        receipts = [await tally.publish(topic, str(number), key="one queue") for number in range(5)]
-    assert len(lost) == 5
+async def test_what_is_sent_again_is_stored_once(cluster: Cluster, topic: str, proxy: TcpProxy) -> None:
+    receipts = []
+    async with AsyncTally(proxy.url) as tally:
+        for number in range(3):
+            proxy.mute(after=b"unanswered")
+            publishing = asyncio.create_task(tally.publish(topic, b"unanswered", key="one queue"))
+            await wait_stored(cluster, topic, number + 1)
+            assert not publishing.done()
+            proxy.cut()
+            receipts.append(await publishing)
     # A duplicate would have used an offset.
-    assert [receipt.offset for receipt in receipts] == list(range(5))
-    messages = await asyncio.to_thread(received, cluster, topic, 5)
+    assert [receipt.offset for receipt in receipts] == list(range(3))
+    messages = await asyncio.to_thread(received, cluster, topic, 3)
     assert [message.id for message in messages] == [receipt.id for receipt in receipts]
 
 
 async def test_an_unanswered_send_is_not_reported_as_failed(cluster: Cluster, topic: str) -> None:
-    async with AsyncTally(cluster.url) as tally:
-        await tally.start()
-        dispatcher = dispatcher_of(tally)
-        lost = lose_first_answers(dispatcher)
-        dispatch = dispatcher._dispatch
-
-        def only_once(frame: Frame) -> None:
-            if frame not in lost:
-                dispatch(frame)
-
-        dispatcher._dispatch = only_once
-        with pytest.raises(OutcomeUnknown) as caught:
-            await tally.publish(topic, b"stored", timeout_s=2.0)
-        assert not caught.value.definite
-        assert len(lost) == 1
+    """The connection breaks after the node has stored the message, and no retry reaches the node."""
+    with contextlib.ExitStack() as link:
+        proxy = link.enter_context(TcpProxy(cluster.nodes[0].client_address))
+        async with AsyncTally(proxy.url) as tally:
+            await tally.start()
+            proxy.mute(after=b"stored")
+            publishing = asyncio.create_task(tally.publish(topic, b"stored", timeout_s=2.0))
+            await wait_stored(cluster, topic, 1)
+            link.close()
+            with pytest.raises(OutcomeUnknown) as caught:
+                await publishing
+            assert not caught.value.definite
     assert [message.body for message in await asyncio.to_thread(received, cluster, topic, 1)] == [b"stored"]
 
 
