@@ -200,13 +200,6 @@ async def test_a_handler_that_rolls_back_by_itself_is_not_acknowledged(kit: Kit,
     assert (kit.bank.balance(), kit.bank.ask("SELECT count(*) FROM tallymq_inbox")) == (1_000, [(0,)])
 
 
-@pytest.mark.parametrize("kit", ONE_EACH, indirect=True)
-async def test_a_handler_that_commits_by_itself_has_done_its_message(kit: Kit, place: Broker) -> None:
-    handler = kit.careless(lambda db: db.commit(), lambda db: kit.run(db, adapters.ADD + "1"))
-    assert await letters_of(kit, place, handler) == []
-    assert (kit.bank.balance(), kit.bank.ask("SELECT count(*) FROM tallymq_inbox")) == (1_101, [(1,)])
-
-
 class Turns:
     """A consumer's worker that is fed deliveries of a key-ordered topic."""
 

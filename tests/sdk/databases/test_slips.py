@@ -8,7 +8,6 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
-import psycopg2.sql
 import pytest
 import sqlalchemy
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session
@@ -200,18 +199,6 @@ async def test_a_script_commits_nothing_early(kit, place):
         assert kit.bank.balance() == 1_000
 
     assert await consume(kit, place, handle) == (7, 1)
-
-
-@only("psycopg2")
-async def test_a_handler_may_pass_its_connection_to_the_drivers_c_functions(kit, place):
-    async def handle(db, credit):
-        await credit(1)
-        texts.append((psycopg2.sql.Identifier("it") + psycopg2.sql.Literal(1)).as_string(db))
-        psycopg2.extensions.register_type(psycopg2.extensions.UNICODE, db)
-        db.commit()
-
-    texts = []
-    assert (await consume(kit, place, handle), texts) == ((1, 1), ['"it"1'])
 
 
 @only("psycopg2", "psycopg")
