@@ -316,8 +316,8 @@ class Error(StrEnum):
     )
     SHIPMENT_FENCED = _row(
         "TXN-050 SHIPMENT_FENCED ABORTED",
-        "Another relay of this outbox has used a higher fencing token.",
-        "No action is needed: the relay finds out what the other has sent, and continues after it.",
+        "Another shipper of this outbox has used a higher fencing token.",
+        "No action is needed: this shipper finds out which rows the other one has sent, and continues after them.",
     )
     SHIPMENT_TOO_LARGE = _row(
         "TXN-051 SHIPMENT_TOO_LARGE FAILED_PRECONDITION",
