@@ -32,13 +32,19 @@ type queueKey struct {
 	queue uint32
 }
 
-// fitting returns how many of the first items fit into one frame, and at least 1.
+// fitting returns how many of the first items fit into one frame, and at least 1. A batch states one queue count, so
+// an item that was routed to the same queue with another count begins the next frame.
 func fitting(items []*item, bytesMax int) int {
-	size, queues := 0, map[queueKey]struct{}{}
+	size, counts := 0, map[queueKey]uint32{}
 	for i, it := range items {
 		size += it.size()
-		queues[queueKey{it.topic, it.queue}] = struct{}{}
-		if i > 0 && (i == frameRecordsMax || size > bytesMax || len(queues) > frameBatchesMax) {
+		queue := queueKey{it.topic, it.queue}
+		if count, ok := counts[queue]; !ok {
+			counts[queue] = it.queueCount
+		} else if count != it.queueCount {
+			return i
+		}
+		if i > 0 && (i == frameRecordsMax || size > bytesMax || len(counts) > frameBatchesMax) {
 			return i
 		}
 	}
