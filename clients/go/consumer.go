@@ -240,17 +240,8 @@ func (k *consumer) takeTurn(isSuspect bool) func() {
 
 // attempt calls the handler once, unless the message must be given back.
 func (k *consumer) attempt(w *work) error {
-	if w.batch.Suspect && k.stopping.Err() == nil {
-		// From now on, an expiry of the lease uses an attempt.
-		if err := w.reporter.extend(k.stopping, []*work{w}, true); err != nil {
-			return &outage{cause: err}
-		}
-	}
-	k.mu.Lock()
-	isLost := w.isLost
-	k.mu.Unlock()
-	if isLost || k.stopping.Err() != nil {
-		return errGiveBack
+	if err := k.confirmLease(w); err != nil {
+		return err
 	}
 	m, err := k.client.deliveryOf(w.batch, int(w.offset-w.batch.FirstOffset), k.options.Group)
 	if err != nil {
@@ -274,10 +265,39 @@ func (k *consumer) attempt(w *work) error {
 	case err == nil || errors.As(err, &waits):
 	case k.handling.Err() != nil || k.stopping.Err() != nil && errors.Is(err, ErrClosed):
 		return errGiveBack // The shutdown has interrupted the handler.
+	case isClusterOutage(err):
+		return &outage{cause: err}
 	default:
 		k.log.Warn("tallymq: a message failed", "id", m.ID, "attempt", m.Attempt, "error", err)
 	}
 	return err
+}
+
+// confirmLease returns nil if the handler may begin. It extends the lease first in two cases. For a suspect, that makes
+// an expiry use an attempt. And a lease whose renewal is overdue, as after a pause of the process, may have ended, so
+// that another consumer has gone on to later messages of the key.
+func (k *consumer) confirmLease(w *work) error {
+	k.mu.Lock()
+	isOverdue := !w.isLost && time.Since(w.extended) > k.options.Lease*3/4
+	k.mu.Unlock()
+	if (w.batch.Suspect || isOverdue) && k.stopping.Err() == nil {
+		if err := w.reporter.extend(k.stopping, []*work{w}, w.batch.Suspect); err != nil {
+			return &outage{cause: err}
+		}
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if w.isLost || k.stopping.Err() != nil {
+		return errGiveBack
+	}
+	return nil
+}
+
+// isClusterOutage reports whether a handler has failed because the cluster did not take one of its calls. A call that
+// only ran out of the handler's own time does not count, since the message may be the cause of that.
+func isClusterOutage(err error) bool {
+	var refusal *Error
+	return errors.Is(err, ErrUnavailable) && errors.As(err, &refusal) && !isVerdict(err)
 }
 
 // settle queues the outcome of a message, unless its lease is lost. The caller holds k.mu.

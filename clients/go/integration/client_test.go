@@ -176,6 +176,79 @@ func TestLeaseIsRenewedAndShutdownGivesBack(t *testing.T) {
 	equal(t, attempts.all(), []int{1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1})
 }
 
+func TestPublishFollowsAddedQueues(t *testing.T) {
+	w := newWorld(t)
+	w.publishInOrder(w.client(tallymq.Config{}), func(progress func()) {
+		for _, count := range []uint32{8, 16} {
+			progress()
+			_, err := w.admin.UpdateTopic(w.ctx, &pb.UpdateTopicRequest{Name: w.name, QueueCount: &count})
+			must(t, err)
+		}
+		progress()
+	})
+}
+
+func TestWaitingMessageIsNotHandledAfterItsLease(t *testing.T) {
+	w := newWorld(t)
+	client := w.client(tallymq.Config{})
+	// Without a token, the first consumer keeps its streams but cannot renew its leases.
+	var isCutOff atomic.Bool
+	first := w.client(tallymq.Config{Timeout: 3 * time.Second, Token: func(context.Context) (string, error) {
+		if isCutOff.Load() {
+			return "", errExpected
+		}
+		return "", nil
+	}})
+	var handled list[string]
+	release := make(chan struct{})
+	options := tallymq.HandlerOptions{Lease: time.Second, Name: "same"}
+	stop := w.consume(first, options, func(ctx context.Context, m *tallymq.Delivery) error {
+		handled.add(m.Key)
+		select {
+		case <-release:
+		case <-ctx.Done():
+		}
+		return nil
+	})
+	w.publish(client, "running", "")
+	handled.waitFor(t, 1)
+	w.publish(client, "waiting", "")
+	eventually(t, "both messages to be leased", func() bool {
+		reply, _ := w.admin.GetGroup(w.ctx, &pb.GetGroupRequest{Name: w.name})
+		var leased uint64
+		for _, queue := range reply.GetGroup().GetQueues() {
+			leased += queue.Leased
+		}
+		return leased == 2
+	})
+	isCutOff.Store(true)
+	w.consume(client, options, ignore)
+	w.waitUntilDrained()
+	close(release)
+	eventually(t, "the first consumer to reach the second message", func() bool {
+		return len(handled.all()) > 1 || strings.Contains(strings.Join(w.logs.all(), ""), "messages wait")
+	})
+	isCutOff.Store(false)
+	stop()
+	equal(t, handled.all(), []string{"running"})
+}
+
+func TestHandlerThatCannotPublishUsesNoAttempt(t *testing.T) {
+	w := newWorld(t)
+	unreachable := newProxy(t, w.nodes[0])
+	unreachable.isDown.Store(true)
+	client, cutOff := w.client(tallymq.Config{}), w.client(tallymq.Config{Nodes: []string{unreachable.address}, Timeout: 100 * time.Millisecond})
+	var attempts list[int]
+	w.consume(client, tallymq.HandlerOptions{}, func(ctx context.Context, m *tallymq.Delivery) (err error) {
+		if attempts.add(m.Attempt); len(attempts.all()) == 1 {
+			_, err = cutOff.Publish(ctx, m.Message)
+		}
+		return err
+	})
+	w.publish(client, "k", "")
+	equal(t, attempts.waitFor(t, 2), []int{1, 1})
+}
+
 func TestHandlerThatEndsItsGoroutineFailsTheAttempt(t *testing.T) {
 	w := newWorld(t)
 	client := w.client(tallymq.Config{})
