@@ -147,9 +147,31 @@ func (in *inbox[Tx]) handle(ctx context.Context, m *Delivery) error {
 		err := in.try(ctx, m)
 		if retries == conflictRetriesMax || isVerdict(err) || !tables.IsConflict(err) ||
 			!sleep(ctx, backoff(retries, 250*time.Millisecond)) {
+			in.fenceIfFailed(ctx, m, err)
 			return err
 		}
 	}
+}
+
+// fenceIfFailed stores the fencing token that was rolled back with a failed attempt. The message may become a dead
+// letter next, and a consumer that was paused during an earlier delivery must not apply it after that.
+func (in *inbox[Tx]) fenceIfFailed(ctx context.Context, m *Delivery, failure error) {
+	var waits *outage
+	if failure == nil || m.FencingToken == 0 || errors.As(failure, &waits) && !waits.lostConnection {
+		return
+	}
+	if err := in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
+		_, err := in.lockKey(ctx, conn, m)
+		return err
+	}); err != nil && ctx.Err() == nil {
+		in.store.client.logRarely(slog.LevelInfo, "", "tallymq: the fencing token of a failed attempt was not stored", "error", err)
+	}
+}
+
+// lockKey records a message's fencing token, and reports whether a later delivery of its key has been handled.
+func (in *inbox[Tx]) lockKey(ctx context.Context, conn tables.Conn, m *Delivery) (isStale bool, err error) {
+	name := tables.KeyLockName(xxhash.Sum64String(m.Key))
+	return conn.LockKey(ctx, in.place, name, int64(m.Queue), int64(m.FencingToken), in.store.client.cluster.nowMs())
 }
 
 func isVerdict(err error) bool {
@@ -234,8 +256,7 @@ func (in *inbox[Tx]) rowsOf(m *Delivery) []tables.InboxRow {
 func (in *inbox[Tx]) admit(ctx context.Context, conn tables.Conn, m *Delivery, began time.Time) error {
 	nowMs := in.store.client.cluster.nowMs()
 	if m.FencingToken != 0 {
-		name := tables.KeyLockName(xxhash.Sum64String(m.Key))
-		isStale, err := conn.LockKey(ctx, in.place, name, int64(m.Queue), int64(m.FencingToken), nowMs)
+		isStale, err := in.lockKey(ctx, conn, m)
 		if err != nil {
 			return err
 		}

@@ -53,6 +53,8 @@ func TestHandlerOutcomes(t *testing.T) {
 		})
 		d.waitUntilDrained()
 		equal(d.T, d.effects(), []string{"later", "plain"})
+		// The keys of the dead letters have fencing tokens too, which stop a consumer that was paused.
+		equal(d.T, d.column("SELECT COUNT(*) FROM tallymq_turn"), []string{"6"})
 	})
 }
 
