@@ -3,7 +3,6 @@ package tallymq
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -313,7 +312,7 @@ func (c *cluster) retry(ctx context.Context, call func(context.Context) error) e
 		}
 		signal(c.wake)
 		if !sleep(ctx, max(problem.retryAfter, backoff(retries, retryPauseMax))) {
-			return unavailable(errors.Join(cmp.Or(last, problem), ctx.Err()))
+			return unavailable(fmt.Errorf("%w (%w)", cmp.Or(last, problem), ctx.Err()))
 		}
 	}
 }

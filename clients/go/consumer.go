@@ -281,7 +281,7 @@ func (k *consumer) confirmLease(w *work) error {
 	isOverdue := !w.isLost && time.Since(w.extended) > k.options.Lease*3/4
 	k.mu.Unlock()
 	if (w.batch.Suspect || isOverdue) && k.stopping.Err() == nil {
-		if err := w.reporter.extend(k.stopping, []*work{w}, w.batch.Suspect); err != nil {
+		if err := w.reporter.extend(k.stopping, []*work{w}, w.batch.Suspect); err != nil && k.stopping.Err() == nil {
 			return &outage{cause: err}
 		}
 	}

@@ -1,6 +1,7 @@
 package tallymq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -207,8 +208,8 @@ func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) err
 	half, ids, err := t.db.client.producer.prepareAll(ctx, out.messages)
 	if errors.Is(err, ErrOutcomeUnknown) {
 		// Whether or not the half messages are stored, they will never have a marker.
-		return fmt.Errorf("%w: the messages were not confirmed, so the transaction was rolled back (%v)",
-			errors.Join(ErrUnavailable, ctx.Err()), err)
+		cause := cmp.Or(ctx.Err(), errors.New(err.Error()))
+		return unavailable(fmt.Errorf("the messages were not confirmed, so the transaction was rolled back: %w", cause))
 	}
 	if err != nil {
 		return err

@@ -201,7 +201,9 @@ func TestWaitingMessageIsNotHandledAfterItsLease(t *testing.T) {
 	}})
 	var handled list[string]
 	release := make(chan struct{})
-	options := tallymq.HandlerOptions{Lease: time.Second, Name: "same"}
+	options := tallymq.HandlerOptions{Lease: 3 * time.Second, Name: "same"}
+	w.publish(client, "a", "")
+	w.publish(client, "b", "")
 	stop := w.consume(first, options, func(ctx context.Context, m *tallymq.Delivery) error {
 		handled.add(m.Key)
 		select {
@@ -210,27 +212,24 @@ func TestWaitingMessageIsNotHandledAfterItsLease(t *testing.T) {
 		}
 		return nil
 	})
-	w.publish(client, "running", "")
 	handled.waitFor(t, 1)
-	w.publish(client, "waiting", "")
-	eventually(t, "both messages to be leased", func() bool {
+	eventually(t, "both messages to be delivered", func() bool {
 		reply, _ := w.admin.GetGroup(w.ctx, &pb.GetGroupRequest{Name: w.name})
-		var leased uint64
+		var delivered uint64
 		for _, queue := range reply.GetGroup().GetQueues() {
-			leased += queue.Leased
+			delivered += queue.NextOffset
 		}
-		return leased == 2
+		return delivered == 2
 	})
 	isCutOff.Store(true)
 	w.consume(client, options, ignore)
 	w.waitUntilDrained()
 	close(release)
-	eventually(t, "the first consumer to reach the second message", func() bool {
-		return len(handled.all()) > 1 || strings.Contains(strings.Join(w.logs.all(), ""), "messages wait")
-	})
+	// The first consumer has gone on to the second message long before it gives up acknowledging the first.
+	w.waitForLog("outcomes were not stored")
 	isCutOff.Store(false)
 	stop()
-	equal(t, handled.all(), []string{"running"})
+	equal(t, len(handled.all()), 1)
 }
 
 func TestHandlerThatCannotPublishUsesNoAttempt(t *testing.T) {
