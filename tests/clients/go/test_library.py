@@ -7,12 +7,14 @@ import pytest
 
 from tallymq.admin import AccessKey
 from tallymq.cli.authority import Authority
+from tests.clients.go.conftest import QUICK_CHECKS
+from tests.compatibility.releases import VERSION_0_3, export
 from tests.support import toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.gateways import running_gateways
 from tests.support.hidden import hidden_cluster
 from tests.support.nodes import Cluster
-from tests.support.servers import MariaDb
+from tests.support.servers import MariaDb, MySql
 
 pytestmark = [pytest.mark.needs_go, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
 
@@ -47,6 +49,32 @@ def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb):
 
 def test_a_read_only_server_answers_no_check(go_test, cluster, mariadb):
     go_test("-test.run=^TestAloneReadOnlyServer$", cluster.addresses, TEST_MARIADB=mariadb)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_mysql
+def test_on_mysql(go_test, cluster):
+    with MySql() as server:
+        for selection in ("-test.run=^Test[^A]/^mysql$", "-test.run=^TestAloneReadOnlyServer$"):
+            go_test(selection, cluster.addresses, TEST_MARIADB=f"127.0.0.1:{server.port}")
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+def test_on_nodes_of_release_0_3(go_test, postgres, mariadb, tmp_path):
+    code = export(VERSION_0_3, tmp_path / "release")
+    with Cluster.create(tmp_path, settings=QUICK_CHECKS) as released:
+        for node in released.nodes:
+            node.environment = code
+        released.start()
+        released.wait_leaders()
+        # Nodes before 0.4.0 do not compare handlers.
+        go_test(
+            "-test.skip=^TestAlone|^TestDifferentHandlers",
+            released.addresses,
+            TEST_POSTGRES=f"127.0.0.1:{postgres.port}",
+            TEST_MARIADB=mariadb,
+        )
 
 
 @pytest.mark.soak

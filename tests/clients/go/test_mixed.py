@@ -14,7 +14,7 @@ from tallymq._db.identity import identify
 from tallymq.proto import FORWARD_KEY, FORWARD_TO_LEADER, admin_pb2, admin_pb2_grpc
 from tests.support import toolchains
 from tests.support.forks import run_cli
-from tests.support.servers import MariaDb
+from tests.support.servers import MariaDb, PgBouncer
 from tests.support.waiting import wait_for
 from tests.workloads.transaction_states import decided, is_anything_in_doubt
 
@@ -110,11 +110,15 @@ def running(command):
 @pytest.fixture
 def service(request, peer, cluster, postgres, tmp_path):
     with ExitStack() as stack:
-        if request.param == "postgresql":
+        dialect = request.param.replace("pgbouncer", "postgresql")
+        if dialect == "postgresql":
             url = source = postgres.url
             db = postgres.connect()
             db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
-        elif request.param == "mysql":
+            if request.param == "pgbouncer":
+                port = stack.enter_context(PgBouncer(postgres)).port
+                source = f"postgresql://bank@127.0.0.1:{port}/postgres?default_query_exec_mode=exec"
+        elif dialect == "mysql":
             server = stack.enter_context(MariaDb())
             url, source = f"mysql://root@127.0.0.1:{server.port}/bank", f"root@tcp(127.0.0.1:{server.port})/bank"
             db = server.connect()
@@ -123,10 +127,13 @@ def service(request, peer, cluster, postgres, tmp_path):
             url, db = f"sqlite:///{source}", sqlite3.connect(source, isolation_level=None)
             db.execute("PRAGMA journal_mode = WAL")
         stack.enter_context(closing(db))
-        yield Service(peer, cluster, request.param, url, source, db)
+        yield Service(peer, cluster, dialect, url, source, db)
 
 
-@pytest.mark.parametrize("service", ["postgresql", "mysql", "sqlite"], indirect=True)
+THROUGH_PGBOUNCER = pytest.param("pgbouncer", marks=[pytest.mark.soak, pytest.mark.needs_pgbouncer])
+
+
+@pytest.mark.parametrize("service", ["postgresql", "mysql", "sqlite", THROUGH_PGBOUNCER], indirect=True)
 def test_both_name_the_database_alike_and_share_an_inbox(service):
     service.run_go("send", "a")
     (stored,) = service.admin("Browse", admin_pb2.BrowseRequest(topic=service.name)).deliveries
