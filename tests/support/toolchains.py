@@ -38,7 +38,7 @@ def run(folder: Path, program: str, *arguments: str, **environment: str) -> str:
 
 @contextmanager
 def exclusive(language: str) -> Iterator[None]:
-    """Keep other test processes out of an example's folder."""
+    """Keep other test processes from building in this language."""
     (ROOT / "build").mkdir(exist_ok=True)
     with (ROOT / "build" / f"{language}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -47,7 +47,17 @@ def exclusive(language: str) -> Iterator[None]:
 
 def go(folder: Path, *arguments: str, **environment: str) -> str:
     """Run `go` and return its output. Raises RuntimeError."""
-    return run(folder, "go", *arguments, GOFLAGS="-buildvcs=false", **environment)
+    return run_go_tool(folder, "go", *arguments, **environment)
+
+
+def run_go_tool(folder: Path, program: str, *arguments: str, **environment: str) -> str:
+    """Run a program that compiles Go packages, and return its output. Raises RuntimeError.
+
+    With a cold cache, compiling the dependencies takes longer than the tests. So that it happens only once, all callers
+    use the race detector's build of each package, and take turns.
+    """
+    with exclusive("go"):
+        return run(folder, program, *arguments, GOFLAGS="-buildvcs=false -race", **environment)
 
 
 def build_java(_folder: Path) -> list[str]:

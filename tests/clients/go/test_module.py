@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.support.toolchains import EXAMPLES, GO_LIBRARY, ROOT, go, run
+from tests.support.toolchains import EXAMPLES, GO_LIBRARY, ROOT, go, run, run_go_tool
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.needs_go
@@ -26,8 +26,8 @@ def test_gofmt_and_go_vet_find_nothing():
 
 
 def test_staticcheck_finds_nothing():
-    staticcheck = go(GO_LIBRARY / "tools", "tool", "-n", "staticcheck").strip()
-    assert run(GO_LIBRARY, staticcheck, "./...", GOFLAGS="-buildvcs=false") == ""
+    staticcheck = run(GO_LIBRARY / "tools", "go", "tool", "-n", "staticcheck", GOFLAGS="-buildvcs=false").strip()
+    assert run_go_tool(GO_LIBRARY, staticcheck, "./...") == ""
 
 
 def test_the_unit_tests_and_the_shared_vectors_pass():
@@ -69,7 +69,7 @@ def by_git_url(folder):
 
 
 @pytest.mark.needs_postgres
-@pytest.mark.parametrize("locate", [by_path, by_git_url])
+@pytest.mark.parametrize("locate", [by_path, pytest.param(by_git_url, marks=pytest.mark.soak)])
 def test_the_example_works_in_a_new_module(locate, cluster, postgres, tmp_path):
     (folder := tmp_path / "bank").mkdir()
     shutil.copy(EXAMPLES / "go" / "main.go", folder)
