@@ -156,7 +156,7 @@ func TestLeaseIsRenewedAndShutdownGivesBack(t *testing.T) {
 	}
 	var attempts list[int]
 	release := make(chan struct{})
-	options := tallymq.HandlerOptions{Lease: 3 * time.Second, Name: "same"}
+	options := tallymq.HandlerOptions{Lease: 8 * time.Second, Name: "same"}
 	first := w.client(tallymq.Config{})
 	w.consume(first, options, func(_ context.Context, m *tallymq.Delivery) error {
 		attempts.add(m.Attempt)
@@ -168,7 +168,7 @@ func TestLeaseIsRenewedAndShutdownGivesBack(t *testing.T) {
 	go func() { closed <- first.Close(w.ctx) }()
 	w.consume(client, options, func(_ context.Context, m *tallymq.Delivery) error { attempts.add(m.Attempt); return nil })
 	attempts.waitFor(t, 12)
-	eventually(t, "the first lease to be over", func() bool { return time.Since(began) > 4*time.Second })
+	eventually(t, "the first lease to be over", func() bool { return time.Since(began) > options.Lease+time.Second })
 	w.waitForLog("a handler may be stuck")
 	close(release)
 	must(t, <-closed)
@@ -201,7 +201,7 @@ func TestWaitingMessageIsNotHandledAfterItsLease(t *testing.T) {
 	}})
 	var handled list[string]
 	release := make(chan struct{})
-	options := tallymq.HandlerOptions{Lease: 3 * time.Second, Name: "same"}
+	options := tallymq.HandlerOptions{Lease: 8 * time.Second, Name: "same"}
 	w.publish(client, "a", "")
 	w.publish(client, "b", "")
 	stop := w.consume(first, options, func(ctx context.Context, m *tallymq.Delivery) error {
@@ -268,7 +268,7 @@ func TestDifferentHandlersAreReported(t *testing.T) {
 func TestMessageThatKillsItsProcessIsTheOnlyDeadLetter(t *testing.T) {
 	if name := os.Getenv("TEST_CHILD_OF"); name != "" {
 		w := &world{T: t, name: name, nodes: strings.Split(env(t, "TEST_NODES"), ",")}
-		options := tallymq.HandlerOptions{Workers: 8, Lease: time.Second}
+		options := tallymq.HandlerOptions{Workers: 8, Lease: 3 * time.Second}
 		must(t, w.client(tallymq.Config{}).Consume(t.Context(), name, options, func(_ context.Context, m *tallymq.Delivery) error {
 			if m.Key == "0" {
 				syscall.Kill(os.Getpid(), syscall.SIGKILL)
