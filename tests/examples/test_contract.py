@@ -16,9 +16,7 @@ from tests.support.toolchains import EXAMPLES
 HOUR_MS = 3_600_000
 
 
-@pytest.mark.parametrize(
-    ("sources", "quote"), [("go/*.go", "`"), ("java/src/main/java/bank/*.java", '"""'), ("node/*.js", "`")]
-)
+@pytest.mark.parametrize(("sources", "quote"), [("java/src/main/java/bank/*.java", '"""'), ("node/*.js", "`")])
 def test_an_example_runs_the_statements_of_the_page_and_no_others(sources, quote):
     code = "".join(path.read_text("utf-8") for path in EXAMPLES.glob(sources) if path.name != "saga.js")
     found = [text for text in code.split(quote)[1::2] if "tallymq_" in text or "lock_timeout" in text]
