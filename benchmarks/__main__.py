@@ -26,6 +26,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--list", action="store_true", help="list the benchmarks and exit")
     parser.add_argument("--seconds", type=float, default=8.0, help="measured time of each run (8)")
     parser.add_argument("--warm-up-s", type=float, default=2.0, help="warm-up before each run (2)")
+    parser.add_argument("--rocketmq-warm-up", type=int, default=80_000, help="messages while its JVMs compile (80,000)")
     parser.add_argument("--idle-s", type=float, default=60.0, help="duration of the idle benchmark (60)")
     parser.add_argument("--repeats", type=int, default=5, help="runs per benchmark; the median is reported (5)")
     parser.add_argument("--extra-repeats", type=int, default=0, help="most extra runs to replace noisy ones (0)")
@@ -96,7 +97,7 @@ def main() -> int:
         return 0
     rows: list[Row] = []
     path = options.out or BUILD / time.strftime("%Y%m%dT%H%M%SZ.json", time.gmtime())
-    saved = ("seconds", "warm_up_s", "idle_s", "repeats", "extra_repeats", "queues", "commit")
+    saved = ("seconds", "warm_up_s", "idle_s", "repeats", "extra_repeats", "rocketmq_warm_up", "queues", "commit")
     settings = {name: getattr(options, name) for name in saved}
     with tempfile.TemporaryDirectory(prefix="tallymq-bench-", dir=options.folder) as folder:
         if options.commit:

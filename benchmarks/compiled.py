@@ -1,4 +1,4 @@
-"""Builds the load generator that is written in Go."""
+"""Builds the load generators that are written in Go."""
 
 import functools
 from pathlib import Path
@@ -6,15 +6,15 @@ from pathlib import Path
 from tests.conftest import find_program
 from tests.support.toolchains import go
 
-SOURCE = Path(__file__).resolve().parent / "unary"
+HERE = Path(__file__).resolve().parent
 
 
 @functools.cache
-def build_unary(folder: Path) -> Path | None:
-    """Build the program and return its path, or None without Go. Raises RuntimeError if the build fails."""
+def build_go(source: str, folder: Path) -> Path:
+    """Build the program in benchmarks/`source` into `folder`, and return its path. Raises RuntimeError."""
     if find_program("go") is None:
-        return None
-    path = folder.resolve() / "unary"
+        raise RuntimeError("this benchmark needs Go; leave it out with --only")
+    path = folder.resolve() / Path(source).name
     path.parent.mkdir(parents=True, exist_ok=True)
-    go(SOURCE, "build", "-o", str(path), ".")
+    go(HERE / source, "build", "-o", str(path), ".")
     return path

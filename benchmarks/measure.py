@@ -127,6 +127,8 @@ def run_load(
         if load.poll() is None:
             load.kill()
             load.wait()
+    if load.returncode and not summary.get("failures"):
+        raise RuntimeError(f"the load generator ended with {load.returncode}")
     if summary.get("failures"):
         raise RuntimeError(f"{summary['failures']}: {summary['last_failure']}")
     return figures_of(name, summary, used, closed, average)

@@ -8,7 +8,7 @@ import shutil
 import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -17,7 +17,8 @@ from rich.console import Console
 
 from benchmarks import neighbours
 from benchmarks.baseline.run import run_baseline
-from benchmarks.compiled import build_unary
+from benchmarks.compiled import build_go
+from benchmarks.library import jetstream, messages, rocketmq
 from benchmarks.measure import OTHERS_CORES_MAX, Figures, generator, limit_s, medians, module, run_load
 from benchmarks.sampling import Sample, Used
 from benchmarks.transfers.banks import Banks
@@ -41,7 +42,8 @@ BALANCE_MS = 2_000
 SETTLE_S = 3.0
 """The delay after startup before nodes count as idle."""
 LONE_KINDS = ("lone", "lone-half")
-SDK_KINDS = ("transfers", "callers", "handler", *LONE_KINDS)
+LIBRARY_KINDS = ("go-transactions", "go-publish")
+SDK_KINDS = ("transfers", "go-transfers", "callers", "handler", *LONE_KINDS, *LIBRARY_KINDS)
 """The kinds of work that stand for applications. Their topics get the default placement; all others are spread."""
 GO_FLAGS = {
     "unary": [],
@@ -51,6 +53,7 @@ GO_FLAGS = {
     "forwarded": ["-simple", "follower"],
 }
 """The kinds of work that the generator in Go offers, with its flags for each."""
+RIVALS = {"jetstream": jetstream.rival, "rocketmq": rocketmq.rival}
 
 
 @dataclass(frozen=True)
@@ -122,6 +125,16 @@ class Row:
         }
 
 
+def add_library_facts(row: Row) -> None:
+    """Add the figures of the Go library's rows that the table has no column for."""
+    product = medians(row.repeats)
+    row.facts |= {**product.details, "nodes CPU us": round(sum(product.cpu_us_servers), 1)}
+    if row.baseline:
+        rival = medians(row.baseline)
+        row.facts["rate / rival"] = round(product.operations_per_s / rival.operations_per_s, 2)
+        row.facts |= {f"rival: {name}": value for name, value in rival.details.items()}
+
+
 @contextmanager
 def standing_still(cluster: Cluster) -> Iterator[None]:
     """Freeze the nodes, so that their background work after a load does not slow the baseline."""
@@ -151,6 +164,7 @@ class Runs:
             "consume": self._filled,
             "handler": self._filled,
             "transfers": self._transfers,
+            "go-transfers": self._go_transfers,
             "idle": self._idle,
             "forwarded": self._forwarded,
         }
@@ -158,6 +172,7 @@ class Runs:
     def rows(self, works: Sequence[Work]) -> Iterator[Row]:
         """Yield each row as it is measured, grouped by cluster configuration."""
         own_cluster = {"start": self._start, "neighbour": self._neighbour}
+        own_cluster |= dict.fromkeys(LIBRARY_KINDS, self._library)
         alone = [work for work in works if work.kind in own_cluster or work.is_compared]
         shared = [work for work in works if work not in alone]
         for tls, shards, light in dict.fromkeys((work.tls, work.shards, work.light) for work in shared):
@@ -181,11 +196,11 @@ class Runs:
         return row
 
     @contextmanager
-    def _cluster(self, tls: bool = True, shards: int = SHARDS) -> Iterator[Cluster]:
+    def _cluster(self, tls: bool = True, shards: int = SHARDS, nodes: int = NODES) -> Iterator[Cluster]:
         folder = self.folder / f"cluster-{tls}-{shards}"
         try:
             settings = {"shards": shards, "balance_interval_ms": BALANCE_MS}
-            with Cluster.create(folder, NODES, settings, tls=tls) as cluster:
+            with Cluster.create(folder, nodes, settings, tls=tls) as cluster:
                 for node in cluster.nodes:
                     node.spreads_queues = False
                 cluster.start()
@@ -247,15 +262,10 @@ class Runs:
         measured = Job(banks.source, banks.target, banks.pid, work.shape, options.seconds, options.warm_up_s)
         polled, grouped = (replace(measured, shape=replace(work.shape, batch=batch)) for batch in (0, 100))
         in_groups: list[Figures] = []
-        metrics_url = f"http://{cluster.nodes[0].host}:{cluster.nodes[0].metrics_port}/metrics"
-
-        def run(name: str, job: Job) -> Figures:
-            banks.reset()
-            sender, timeout_s = module("benchmarks.transfers.sender"), limit_s(options.seconds)
-            return run_load(name, sender, cluster.processes(), timeout_s, job.line)
+        run = partial(self._run_transfers, cluster)
 
         def once() -> Repeat:
-            job = replace(measured, url=cluster.url, topic=self._topic(cluster, work), metrics_url=metrics_url)
+            job = self._through(cluster, work, measured)
             if options.no_baseline:
                 return Repeat(run(work.name, job))
             repeat = Repeat(run(work.name, job), run("  outbox table", polled))
@@ -272,6 +282,51 @@ class Runs:
             row.facts["outbox, to handler p50 ms"] = bare.details["to handler p50 ms"]
             row.facts["grouped outbox, transfers/s"] = round(medians(in_groups).operations_per_s)
             row.facts["grouped outbox, sender's p50 ms"] = round(medians(in_groups).p50_seen_ms, 1)
+        return row
+
+    def _go_transfers(self, cluster: Cluster, work: Work) -> Row:
+        """Measure transfers through the Go library. Each run is followed by the same job in Python."""
+        row, options, banks = Row(work), self.options, self._open_banks()
+        in_python = Job(banks.source, banks.target, banks.pid, work.shape, options.seconds, options.warm_up_s)
+        in_go = replace(in_python, go_program=str(build_go("library/load", options.build)))
+
+        def run(name: str, job: Job) -> Figures:
+            return self._run_transfers(cluster, name, self._through(cluster, work, job))
+
+        def once() -> Repeat:
+            product = run(work.name, in_go)
+            return Repeat(product, None if options.no_baseline else run("  Python's half messages", in_python))
+
+        self._repeat(row, once)
+        add_library_facts(row)
+        return row
+
+    def _through(self, cluster: Cluster, work: Work, job: Job) -> Job:
+        """Return a job whose transfers go through a new topic of the cluster."""
+        metrics_url = f"http://{cluster.nodes[0].host}:{cluster.nodes[0].metrics_port}/metrics"
+        return replace(job, url=cluster.url, topic=self._topic(cluster, work), metrics_url=metrics_url)
+
+    def _run_transfers(self, cluster: Cluster, name: str, job: Job) -> Figures:
+        self._open_banks().reset()
+        sender = module("benchmarks.transfers.sender")
+        return run_load(name, sender, cluster.processes(), limit_s(job.seconds), job.line)
+
+    def _library(self, work: Work) -> Row:
+        """Measure messages through the Go library on new nodes. Each run is followed by one of the work's rival."""
+        row, options = Row(work), self.options
+        has_rival = work.rival and not options.no_baseline
+        rival = RIVALS[work.rival](work, self.folder, options) if has_rival else nullcontext()
+        with rival as run_rival, self._cluster(nodes=work.nodes) as cluster:
+
+            def once() -> Repeat:
+                product = messages.measure(cluster, work, self._topic(cluster, work), options)
+                if run_rival is None:
+                    return Repeat(product)
+                with standing_still(cluster):
+                    return Repeat(product, run_rival())
+
+            self._repeat(row, once)
+        add_library_facts(row)
         return row
 
     def _open_banks(self) -> Banks:
@@ -386,9 +441,7 @@ class Runs:
             shape = (work.rate, options.seconds, options.warm_up_s)
             command = module("benchmarks.lone", work.kind, cluster.url, topic, *shape)
         elif work.kind in GO_FLAGS:
-            program = build_unary(options.build)
-            if program is None:
-                raise RuntimeError("the unary calls want Go on this machine; leave them out with --only")
+            program = build_go("unary", options.build)
             command = [str(program), "-address", cluster.nodes[0].client_address, "-topic", topic]
             command += GO_FLAGS[work.kind]
             command += ["-in-flight", str(work.in_flight), "-body-bytes", str(work.body_bytes)]

@@ -20,6 +20,7 @@ class Work:
     loop. `baseline`: the baseline runs too. `half_of`: offer half the rate of the benchmark with this key. `stored`,
     `in_doubt`: the records to put on the topic first. `light` benchmarks share nodes only with each other, because the
     rest write gigabytes. `long` ones run only on request. `shape`: how a transfer's applications work.
+    `rival`: the other system that runs in the baseline's place. `nodes` counts only for the Go library.
     """
 
     key: str
@@ -39,6 +40,8 @@ class Work:
     light: bool = False
     long: bool = False
     shape: Shape | None = None
+    rival: str = ""
+    nodes: int = 3
 
     @property
     def is_compared(self) -> bool:
@@ -73,6 +76,9 @@ def three_ways(key: str, shape: Shape) -> tuple[Work, ...]:
 SMALL = Work("small", "transactions, 256 B, frames of 1,024", "transactions", 1024, 256, 6, baseline=True)
 LARGE = Work("large", "transactions, 1 KiB, frames of 256", "transactions", 256, 1024, 8, baseline=True)
 ONE = Work("one", "transactions, 1 KiB, one in flight", "transactions", baseline=True, light=True)
+GO_SMALL = Work("go-small", "Go library: transactions, 256 B, 8,192 goroutines", "go-transactions", 1, 256, 8192)
+GO_LARGE = Work("go-large", "Go library: transactions, 1 KiB, 256 goroutines", "go-transactions", in_flight=256)
+GO_PUBLISH = Work("go-publish", "Go library: publish, 1 KiB, 256 goroutines", "go-publish", in_flight=256)
 MILLION = 1_000_000
 
 WORKS: Sequence[Work] = (
@@ -99,6 +105,21 @@ WORKS: Sequence[Work] = (
     Work("unary", "transactions, 1 KiB, 256 in flight, unary calls from Go", "unary", in_flight=256),
     Work("simple", "transactions, 1 KiB, 256 in flight, simple API from Go, any node", "simple", in_flight=256),
     Work("simple-once", "the same with a request_id each", "simple-once", in_flight=256),
+    GO_SMALL,
+    replace(GO_SMALL, key="go-small-alone", name=f"{GO_SMALL.name}, one node", nodes=1),
+    replace(GO_LARGE, key="go-large-alone", name=f"{GO_LARGE.name}, one node", nodes=1),
+    # These download their rivals, so they run only on request. With --no-baseline, they run without the rivals.
+    replace(GO_LARGE, rival="rocketmq", long=True),
+    replace(GO_PUBLISH, rival="jetstream", long=True),
+    replace(
+        GO_PUBLISH,
+        key="go-publish-deep",
+        name="Go library: publish, 1 KiB, 4,096 goroutines",
+        in_flight=4096,
+        rival="jetstream",
+        long=True,
+    ),
+    Work("go-transfers", "Go library: transfers, 64 goroutines", "go-transfers", light=True, shape=Shape(64)),
     Work("publish", "publish, 1 KiB, frames of 256", "publish", 256, 1024, 8),
     # Shows whether the previous benchmark is limited by its number of frames in flight.
     Work("publish-deep", "publish, 1 KiB, frames of 256, 32 in flight", "publish", 256, 1024, 32),

@@ -43,6 +43,8 @@ class Job:
     url: str = ""
     topic: str = ""
     metrics_url: str = ""
+    go_program: str = ""
+    """The path of benchmarks/library/load, if that program sends and receives instead of the Python SDK."""
 
     @property
     def line(self) -> str:

@@ -30,6 +30,8 @@ ENQUEUE = "INSERT INTO outbox (body) VALUES (%s)"
 PUBLISH = "INSERT INTO tallymq_messages (topic, message_key, body) VALUES (%s, %s, %s)"
 ARRIVAL_S_MAX = 120.0
 POLL_S = 0.02
+GO_WORKERS = 8
+"""The handlers that the receiver in Go runs at a time: as many as Python's default."""
 
 Send = Callable[[float], list[float]]
 """Sends transfers from all callers until a `perf_counter` time, and returns the seconds that each took."""
@@ -144,11 +146,11 @@ def cpu_s(pid: int) -> float:
     return total
 
 
-def raft_entries(job: Job) -> float:
+def raft_entries(metrics_url: str) -> float:
     """Return the number of entries that a node has applied, over all shards."""
-    if not job.metrics_url:
+    if not metrics_url:
         return 0.0
-    with urllib.request.urlopen(job.metrics_url, timeout=30) as reply:
+    with urllib.request.urlopen(metrics_url, timeout=30) as reply:
         lines = reply.read().decode().splitlines()
     return sum(float(line.split()[1]) for line in lines if line.startswith("tallymq_shard_applied_index"))
 
@@ -169,7 +171,7 @@ def measure(job: Job, send: Send, pids: dict[str, int]) -> dict[str, object]:
     complete(0.0)
     complete(job.warm_up_s)
     commits.clear()
-    entries, before = raft_entries(job), cpu()
+    entries, before = raft_entries(job.metrics_url), cpu()
     print("begin", flush=True)
     began = time.perf_counter()
     taken = complete(job.seconds)
@@ -186,7 +188,7 @@ def measure(job: Job, send: Send, pids: dict[str, int]) -> dict[str, object]:
         "seconds": seconds,
         "client_cpu_s": sum(spent.values()),
         "latencies_us": latencies.pairs(),
-        "details": {**details, "Raft entries": (raft_entries(job) - entries) / len(taken)},
+        "details": {**details, "Raft entries": (raft_entries(job.metrics_url) - entries) / len(taken)},
     }
 
 
@@ -220,16 +222,38 @@ def delivery_ms(arrivals: list[tuple[int, float]]) -> dict[str, float]:
     return {"to handler p50 ms": statistics.median(delays), "to handler p99 ms": delays[len(delays) * 99 // 100]}
 
 
-def main() -> None:
-    """Run the job and print its summary as one line of JSON."""
-    job = Job.read()
+def run_in_go(job: Job) -> dict[str, object]:
+    """Measure the sender and the receiver of benchmarks/library/load, and return the summary."""
+
+    def start(kind: str, database: str, goroutines: int) -> "subprocess.Popen[str]":
+        flags = [f"-address={job.url.removeprefix('tally://')}", f"-topic={job.topic}", f"-database={database}"]
+        command = [job.go_program, *flags, f"-in-flight={goroutines}", kind]
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+    with start("credit", job.target, GO_WORKERS) as receiver, start("debit", job.source, job.shape.callers) as sender:
+
+        def send(until: float) -> list[float]:
+            print(max(0.0, until - time.perf_counter()), file=sender.stdin, flush=True)
+            return json.loads(sender.stdout.readline())
+
+        return measure(job, send, {"Go sender": sender.pid, "receiver": receiver.pid, "PostgreSQL": job.database_pid})
+
+
+def run_in_python(job: Job) -> dict[str, object]:
+    """Measure this process as the sender, and return the summary."""
     command = [sys.executable, "-m", "benchmarks.transfers.receiver"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as receiver:
         print(job.line, file=receiver.stdin, flush=True)
         with old_snapshot(job), relay(job) as pids, (tasks if job.shape.is_async else threads)(job) as send:
             summary = measure(job, send, pids | {"receiver": receiver.pid, "PostgreSQL": job.database_pid})
         summary["details"] |= delivery_ms(json.loads(receiver.communicate()[0]))
-    print(json.dumps(summary), flush=True)
+    return summary
+
+
+def main() -> None:
+    """Run the job and print its summary as one line of JSON."""
+    job = Job.read()
+    print(json.dumps(run_in_go(job) if job.go_program else run_in_python(job)), flush=True)
 
 
 if __name__ == "__main__":

@@ -67,6 +67,18 @@ def test_the_generator_in_go_is_built_and_offers_unary_calls(tmp_path: Path) -> 
     assert "p50 added per forwarded call, ms" in str(rows[2]["facts"])
 
 
+@pytest.mark.needs_go
+@pytest.mark.needs_postgres
+def test_the_go_library_is_measured(tmp_path: Path) -> None:
+    """The rivals for messages are left out, because they would have to be downloaded."""
+    (transfers,) = bench(tmp_path, "--only", "go-transfers")
+    assert transfers["facts"]["rate / rival"] > 0
+    rows = bench(tmp_path, "--only", "go-small-alone,go-publish", "--no-baseline")
+    assert [len(row["cpu_us_servers"]) for row in rows] == [1, 3]
+    for row in rows:
+        assert min(row["facts"][name] for name in ("client's peak MB", "nodes CPU us")) > 0
+
+
 @pytest.mark.needs_postgres
 def test_transfers_are_measured_beside_an_outbox_table(tmp_path: Path) -> None:
     rows = bench(tmp_path, "--only", "transfers-async-1,outbox-group-hot")

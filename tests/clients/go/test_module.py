@@ -15,7 +15,7 @@ pytestmark = pytest.mark.needs_go
 
 MODULE = "tallymq.example/tallymq"
 INTEGRATION = GO_LIBRARY / "integration"
-OTHERS = (EXAMPLES / "go", ROOT / "benchmarks" / "unary")
+OTHERS = (EXAMPLES / "go", ROOT / "benchmarks" / "unary", ROOT / "benchmarks" / "library" / "load")
 
 
 def test_gofmt_and_go_vet_find_nothing():

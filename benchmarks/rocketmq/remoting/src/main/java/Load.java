@@ -21,7 +21,8 @@ import org.apache.rocketmq.common.message.MessageQueue;
  *
  * <p>A commit gets no reply in this protocol, so a transaction counts once its message is in the topic.
  *
- * <p>The line "consume" ends the transactions. From then on it counts the messages that push consumers get.
+ * <p>The line "consume" ends the transactions. From then on it counts the messages that push consumers get. The line
+ * "pause" holds the transactions back, until the line "resume".
  */
 public final class Load {
   /** The producers wait while so many commits are outstanding, so that half messages cannot run ahead. */
@@ -31,6 +32,7 @@ public final class Load {
   private static final LongAdder CONSUMED = new LongAdder();
   private static volatile long stored;
   private static volatile boolean consuming;
+  private static volatile boolean paused;
 
   private interface Loop {
     void run() throws Exception;
@@ -55,10 +57,14 @@ public final class Load {
       });
     }
     start(() -> {
-      for (; !consuming; Thread.sleep(100)) stored = end(producers.get(0), queues);
+      for (; !consuming; Thread.sleep(100)) {
+        if (!paused) stored = end(producers.get(0), queues);
+      }
     });
     for (var input = new Scanner(System.in); input.hasNextLine(); ) {
-      if (input.nextLine().equals("consume")) {
+      String request = input.nextLine();
+      if (request.equals("pause") || request.equals("resume")) paused = request.equals("pause");
+      if (request.equals("consume")) {
         consuming = true;
         for (String endpoint : endpoints) start(() -> consume(endpoint, topic, stored));
       }
@@ -108,7 +114,7 @@ public final class Load {
   }
 
   private static void send(TransactionMQProducer producer, Message message) throws InterruptedException {
-    while (!consuming && SENT.sum() - stored > OUTSTANDING_MAX) Thread.sleep(50);
+    while (paused || !consuming && SENT.sum() - stored > OUTSTANDING_MAX) Thread.sleep(50);
     try {
       // The client rolls back if the broker has not flushed or replicated the half message in time.
       var state = producer.sendMessageInTransaction(message, null).getLocalTransactionState();

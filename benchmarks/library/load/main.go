@@ -1,0 +1,176 @@
+// Load is the load generator of the Go library's benchmarks. It uses only the library's public API.
+//
+// The kinds "transactions", "publish" and "jetstream" print "begin" and "end" around the measurement window, and then
+// one line of JSON, like benchmarks/load.py. The kinds "debit" and "credit" are the two applications of
+// benchmarks/transfers.
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tallymq.example/tallymq"
+)
+
+// latencyStep is the resolution of the reported latencies, which keeps the histogram small.
+const latencyStep = 10 * time.Microsecond
+
+var (
+	address   = flag.String("address", "127.0.0.1:7070", "the servers, as host:port, separated by commas")
+	topic     = flag.String("topic", "bench", "the name of the topic or stream")
+	database  = flag.String("database", "", "the URL of the database to debit or credit")
+	inFlight  = flag.Int("in-flight", 256, "the number of goroutines, each with one operation at a time")
+	bodyBytes = flag.Int("body-bytes", 1024, "the size of a body")
+	measured  = flag.Duration("measure", 8*time.Second, "the measured time")
+	warmUp    = flag.Duration("warm-up", 2*time.Second, "the time before that")
+)
+
+// operation is one unit of work. It returns once the servers have stored its result.
+type operation func(context.Context) error
+
+func main() {
+	flag.Parse()
+	kinds := map[string]func(context.Context) error{
+		"transactions": transactions, "publish": publish, "jetstream": publishToJetStream,
+		"debit": debit, "credit": credit,
+	}
+	run := kinds[flag.Arg(0)]
+	if run == nil {
+		log.Fatal("usage: load [FLAGS] transactions | publish | jetstream | debit | credit")
+	}
+	if err := run(context.Background()); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func connect(service string) (*tallymq.Client, error) {
+	return tallymq.NewClient(tallymq.Config{
+		Nodes: strings.Split(*address, ","), Service: service,
+		Check: func(context.Context, *tallymq.HalfMessage) (tallymq.Decision, error) { return tallymq.Undecided, nil },
+	})
+}
+
+func randomBody() []byte {
+	body := make([]byte, *bodyBytes)
+	rand.Read(body)
+	return body
+}
+
+// transactions prepares and commits each message by calls of its own, and waits for both.
+func transactions(ctx context.Context) error {
+	client, err := connect("bench")
+	if err != nil {
+		return err
+	}
+	defer client.Close(ctx)
+	message := tallymq.Message{Topic: *topic, Body: randomBody()}
+	return measure(ctx, func(ctx context.Context) error {
+		half, err := client.Prepare(ctx, message)
+		if err != nil {
+			return err
+		}
+		return half.Commit(ctx)
+	})
+}
+
+func publish(ctx context.Context) error {
+	client, err := connect("bench")
+	if err != nil {
+		return err
+	}
+	defer client.Close(ctx)
+	message := tallymq.Message{Topic: *topic, Body: randomBody()}
+	return measure(ctx, func(ctx context.Context) error {
+		_, err := client.Publish(ctx, message)
+		return err
+	})
+}
+
+// measure warms up, measures, and prints the summary.
+func measure(ctx context.Context, work operation) error {
+	early, err := offer(ctx, work, *warmUp)
+	if err != nil {
+		return err
+	}
+	fmt.Println("begin")
+	cpuBefore, began := cpuTime(), time.Now()
+	latencies, err := offer(ctx, work, *measured)
+	if err != nil {
+		return err
+	}
+	took, cpu := time.Since(began), cpuTime()-cpuBefore
+	fmt.Println("end")
+	counts := map[int64]int64{}
+	for _, latency := range latencies {
+		counts[(latency+latencyStep-1).Truncate(latencyStep).Microseconds()]++
+	}
+	var histogram [][2]int64
+	for latency, count := range counts {
+		histogram = append(histogram, [2]int64{latency, count})
+	}
+	peak, err := peakMemoryMB()
+	if err != nil {
+		return err
+	}
+	return json.NewEncoder(os.Stdout).Encode(map[string]any{
+		"operations":   len(latencies),
+		"body_bytes":   len(latencies) * *bodyBytes,
+		"seconds":      took.Seconds(),
+		"client_cpu_s": cpu.Seconds(),
+		"latencies_us": histogram,
+		"details":      map[string]any{"sent": len(early) + len(latencies), "client's peak MB": peak},
+	})
+}
+
+// offer repeats work on each goroutine, at least once, until the time is up. It returns the latency of each operation.
+func offer(ctx context.Context, work operation, lasting time.Duration) ([]time.Duration, error) {
+	end := time.Now().Add(lasting)
+	latencies := make([][]time.Duration, *inFlight)
+	var callers errgroup.Group
+	for caller := range latencies {
+		callers.Go(func() error {
+			for began := time.Now(); ; {
+				if err := work(ctx); err != nil {
+					return err
+				}
+				ended := time.Now()
+				latencies[caller] = append(latencies[caller], ended.Sub(began))
+				if began = ended; ended.After(end) {
+					return nil
+				}
+			}
+		})
+	}
+	err := callers.Wait()
+	return slices.Concat(latencies...), err
+}
+
+// cpuTime returns the user and system time of this process so far.
+func cpuTime() time.Duration {
+	var usage syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // It cannot fail with these arguments.
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// peakMemoryMB returns the highest resident size of this process. Getrusage would include the parent's, from before exec.
+func peakMemoryMB() (float64, error) {
+	status, err := os.ReadFile("/proc/self/status")
+	if err != nil {
+		return 0, err
+	}
+	_, rest, _ := strings.Cut(string(status), "VmHWM:")
+	var kibibytes float64
+	_, err = fmt.Sscan(rest, &kibibytes)
+	return kibibytes * 1024 / 1e6, err
+}

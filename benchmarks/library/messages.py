@@ -1,0 +1,39 @@
+"""Transactions and publishes through the Go library, with the messages counted in the topic afterwards."""
+
+import argparse
+
+from benchmarks.compiled import build_go
+from benchmarks.measure import Figures, limit_s, run_load
+from benchmarks.transfers.sender import raft_entries
+from benchmarks.works import Work
+from tallymq import Tally
+from tests.support.nodes import Cluster
+
+
+def generator(kind: str, work: Work, address: str, topic: str, options: argparse.Namespace) -> list[str]:
+    """Return the command of the load generator. Raises RuntimeError if it cannot be built."""
+    flags = {
+        "address": address,
+        "topic": topic,
+        "in-flight": work.in_flight,
+        "body-bytes": work.body_bytes,
+        "measure": f"{options.seconds:f}s",
+        "warm-up": f"{options.warm_up_s:f}s",
+    }
+    return [str(build_go("library/load", options.build)), *(f"-{name}={value}" for name, value in flags.items()), kind]
+
+
+def measure(cluster: Cluster, work: Work, topic: str, options: argparse.Namespace) -> Figures:
+    """Run once on an empty topic. Raises RuntimeError unless the topic then has one message for each operation."""
+    node = cluster.nodes[0]
+    metrics_url = f"http://{node.host}:{node.metrics_port}/metrics"
+    command = generator(work.kind.removeprefix("go-"), work, node.client_address, topic, options)
+    entries_before = raft_entries(metrics_url)
+    figures = run_load(work.name, command, cluster.processes(), limit_s(options.seconds))
+    entries = raft_entries(metrics_url) - entries_before
+    with Tally(cluster.url) as tally:
+        stored = tally.admin.describe_topic(topic).messages
+    if stored != (sent := figures.details.pop("sent")):
+        raise RuntimeError(f"{sent} messages were sent, and the topic has {stored}")
+    figures.details["operations for each Raft entry"] = round(stored / entries, 1)
+    return figures
