@@ -116,8 +116,9 @@ demo-cluster: .venv/installed ## Transfers on three nodes, PostgreSQL and MariaD
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.transfers $(if $(LONG),--long)
 
 # LONG=1: 100,000 transfers and 504 kills.
-bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1; MODE=outbox or relay)
-	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.two_banks $(if $(LONG),--long) $(if $(MODE),--mode $(MODE))
+bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1; MODE=outbox or relay; GO=teller or clerk)
+	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.two_banks $(if $(LONG),--long) $(if $(MODE),--mode $(MODE)) \
+		$(if $(filter command line,$(origin GO)),--go $(GO))
 
 # Each file runs in one process, so that its tests share their servers.
 PYTEST := $(BIN)/python -m pytest

@@ -32,6 +32,20 @@ def test_the_books_always_balance_whatever_is_killed(tmp_path: Path, mode: str) 
     assert outcome.looks >= ROUNDS * len(outcome.kills)
 
 
+@pytest.mark.alone
+@pytest.mark.needs_go
+@pytest.mark.parametrize("role", ["teller", "clerk"])
+def test_the_books_balance_with_go_at_one_end(tmp_path: Path, role: str) -> None:
+    seed = random.SystemRandom().randrange(1 << 32)
+    print(f"\nseed {seed}")
+    outcome = run(tmp_path, TRANSFERS, ROUNDS, seed, SETTLE_S, in_go=[role])
+    assert report(outcome) == 0
+    assert outcome.kills == dict.fromkeys(parts_of(["half"]), ROUNDS)
+    assert outcome.made + outcome.refused == TRANSFERS
+    assert min(outcome.made, outcome.refused) >= TRANSFERS // 20
+    assert outcome.decided["in doubt"] == 0
+
+
 def do(books: Books, sql: str) -> None:
     with contextlib.closing(books.connect()) as connection:
         execute(connection, sql)

@@ -15,9 +15,14 @@ class Restartable:
 
     def __init__(self, module: str, arguments: Sequence[str], log: IO[bytes]) -> None:
         self._command = [sys.executable, "-m", module, *arguments]
+        self._arguments = arguments
         self._log = log
         self.environment: dict[str, str] = {}
         self._process: subprocess.Popen[bytes] | None = None
+
+    def run_instead(self, *program: str) -> None:
+        """From the next start on, run another program with the module's arguments."""
+        self._command = [*program, *self._arguments]
 
     def start(self) -> None:
         """Start the program without waiting for it."""
