@@ -7,6 +7,8 @@ from tests.conftest import find_program
 from tests.support.toolchains import go
 
 HERE = Path(__file__).resolve().parent
+WITHOUT_RACE_DETECTOR = "-race=false"
+"""The tests' toolchain turns the race detector on, with which a program takes five times the CPU and memory."""
 
 
 @functools.cache
@@ -16,5 +18,5 @@ def build_go(source: str, folder: Path) -> Path:
         raise RuntimeError("this benchmark needs Go; leave it out with --only")
     path = folder.resolve() / Path(source).name
     path.parent.mkdir(parents=True, exist_ok=True)
-    go(HERE / source, "build", "-o", str(path), ".")
+    go(HERE / source, "build", WITHOUT_RACE_DETECTOR, "-o", str(path), ".")
     return path

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import psutil
 
+from benchmarks.compiled import WITHOUT_RACE_DETECTOR
 from benchmarks.library.messages import generator
 from benchmarks.measure import Figures, limit_s, run_load
 from benchmarks.works import Work
@@ -27,7 +28,8 @@ def rival(work: Work, folder: Path, options: argparse.Namespace) -> Iterator[Cal
     """Install nats-server, and yield the function that measures one round on new servers."""
     installed = options.build.resolve() / f"nats-{VERSION}"
     if not (installed / "nats-server").exists():
-        go(folder, "install", f"github.com/nats-io/nats-server/v2@{VERSION}", GOBIN=str(installed))
+        package = f"github.com/nats-io/nats-server/v2@{VERSION}"
+        go(folder, "install", WITHOUT_RACE_DETECTOR, package, GOBIN=str(installed))
     yield partial(measure, installed / "nats-server", work, folder, options)
 
 
