@@ -147,14 +147,14 @@ class MessagingServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def EnableShipments(self, request, context):
-        """Lets relays publish shipments. Any node serves it.
+        """Lets outbox shippers publish shipments. Any node serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FenceSource(self, request, context):
-        """Takes a topic over from the earlier relays of a source. Any node serves it.
+        """Takes a topic over from the earlier outbox shippers of a source. Any node serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

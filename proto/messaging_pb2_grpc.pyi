@@ -68,9 +68,9 @@ class MessagingStub:
     Produce: _grpc.StreamStreamMultiCallable[_messaging_pb2.ProduceRequest, _messaging_pb2.ProduceReply]
     """Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send."""
     EnableShipments: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.EnableShipmentsRequest, _messaging_pb2.EnableShipmentsReply]
-    """Lets relays publish shipments. Any node serves it."""
+    """Lets outbox shippers publish shipments. Any node serves it."""
     FenceSource: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.FenceSourceRequest, _messaging_pb2.FenceSourceReply]
-    """Takes a topic over from the earlier relays of a source. Any node serves it."""
+    """Takes a topic over from the earlier outbox shippers of a source. Any node serves it."""
     Session: _grpc.StreamStreamMultiCallable[_messaging_pb2.SessionRequest, _messaging_pb2.SessionReply]
     """Delivers checks to a producer and receives its answers."""
     Subscribe: _grpc.StreamStreamMultiCallable[_messaging_pb2.SubscribeRequest, _messaging_pb2.SubscribeReply]
@@ -110,9 +110,9 @@ class MessagingAsyncStub(MessagingStub):
     Produce: _aio.StreamStreamMultiCallable[_messaging_pb2.ProduceRequest, _messaging_pb2.ProduceReply]  # type: ignore[assignment]
     """Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send."""
     EnableShipments: _aio.UnaryUnaryMultiCallable[_messaging_pb2.EnableShipmentsRequest, _messaging_pb2.EnableShipmentsReply]  # type: ignore[assignment]
-    """Lets relays publish shipments. Any node serves it."""
+    """Lets outbox shippers publish shipments. Any node serves it."""
     FenceSource: _aio.UnaryUnaryMultiCallable[_messaging_pb2.FenceSourceRequest, _messaging_pb2.FenceSourceReply]  # type: ignore[assignment]
-    """Takes a topic over from the earlier relays of a source. Any node serves it."""
+    """Takes a topic over from the earlier outbox shippers of a source. Any node serves it."""
     Session: _aio.StreamStreamMultiCallable[_messaging_pb2.SessionRequest, _messaging_pb2.SessionReply]  # type: ignore[assignment]
     """Delivers checks to a producer and receives its answers."""
     Subscribe: _aio.StreamStreamMultiCallable[_messaging_pb2.SubscribeRequest, _messaging_pb2.SubscribeReply]  # type: ignore[assignment]
@@ -185,7 +185,7 @@ class MessagingServicer(metaclass=_abc_1.ABCMeta):
         request: _messaging_pb2.EnableShipmentsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_messaging_pb2.EnableShipmentsReply, _abc.Awaitable[_messaging_pb2.EnableShipmentsReply]]:
-        """Lets relays publish shipments. Any node serves it."""
+        """Lets outbox shippers publish shipments. Any node serves it."""
 
     @_abc_1.abstractmethod
     def FenceSource(
@@ -193,7 +193,7 @@ class MessagingServicer(metaclass=_abc_1.ABCMeta):
         request: _messaging_pb2.FenceSourceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_messaging_pb2.FenceSourceReply, _abc.Awaitable[_messaging_pb2.FenceSourceReply]]:
-        """Takes a topic over from the earlier relays of a source. Any node serves it."""
+        """Takes a topic over from the earlier outbox shippers of a source. Any node serves it."""
 
     @_abc_1.abstractmethod
     def Session(

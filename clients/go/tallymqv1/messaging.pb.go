@@ -742,17 +742,17 @@ func (x *PublishRequest) GetShipment() *Shipment {
 	return nil
 }
 
-// Rows of an outbox table, for one topic. The shard remembers them, without a time limit, until the source ships to the
-// topic under a higher token. So use a higher one only once the deletion of these rows is durable, and call FenceSource
-// first if the outcome of any earlier shipment is unknown.
+// Rows that an outbox shipper publishes from an outbox table, the source, to one topic. The shard remembers the rows,
+// without a time limit, until the source ships to the topic under a higher fencing token. So use a higher token only
+// once the deletion of these rows is durable, and call FenceSource first if any earlier shipment's outcome is unknown.
 type Shipment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A random id of the table, which all its relays share. [id, 16 bytes]
+	// A random id of the table, which all its outbox shippers share. [id, 16 bytes]
 	Source []byte `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
-	// The fencing token. One below the highest that the shard has seen is rejected (SHIPMENT_FENCED, definite).
+	// The fencing token. A token lower than the highest that the shard has seen is rejected (SHIPMENT_FENCED, definite).
 	// [token, 1 to 2^63 - 1]
 	Token uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
-	// The relay's own names for the rows. The shard joins those of frames with the same token, up to the same limit
+	// The shipper's own names for the rows. The shard joins the names of frames with the same token, up to the same limit
 	// (SHIPMENT_TOO_LARGE, definite). [anything, 0 to 65,536 bytes]
 	Rows []byte `protobuf:"bytes,3,opt,name=rows,proto3" json:"rows,omitempty"`
 	// As in PublishRequest, and all of one topic. [1 to 256 elements]
@@ -819,7 +819,7 @@ func (x *Shipment) GetBatches() []*Batch {
 	return nil
 }
 
-// Fails with UPGRADE_UNFINISHED while a node does not support shipments. After it has succeeded, none can be downgraded.
+// Fails with UPGRADE_UNFINISHED while a node does not support shipments. After a success, no node can be downgraded.
 type EnableShipmentsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -893,7 +893,7 @@ func (*EnableShipmentsReply) Descriptor() ([]byte, []int) {
 	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{9}
 }
 
-// Makes all shards of a topic reject a source's earlier shipments. It is idempotent.
+// Raises a source's fencing token on all shards of a topic, which then reject earlier shipments. It is idempotent.
 type FenceSourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The topic's name. [name, 1 to 255 bytes]
@@ -962,7 +962,7 @@ type FenceSourceReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The highest token that a shard has seen, including the request's. [token, 1 to 2^63 - 1]
 	Token uint64 `protobuf:"varint,1,opt,name=token,proto3" json:"token,omitempty"`
-	// The rows of its last shipment to each shard.
+	// The rows of the source's last shipment to each shard.
 	// [0 to 1,024 elements; anything, 0 to 65,536 bytes]
 	Rows          [][]byte `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
 	unknownFields protoimpl.UnknownFields

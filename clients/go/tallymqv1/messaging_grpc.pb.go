@@ -80,9 +80,9 @@ type MessagingClient interface {
 	RollBack(ctx context.Context, in *RollBackRequest, opts ...grpc.CallOption) (*RollBackReply, error)
 	// Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send.
 	Produce(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ProduceRequest, ProduceReply], error)
-	// Lets relays publish shipments. Any node serves it.
+	// Lets outbox shippers publish shipments. Any node serves it.
 	EnableShipments(ctx context.Context, in *EnableShipmentsRequest, opts ...grpc.CallOption) (*EnableShipmentsReply, error)
-	// Takes a topic over from the earlier relays of a source. Any node serves it.
+	// Takes a topic over from the earlier outbox shippers of a source. Any node serves it.
 	FenceSource(ctx context.Context, in *FenceSourceRequest, opts ...grpc.CallOption) (*FenceSourceReply, error)
 	// Delivers checks to a producer and receives its answers.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionReply], error)
@@ -321,9 +321,9 @@ type MessagingServer interface {
 	RollBack(context.Context, *RollBackRequest) (*RollBackReply, error)
 	// Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send.
 	Produce(grpc.BidiStreamingServer[ProduceRequest, ProduceReply]) error
-	// Lets relays publish shipments. Any node serves it.
+	// Lets outbox shippers publish shipments. Any node serves it.
 	EnableShipments(context.Context, *EnableShipmentsRequest) (*EnableShipmentsReply, error)
-	// Takes a topic over from the earlier relays of a source. Any node serves it.
+	// Takes a topic over from the earlier outbox shippers of a source. Any node serves it.
 	FenceSource(context.Context, *FenceSourceRequest) (*FenceSourceReply, error)
 	// Delivers checks to a producer and receives its answers.
 	Session(grpc.BidiStreamingServer[SessionRequest, SessionReply]) error
