@@ -10,6 +10,7 @@ from contextlib import closing
 from functools import partial
 from itertools import chain
 
+from tallymq._base.mailbox import CanWait
 from tallymq._base.settings import SETTLE_S_MIN
 from tallymq._base.tasks import end_tasks
 from tallymq._consume.broadcast import BroadcastBuffer
@@ -110,9 +111,9 @@ class Consumer:
         if not together or any(map(self._is_suspect, works)) or not await self._handle_batch(worker, works):
             for work in works:
                 try:
-                    await self._handle_alone(worker, work)
+                    await self._handle_alone(worker, work, is_last=work is works[-1])
                 except RunAlone:
-                    await self._handle_alone(worker, work)
+                    await self._handle_alone(worker, work, is_last=work is works[-1])
         try:
             await worker.clean()
         except Exception as error:  # noqa: BLE001 - whatever a driver raises, it is tried again
@@ -147,7 +148,7 @@ class Consumer:
         if self._spec.on_outcome is not None:
             self._spec.on_outcome(outcome, count)
 
-    async def _handle_alone(self, worker: Worker, work: Work) -> None:
+    async def _handle_alone(self, worker: Worker, work: Work, *, is_last: bool) -> None:
         if not self._buffer.drop_lost([work]):
             return
         await worker.wait_for_thread()
@@ -158,7 +159,10 @@ class Consumer:
             self._reserved[worker] = [work]
         with closing(self._isolation.enter(self, suspect=suspect)) as slot:
             try:
-                is_new = await self._failures.attempt(work.message, partial(self._call, worker, [work], slot))
+                # The worker's further messages must not wait for the loop to notice that this call has ended.
+                can_wait = partial(self._buffer.can_settle_later, work) if is_last else None
+                call = partial(self._call, worker, [work], slot, can_wait=can_wait)
+                is_new = await self._failures.attempt(work.message, call)
                 if not is_new:
                     log.info(
                         "Message %s of %s was done before; acknowledged, not run", work.message.id, self._spec.topic
@@ -180,7 +184,14 @@ class Consumer:
                 # attempt too.
                 await self._buffer.flush_shard(work.shard)
 
-    async def _call(self, worker: Worker, works: Sequence[Work], slot: Slot, instead: Message | None = None) -> bool:
+    async def _call(
+        self,
+        worker: Worker,
+        works: Sequence[Work],
+        slot: Slot,
+        instead: Message | None = None,
+        can_wait: CanWait | None = None,
+    ) -> bool:
         """Call the handler as soon as it may run; see Worker.handle. Raises HandlingCancelled if it must not run.
 
         If `instead` is given, `works` has one entry, and the handler gets `instead` in place of its message.
@@ -206,7 +217,6 @@ class Consumer:
             began = time.monotonic()
             try:
                 messages = await _readable(worker, works) if instead is None else [instead]
-                can_wait = partial(self._buffer.can_settle_later, works[0]) if len(works) == 1 else None
                 return await self._outage.handle(worker, messages, any_lost, can_wait)
             finally:
                 self._buffer.prefetch.observe(max(0.0, worker.ended_time - began) / len(works))

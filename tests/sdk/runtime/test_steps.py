@@ -129,5 +129,35 @@ def test_handlers_do_not_wake_the_loop_while_acknowledgements_linger(cluster, to
         assert sender.admin.describe_group("b").lag == 0
 
 
+def test_a_batch_that_is_retried_singly_does_not_wait_for_lingering_acknowledgements(cluster, topic, monkeypatch):
+    monkeypatch.setattr(leases, "ACK_INTERVAL_S", 3_600)
+    handled, may_return = queue.SimpleQueue(), threading.Event()
+    with Tally(cluster.url) as sender, Tally(cluster.url) as receiver:
+
+        @receiver.consumer(topic, group="singly", concurrency=1, batch=10, prefetch=100, lease_s=600)
+        def handle(messages):
+            if len(messages) > 1:
+                raise ValueError("One of the messages is bad.")
+            handled.put(messages[0].body)
+            if messages[0].body == b"slow":
+                may_return.wait(WAIT_S)
+
+        def transfer(body):
+            sender.publish(topic, body)
+            return handled.get(timeout=WAIT_S)
+
+        # A release of the waiting messages would end the linger.
+        monkeypatch.setattr("tallymq._consume.buffer.Buffer.waiting", lambda _buffer: [])
+        receiver.start()
+        (consumer,) = receiver._host.runtime()._started.values()
+        wait_for("a lingering acknowledgement", lambda: transfer(b"quick") and is_lingering(consumer))
+        transfer(b"slow")
+        for body in (b"1", b"2", b"3"):
+            sender.publish(topic, body)
+        wait_for("a whole batch", lambda: len(consumer._buffer.held) == 4)
+        may_return.set()
+        assert [handled.get(timeout=WAIT_S) for _ in range(3)] == [b"1", b"2", b"3"]
+
+
 def is_lingering(consumer):
     return any(each.is_lingering for each in consumer._buffer._batchers.values())
