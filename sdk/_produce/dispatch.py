@@ -309,7 +309,7 @@ class Dispatcher:
         ):
             # The frame is still waiting for the connection to its leader.
             frame.problem = Unavailable(f"It could not be sent in time. {connect_error}")
-        return timeout_error(frame)
+        return _unanswered_error(frame, "No answer came in time.", "It could not be sent in time.")
 
     def _forget(self, frame: Frame) -> None:
         if frame.address:
@@ -328,10 +328,17 @@ class Dispatcher:
         await asyncio.gather(*(link.close() for link in self._links.values()))
 
 
-def timeout_error(frame: Frame) -> TallyError:
-    """Return the error for a frame whose deadline has passed."""
+def close_error(frame: Frame) -> TallyError:
+    """Return the error for a frame that is in flight when the client closes."""
+    return _unanswered_error(
+        frame, "The client was closed before the answer came.", "The client was closed before this was sent."
+    )
+
+
+def _unanswered_error(frame: Frame, if_sent: str, if_unsent: str) -> TallyError:
+    """Return the error for a frame that is given up, with the message that fits how far the frame got."""
     if frame.sent or frame.maybe_stored:
-        return OutcomeUnknown("No answer came in time.")
+        return OutcomeUnknown(if_sent)
     if frame.problem is not None and frame.problem.definite:
         return frame.problem
-    return Unavailable(f"It could not be sent in time. {frame.problem.message if frame.problem else ''}".strip())
+    return Unavailable(f"{if_unsent} {frame.problem.message if frame.problem else ''}".strip())

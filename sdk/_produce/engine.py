@@ -29,7 +29,7 @@ from tallymq._produce.batcher import (
     encode_messages,
 )
 from tallymq._produce.claims import Claim, Claimed, Claims
-from tallymq._produce.dispatch import RESIZED, Dispatcher, timeout_error
+from tallymq._produce.dispatch import RESIZED, Dispatcher, close_error
 from tallymq._produce.linger import DecisionLinger
 from tallymq._produce.sequences import Shuffle
 from tallymq._transport.access import ClusterAccess
@@ -121,7 +121,7 @@ class Engine:
 
     def _awaits_reply(self, shard: int, kind: Kind) -> bool:
         accumulator = self._accumulators.get((shard, kind))
-        return accumulator is not None and accumulator.awaits_reply
+        return accumulator is not None and accumulator.awaits_reply and not self.closed
 
     def is_open(self, identity: str) -> bool:
         """Return whether this process has yet to decide the transaction."""
@@ -472,11 +472,13 @@ class Engine:
         self.closed = True
         if self._sweep is not None:
             self._sweep.cancel()
+        # No reply or sweep will collect the calls that wait in the mailbox. Start them, so that they fail.
+        self.cluster.mailbox.open()
         self._release_decisions()
         for accumulator in self._accumulators.values():
             answers.fail(accumulator.take_all(), ClosedError("The client was closed before this was sent."))
             for frame in list(accumulator.in_flight):
-                answers.fail(frame.items, timeout_error(frame))
+                answers.fail(frame.items, close_error(frame))
         while self._waiting:
             self._wake_waiter()
         for task in self._tasks:

@@ -7,16 +7,19 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from tallymq import AsyncTally, ClosedError, Message, Tally, TallyError, Unavailable
+from tallymq import AsyncTally, ClosedError, Message, OutcomeUnknown, Tally, TallyError, Unavailable
+from tallymq._base.flows import run
 from tallymq._base.records import outgoing
+from tallymq._base.threads import DaemonThreads
 from tallymq._produce.batcher import Frame, Item
 from tallymq._produce.engine import Engine
+from tallymq._runtime.flows import publish
 from tallymq._runtime.runtime import Runtime
 from tallymq._transport import routes
 from tests.sdk.consume.test_consuming import all_acknowledged
@@ -349,6 +352,47 @@ async def test_a_caller_waiting_for_a_route_is_told_that_the_client_closed(
         with pytest.raises(ClosedError):
             await publishing
     server.close()
+
+
+@contextlib.asynccontextmanager
+async def unanswered(cluster: Cluster, topic: str) -> AsyncIterator[tuple[AsyncTally, asyncio.Task[object]]]:
+    """Yield a client, and a publish whose frame was sent to a frozen node."""
+    async with AsyncTally(cluster.url, timeout_s=600, shutdown_timeout_s=0) as tally:
+        await tally.publish(topic, b"")
+        (accumulator,) = (await tally._opened()).engine._accumulators.values()
+        cluster.nodes[0].freeze()
+        try:
+            publishing = asyncio.ensure_future(tally.publish(topic, b""))
+            await until(lambda: any(frame.sent for frame in accumulator.in_flight))
+            yield tally, publishing
+        finally:
+            cluster.nodes[0].thaw()
+        await asyncio.gather(publishing, return_exceptions=True)
+
+
+async def test_a_call_in_flight_is_told_that_the_client_closed(cluster: Cluster) -> None:
+    cluster.create_topic("in-flight-at-close", 1)
+    async with unanswered(cluster, "in-flight-at-close") as (tally, publishing):
+        await tally.close()
+        with pytest.raises(OutcomeUnknown, match="closed before the answer came") as raised:
+            await publishing
+    assert not raised.value.definite
+
+
+async def test_a_call_left_in_the_mailbox_fails_at_close(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A handler's thread may post a call after the last sweep. The thread would then hold its transaction forever."""
+    monkeypatch.setattr("tallymq._produce.engine.SWEEP_S", 3_600)
+    cluster.create_topic(topic := "posted-at-close", 1)
+    async with unanswered(cluster, topic) as (tally, _):
+        runtime, message, thread = await tally._opened(), outgoing(topic, b""), DaemonThreads(1, "handler")
+        posted = thread.submit(run, publish(message, 600), lambda call: call.from_thread(runtime))
+        thread.shutdown(wait=False)
+        await until(lambda: runtime.cluster.mailbox._callbacks)
+        await tally.close()
+        assert not runtime.engine.would_queue("publish", message)
+        with pytest.raises(ClosedError) as raised:
+            await asyncio.wait_for(asyncio.wrap_future(posted), 30)
+    assert raised.value.definite
 
 
 async def placed_anew(tally: AsyncTally) -> tuple[Engine, Item]:
