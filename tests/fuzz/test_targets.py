@@ -20,6 +20,7 @@ PARSERS = {"FromString", "MergeFromString", "ParseFromString"}
 WITHOUT = {
     # These read only records that the node stored after `check_frame` validated them.
     "tallymq.proto.broker_logic.dead_letters.letter_message",
+    "tallymq.proto.broker_logic.overtaking._Queues.records",
     "tallymq.proto.broker_logic.reconciliation.Scanner._records",
     "tallymq.proto.broker_logic.scanning.Batches.matching",
     "tallymq.proto.broker_logic.search._matches",
