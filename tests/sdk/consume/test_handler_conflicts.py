@@ -10,7 +10,6 @@ import pytest
 
 from tallymq import AsyncTally, Tally
 from tallymq.proto.broker_logic.handler_conflicts import LASTING_MS, LINGER_MS
-from tests.console.browser import address_of
 from tests.support.forks import run_cli
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster
@@ -108,7 +107,8 @@ def test_consumers_on_a_gateway_and_on_nodes_are_compared_across_a_change_of_lea
             return run_cli("--server", cluster.addresses, *words).stdout
 
         def page():
-            with urllib.request.urlopen(f"{address_of(cluster.nodes[0])}/console/group?name={group}") as reply:
+            console = f"http://{cluster.nodes[0].host}:{cluster.nodes[0].metrics_port}/console"
+            with urllib.request.urlopen(f"{console}/group?name={group}") as reply:
                 return reply.read().decode()
 
         wait_for("the console", lambda: conflict.message in page())
