@@ -56,6 +56,11 @@ class Stamp(NamedTuple):
         """The 32 hexadecimal digits by which an operator names the stamp."""
         return f"{self.database:016x}{self.server:016x}"
 
+    @classmethod
+    def from_text(cls, digits: str) -> Stamp:
+        """Return the stamp whose `text` is given."""
+        return cls(int(digits[:16], 16), int(digits[16:], 16))
+
 
 @functools.lru_cache(maxsize=16)
 def _encoded(stamp: Stamp) -> bytes:

@@ -92,10 +92,10 @@ def holds(dialect: str, stamp: Stamp, prepared_ms: int) -> Generator[Statement, 
     )
     if not found.rows:
         return False
-    return not (yield from ran_beside(own, stamp.text)) or (yield from _has_returned(dialect, own))
+    return not (yield from ran_beside(own, stamp)) or (yield from _has_returned(dialect, own))
 
 
-def ran_beside(own: Stamp, stamp_text: str) -> Generator[Statement, Rows, bool]:
+def ran_beside(own: Stamp, named: Stamp) -> Generator[Statement, Rows, bool]:
     """Return whether heartbeats of the stamped server reached this database after this server's own had begun.
 
     Either this database is a copy that logical replication keeps current, or a failback was not recorded.
@@ -104,7 +104,7 @@ def ran_beside(own: Stamp, stamp_text: str) -> Generator[Statement, Rows, bool]:
         "SELECT 1 FROM tallymq_relay AS own, tallymq_relay AS named WHERE own.producer_group = ? "
         "AND named.producer_group = ? AND own.token <= named.until_ms"
     )
-    return bool((yield Statement(sql, [_row_of(own), f"{_SERVER} {stamp_text[:16]} {stamp_text[16:]}"])).rows)
+    return bool((yield Statement(sql, [_row_of(own), _row_of(named)])).rows)
 
 
 def _has_returned(dialect: str, own: Stamp) -> Generator[Statement, Rows, bool]:

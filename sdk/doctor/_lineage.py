@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tallymq._db import lineage
-from tallymq._db.identity import identify
+from tallymq._db.identity import Stamp, identify
 from tallymq.doctor._finding import Finding, Findings
 from tallymq.doctor._tables import existing
 
@@ -20,7 +20,8 @@ def other_databases(dialect: str, group: str) -> Findings:
         if age_ms > FOREIGN_MS:
             continue
         seen, command = f"last seen {age_ms // 60_000} minutes ago", f"`tallymq transaction adopt {stamp} DATABASE_URL`"
-        if dialect == "mysql" and (yield from lineage.ran_beside((yield from identify(dialect)).stamp, stamp)):
+        named = Stamp.from_text(stamp)
+        if dialect == "mysql" and (yield from lineage.ran_beside((yield from identify(dialect)).stamp, named)):
             problem = (
                 "A transaction is in doubt that began on another server of this database, whose changes this server "
                 f"has replicated, as before a failback; {seen}."

@@ -7,6 +7,7 @@ from __future__ import annotations
 import re
 from collections.abc import Generator
 
+from tallymq._db.errors import first_line
 from tallymq._db.reach import require_all_rows
 from tallymq._db.steps import Rows, Statement, is_readable, number, text
 from tallymq._db.tables import is_forbidden
@@ -92,7 +93,7 @@ def _count(dialect: str, table: str, condition: str, time: str) -> Generator[Sta
     try:
         found = yield Statement(f"SELECT COUNT(*), MIN({time}), {CLOCK_MS[dialect]} FROM {table} WHERE ({condition})")
     except Exception as error:
-        raise ConfigurationError(str(error).partition("\n")[0]) from error
+        raise ConfigurationError(first_line(error)) from error
     ((count, oldest, clock_ms),) = found.rows
     created = None if oldest is None else time_of(text(oldest))
     return number(count), None if created is None else number(clock_ms) - round(created.timestamp() * 1000)
