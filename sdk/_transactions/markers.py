@@ -9,6 +9,7 @@ because the marker belongs to another cluster. Such a marker is harmless, and st
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Sequence
 from functools import partial
@@ -93,13 +94,14 @@ class MarkerCleaner:
 
     async def _run(self, checker: Checker) -> None:
         while True:
-            try:
+            with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(PAUSE_S):
                     await self._wake.wait()
-            except TimeoutError:
-                pass
+            # Markers are confirmed during a deletion too. They wait for a full batch, and after a failure for the whole
+            # interval. Otherwise a busy client would open one connection after another.
+            if not await self._delete(checker, next_batch_min=BATCH):
+                await asyncio.sleep(PAUSE_S)
             self._wake.clear()
-            await self._delete(checker)
 
     async def _sweep(self, checker: Checker) -> None:
         """Periodically delete old fence rows and markers. A separate task, so that `_run` never waits for it."""
@@ -110,15 +112,19 @@ class MarkerCleaner:
             # Jitter, because many clients may have started together.
             await asyncio.sleep(jitter(SWEEP_S))
 
-    async def _delete(self, checker: Checker) -> None:
+    async def _delete(self, checker: Checker, next_batch_min: int = 1) -> bool:
+        """Delete a batch of markers, and further batches of at least `next_batch_min`. Return False after an error."""
         while self._confirmed:
             chunk = self._confirmed[:BATCH]
             try:
                 await checker.run_in_time(partial(steps.clean_markers, ids=chunk))
             except Exception as error:  # noqa: BLE001 - any driver error is retried
                 log.info("Markers could not be deleted now: %s: %s", type(error).__name__, error)
-                return
+                return False
             del self._confirmed[: len(chunk)]
+            if len(self._confirmed) < next_batch_min:
+                break
+        return True
 
     async def sweep_markers(self, checker: Checker, left_after_ms: int = LEFT_AFTER_MS) -> None:
         """Resolve one page of the markers that dead producers have left. The next call continues with the next page."""

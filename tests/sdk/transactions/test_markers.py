@@ -6,14 +6,18 @@ import logging
 import secrets
 import sqlite3
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from tallymq import Tally
+from tallymq._base.tasks import stop_tasks
 from tallymq._db import steps
 from tallymq._db.adapter import drive
+from tallymq._db.checker import Checker
 from tallymq._db.drivers.sqlite import SqliteAdapter
+from tallymq._db.sources import Source
 from tallymq._produce import engine as _engine
 from tallymq._transactions import markers
 from tallymq.databases import schema
@@ -22,7 +26,7 @@ from tests.sdk.conftest import Bank, ask, balance
 from tests.sdk.transactions.test_transactions import transactions, wait_decided
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.nodes import Cluster
-from tests.support.waiting import wait_for
+from tests.support.waiting import until, wait_for
 
 MARKERS = "SELECT txn_id, state FROM tallymq_txn"
 
@@ -142,6 +146,65 @@ def test_markers_are_deleted_while_the_service_says_nothing_of_others(
             with tally.transaction(connection) as tx:
                 tx.publish("t", b"")
             wait_for("its own marker deleted", lambda: ask(path, MARKERS) == [(left, 1)])
+
+
+@contextlib.asynccontextmanager
+async def running_cleaner(connect, monkeypatch):
+    """Run the deletions of a cleaner whose batches have three markers, and whose interval never ends."""
+    monkeypatch.setattr(markers, "BATCH", 3)
+    monkeypatch.setattr(markers, "PAUSE_S", 3_600)
+    with ThreadPoolExecutor(1) as thread:
+        checker = Checker(Source(connect), thread)
+        cleaner = markers.MarkerCleaner(None, checker)
+        deleting = asyncio.create_task(cleaner._run(checker))
+        try:
+            yield cleaner, checker
+        finally:
+            await stop_tasks([deleting])
+
+
+def confirm(cleaner, count):
+    for _ in range(count):
+        cleaner.confirmed(secrets.token_hex(16))
+
+
+async def test_markers_confirmed_during_a_deletion_wait_for_a_full_batch(bank, monkeypatch):
+    path, loop, sizes = bank("lilei"), asyncio.get_running_loop(), []
+
+    class BusyProducer(sqlite3.Connection):
+        def __init__(self):
+            super().__init__(path, isolation_level=None)
+            self.set_trace_callback(self.note)
+
+        def note(self, sql):
+            if sql.startswith("DELETE"):
+                sizes.append(sql.count(",") + 1)
+                loop.call_soon_threadsafe(confirm, cleaner, 1)
+
+    async with running_cleaner(BusyProducer, monkeypatch) as (cleaner, _checker):
+        confirm(cleaner, 3)
+        await until(lambda: sizes and len(cleaner._confirmed) < 3, "the first deletion")
+        confirm(cleaner, 2)
+        await until(lambda: len(sizes) > 1, "the second deletion")
+    assert sizes[:2] == [3, 3]
+
+
+async def test_a_failed_deletion_waits_for_the_interval(monkeypatch, caplog):
+    connections = []
+
+    def without_tables():
+        connections.append(sqlite3.connect(":memory:"))
+        return connections[-1]
+
+    caplog.set_level(logging.INFO, "tallymq")
+    async with running_cleaner(without_tables, monkeypatch) as (cleaner, checker):
+        confirm(cleaner, 3)
+        await until(lambda: "could not be deleted" in caplog.text, "the failure")
+        confirm(cleaner, 1)
+        # These queries share the cleaner's thread, so a second deletion would run before the last of them.
+        for _ in range(3):
+            await checker.run(lambda dialect: steps.is_readable(dialect, "tallymq_txn"))
+    assert len(connections) == 1 + 3
 
 
 def test_a_marker_the_service_did_not_confirm_is_never_swept(
