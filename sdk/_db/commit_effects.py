@@ -83,11 +83,12 @@ class CommitEffects:
             yield from self._note_setting(_SETTING_NAMES.get(name, name), is_local=bool(setting["local"]))
             return True
         self._has_queried |= not part.name
+        lowered = part.text.lower()
         if table := _CREATE_TEMPORARY.match(part.text):
             self._on_commit[table["quoted"] or table["name"].lower()] = (table["action"] or "").upper()
-        elif table := _SELECT_INTO.search(part.text):
+        elif "temp" in lowered and (table := _SELECT_INTO.search(part.text)):
             self._on_commit[table[1].lower()] = ""
-        has_call = "set_config" in part.text.lower() and "set_config" in code_of("postgresql", part.text).lower()
+        has_call = "set_config" in lowered and "set_config" in code_of("postgresql", part.text).lower()
         calls = list(_SET_CONFIG.finditer(part.text)) if has_call else []
         for call in calls:
             name = call["name"].lower() if call["name"] and call["local"] else _UNNAMED

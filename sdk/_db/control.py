@@ -7,6 +7,7 @@ write.
 from __future__ import annotations
 
 import enum
+import functools
 import itertools
 import re
 from typing import NamedTuple
@@ -36,6 +37,10 @@ COMMITS = frozenset({Kind.COMMIT, Kind.BEGIN})
 ENDINGS = COMMITS | {Kind.ROLLBACK, Kind.IMPLICIT_COMMIT}
 UNKNOWN_WRITE = "write"
 """Stands for the SQL of a call that writes without showing a statement, such as COPY."""
+CACHED_TEXTS_MAX, CACHED_CHARACTERS_MAX = 256, 8_192
+"""How many texts have their `readings` cached, and the longest such text. Programs repeat their statements, and reading
+an ORM's query can take as long as the driver takes to run it.
+"""
 
 
 class Part(NamedTuple):
@@ -140,11 +145,16 @@ def readings(dialect: str, sql: object) -> dict[bool, list[Part]]:
     The key is whether the session lets a backslash escape a quote, which the client does not know without asking.
 
     There are two readings only if the text is valid either way and the readings differ in their control statements,
-    which is rare.
+    which is rare. The result may be shared, so the caller must not change it.
     """
     text = sql.decode(errors="surrogateescape") if isinstance(sql, bytes | bytearray) else sql
     if not isinstance(text, str):
         text = UNKNOWN_WRITE
+    is_cached = type(text) is str and len(text) <= CACHED_CHARACTERS_MAX
+    return (_cached_readings if is_cached else _readings)(dialect, text)
+
+
+def _readings(dialect: str, text: str) -> dict[bool, list[Part]]:
     usual, found = dialect == "mysql", dict[bool, list[Part]]()
     if ";" in text:
         for escapes in (usual, not usual) if "\\" in text and dialect in BACKSLASH_ESCAPES else (usual,):
@@ -152,6 +162,9 @@ def readings(dialect: str, sql: object) -> dict[bool, list[Part]]:
             if parts and all(_controls(parts) != _controls(other) for other in found.values()):
                 found[escapes] = parts
     return found or {usual: [_part(dialect, text)]}
+
+
+_cached_readings = functools.lru_cache(CACHED_TEXTS_MAX)(_readings)
 
 
 def ending_in(parts: list[Part]) -> str:

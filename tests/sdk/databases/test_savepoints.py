@@ -9,7 +9,7 @@ import sqlalchemy
 from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import ConfigurationError, Tally
-from tallymq._db.control import parts_of
+from tallymq._db.control import CACHED_CHARACTERS_MAX, parts_of
 from tallymq._db.savepoints import Savepoints
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, DUPLICATE, done, entered
@@ -77,6 +77,13 @@ def test_statements_that_end_a_transaction_are_told_from_others(dialect, sql, ki
 )
 def test_only_a_certain_read_is_no_write(sql, is_read):
     assert [each.kind.name for each in parts_of("postgresql", sql)] == ["READ" if is_read else "WRITE"]
+
+
+def test_only_short_texts_are_cached():
+    short, long = "SELECT 1".ljust(CACHED_CHARACTERS_MAX), "SELECT 1".ljust(CACHED_CHARACTERS_MAX + 1)
+    assert parts_of("postgresql", short) is parts_of("postgresql", short.encode())
+    assert parts_of("postgresql", long) is not parts_of("postgresql", long)
+    assert parts_of("postgresql", "CALL p()") != parts_of("mysql", "CALL p()")
 
 
 async def nest(kit, connection, publish, savepoint):  # noqa: F811 - a fixture
