@@ -21,6 +21,8 @@ from tallymq.databases import schema
 
 log = logging.getLogger("tallymq")
 
+ROWS_PER_MESSAGE_MAX = 2
+"""On PostgreSQL, more rows than one message has are sent as JSON, which takes longer for so few."""
 _NOTE_CLAIM = " RETURNING set_config('tallymq.claim', CAST(created_ms AS text), true)"
 _OF_CLAIM = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
 
@@ -60,7 +62,7 @@ class InboxClaim:
         """Insert a row under each of these distinct ids. Return how many were new."""
         # Sorted, so that concurrent claims of overlapping messages cannot deadlock.
         rows = sorted((self._group, name, each.topic, each.queue, each.offset, self.time_ms) for name, each in named)
-        if dialect == "postgresql" and len(rows) > 1:
+        if dialect == "postgresql" and len(rows) > ROWS_PER_MESSAGE_MAX:
             ending = schema.INSERT_OR_IGNORE[dialect][1] + _NOTE_CLAIM
             return (yield insert_as_json("tallymq_inbox", schema.INBOX_COLUMNS, rows, ending)).count
         claimed = 0
