@@ -7,6 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from google.protobuf.message import Message as Protobuf
 
@@ -31,8 +32,7 @@ ACKS_MAX = 1_024
 """This many acknowledgements are sent without waiting for the interval."""
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Leased:
+class Leased(NamedTuple):
     """Identifies one delivery of a message."""
 
     queue: int
