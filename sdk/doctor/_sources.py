@@ -15,10 +15,10 @@ from tallymq.databases.schema import CLOCK_MS
 from tallymq.doctor._backlog import STRANDED_MINUTES, WAITED
 from tallymq.doctor._finding import Finding, Findings
 from tallymq.exceptions import ConfigurationError
-from tallymq.relay import registration
 from tallymq.relay.catalog import columns_of, quoted
 from tallymq.relay.encoding import time_of
 from tallymq.relay.layout import as_time
+from tallymq.relay.notes import Registration, find, tables
 from tallymq.relay.table import IDENTIFIER, MESSAGES, table_of
 
 WATCH_S = 3.0
@@ -38,7 +38,7 @@ class Sources:
     def stranded(self, dialect: str) -> Findings:
         """Find rows that no relay sends, and tables that cannot be checked."""
         found: list[Finding] = []
-        names = (yield from registration.tables()) if (yield from is_readable(dialect, "tallymq_intake")) else []
+        names = (yield from tables()) if (yield from is_readable(dialect, "tallymq_intake")) else []
         for name in (each for each in names if each != MESSAGES):
             try:
                 found += yield from self._of_table(dialect, name)
@@ -51,7 +51,7 @@ class Sources:
         return found
 
     def _of_table(self, dialect: str, name: str) -> Findings:
-        table, known = quoted(dialect, table_of(name).name), (yield from registration.find(name))
+        table, known = quoted(dialect, table_of(name).name), (yield from find(name))
         columns = yield from columns_of(dialect, name)
         if not known or not columns:
             # The application has dropped the table, as it may once it publishes in another way.
@@ -75,7 +75,7 @@ class Sources:
         return []
 
 
-def _condition(known: registration.Registration) -> str:
+def _condition(known: Registration) -> str:
     """Return the relay's --where. Raises ConfigurationError if that is unknown, or would run code.
 
     The condition is read from the database, and the doctor's role may have more rights than the role that wrote it.

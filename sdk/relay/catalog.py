@@ -30,6 +30,12 @@ _POSTGRESQL_COLUMNS = (
     "WHERE attrelid = to_regclass(?) AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
 )
 _WITHOUT_TRANSACTIONS = re.compile(r"^\) ENGINE=(MyISAM|MRG_MyISAM|Aria|MEMORY|CSV)\b", re.MULTILINE | re.IGNORECASE)
+_HOME_SCHEMA = {
+    "sqlite": "SELECT 'main'",
+    "postgresql": "SELECT CAST(nspname AS text) FROM pg_namespace "
+    "WHERE oid = (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('tallymq_intake'))",
+    "mysql": "SELECT DATABASE()",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,3 +140,8 @@ def _of_sqlite(table: str) -> Generator[Statement, Rows, list[Column]]:
         columns[keys[0]] = replace(columns[keys[0]], is_reused=is_reused)
     # A new row's rowid is above those of all rows that exist.
     return [*columns, Column("_rowid_", "integer", is_serial=True, is_reused=is_reused)]
+
+
+def home_schema(dialect: str) -> Generator[Statement, Rows, str]:
+    """Return the schema of the client's own tables."""
+    return text((yield Statement(_HOME_SCHEMA[dialect])).rows[0][0])

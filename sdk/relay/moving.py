@@ -33,6 +33,7 @@ from tallymq.relay.encoding import Rejection, encode_rows
 from tallymq.relay.holding import not_held
 from tallymq.relay.identity import Epoch
 from tallymq.relay.layout import REJECTED, Layout
+from tallymq.relay.notes import OF_TABLE, keys_of, notes_of
 
 ROWS_MAX = 2_000
 BYTES_MAX = 4 * 1024 * 1024
@@ -55,7 +56,7 @@ _OVERVIEW = (
     "(SELECT 1 FROM tallymq_rejected WHERE source_table = ? LIMIT 1) "
     "FROM tallymq_intake, (SELECT COUNT(*) AS waiting, MIN(created_ms) AS oldest_ms "
     f"FROM (SELECT created_ms FROM tallymq_outbox {outbox.WAITING} ORDER BY row_id LIMIT {{}}) AS page) AS outbox "
-    f"WHERE {registration.OF_TABLE} ORDER BY source_table"
+    f"WHERE {OF_TABLE} ORDER BY source_table"
 )
 """The first result row has the table's token and the state of the outbox. The further rows hold the table's notes,
 which are read each time because another relay may have begun an epoch since the last read.
@@ -105,7 +106,7 @@ def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator
     if layout.dialect == "mysql":
         # The server's default may show uncommitted rows.
         yield Statement("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
-    parameters = [layout.name, layout.name, group, 0, *registration.keys_of(layout.name)]
+    parameters = [layout.name, layout.name, group, 0, *keys_of(layout.name)]
     overview = Statement(_OVERVIEW.format(WAITING_MAX), parameters)
     while len(found := (yield overview).rows) < 2 or text(found[0][0]) != layout.name:
         yield from registration.register(layout)
@@ -127,7 +128,7 @@ def read(layout: Layout, group: str, holding: Collection[str] = ()) -> Generator
             values = yield from _values(each, [identity for identity, size in sizes if size <= RECORD_BYTES_MAX])
             # A row that has gone since the first query fails the move.
             rows = [(identity, values.get(identity)) for identity, _size in sizes]
-            notes = registration.notes_of(row[1] for row in found[1:])
+            notes = notes_of(row[1] for row in found[1:])
             assert notes is not None, "the overview has their rows"
             batch = Batch(each, token, rows, waiting, has_rejected=bool(has_rejected), epochs=notes.epochs)
             return (yield from _with_unique_ids(batch)) if each.reuses_ids else batch
