@@ -67,8 +67,9 @@ class Fallback:
             self._task = asyncio.create_task(self._run())
         if is_first:
             # If the entry is an advertised address, the others probably work too, and a silent one is just dead.
+            # Otherwise allow for a direct and a forwarded probe, one after the other.
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(GRACE_S if entry in nodes.values() else FORWARD_AFTER_S + 2 * GRACE_S):
+                async with asyncio.timeout(GRACE_S + (0 if entry in nodes.values() else 2 * PROBE_TIMEOUT_S)):
                     await self._decided.wait()
 
     async def close(self) -> None:
@@ -133,7 +134,10 @@ class Fallback:
             if await channel.close_if_cut_off(connect_s):
                 # This takes longer than a node takes to stop, so it needs no second round.
                 self._verified.pop((node, address), None)
-            return self._connect_error(address)
+            if (error := self._connect_error(address)) or (node, address) in self._verified:
+                return error
+            # The address is reachable, but it is not yet known whether the node or a namesake answers there.
+            return await direct
         finally:
             await end_tasks([direct])
 

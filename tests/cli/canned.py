@@ -75,6 +75,14 @@ class Hang:
             self.given_up.wait(60)
 
 
+class Late:
+    """A reply from a server that is short of CPU time."""
+
+    def __init__(self, reply: Message, delay_s: float) -> None:
+        self.reply = reply
+        self.delay_s = delay_s
+
+
 class Canned:
     """The server's replies by method; the last reply repeats. `asked` holds the requests by method.
 
@@ -103,6 +111,9 @@ class Canned:
             context.abort(answer.code, answer.details)
         if isinstance(answer, Hang):
             answer.wait(context)
+        if isinstance(answer, Late):
+            threading.Event().wait(answer.delay_s)
+            return answer.reply
         return answer
 
 

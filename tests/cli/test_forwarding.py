@@ -7,8 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from tallymq._transport import fallback
 from tallymq.proto import admin_pb2 as admin
-from tests.cli.canned import Canned, canned_server
+from tests.cli.canned import Canned, Late, canned_server
 from tests.cli.conftest import Tallymq
 from tests.support.gateways import running_gateways
 from tests.support.hidden import Hidden, hidden_cluster
@@ -84,6 +85,17 @@ def test_the_fallback_is_reported_once_and_only_if_needed(
         assert (done.code, done.err.count(f"Forwarding through {address}")) == (0, advertised != "own"), done
     assert (health.data["nodes_answering"], health.data["checks"]["dead_letters"]) == (3, "ok")
     assert not foreign.asked["CreateTopic"]
+
+
+def test_a_slow_namesake_gets_no_command(
+    bare: Tallymq, hidden: Hidden, foreign: Canned, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fallback, "PROBE_TIMEOUT_S", 30)
+    leader = admin.NodeStatus(node=hidden.cluster.wait_leaders()[0])
+    foreign.will("GetNode", Late(admin.GetNodeReply(cluster="tests", node=leader), 2 * fallback.FORWARD_AFTER_S))
+    with hidden.advertising("a namesake", foreign.address):
+        created = through(bare, hidden.follower().client_address)("topic", "create", "past-a-slow-namesake")
+    assert (created.code, foreign.asked["CreateTopic"]) == (0, [])
 
 
 def test_forwarding_can_be_forced_and_forbidden(bare: Tallymq, hidden: Hidden, foreign: Canned) -> None:
