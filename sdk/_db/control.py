@@ -37,9 +37,9 @@ COMMITS = frozenset({Kind.COMMIT, Kind.BEGIN})
 ENDINGS = COMMITS | {Kind.ROLLBACK, Kind.IMPLICIT_COMMIT}
 UNKNOWN_WRITE = "write"
 """Stands for the SQL of a call that writes without showing a statement, such as COPY."""
-CACHED_TEXTS_MAX, CACHED_CHARACTERS_MAX = 256, 8_192
-"""How many texts have their `readings` cached, and the longest such text. Programs repeat their statements, and reading
-an ORM's query can take as long as the driver takes to run it.
+CACHED_STATEMENTS_MAX, CACHED_CHARACTERS_MAX = 256, 8_192
+"""How many statements have their classification cached, and the longest such statement. Programs repeat their
+statements, and classifying an ORM's query can take as long as the driver takes to run it.
 """
 
 
@@ -145,16 +145,11 @@ def readings(dialect: str, sql: object) -> dict[bool, list[Part]]:
     The key is whether the session lets a backslash escape a quote, which the client does not know without asking.
 
     There are two readings only if the text is valid either way and the readings differ in their control statements,
-    which is rare. The result may be shared, so the caller must not change it.
+    which is rare.
     """
     text = sql.decode(errors="surrogateescape") if isinstance(sql, bytes | bytearray) else sql
     if not isinstance(text, str):
         text = UNKNOWN_WRITE
-    is_cached = type(text) is str and len(text) <= CACHED_CHARACTERS_MAX
-    return (_cached_readings if is_cached else _readings)(dialect, text)
-
-
-def _readings(dialect: str, text: str) -> dict[bool, list[Part]]:
     usual, found = dialect == "mysql", dict[bool, list[Part]]()
     if ";" in text:
         for escapes in (usual, not usual) if "\\" in text and dialect in BACKSLASH_ESCAPES else (usual,):
@@ -162,9 +157,6 @@ def _readings(dialect: str, text: str) -> dict[bool, list[Part]]:
             if parts and all(_controls(parts) != _controls(other) for other in found.values()):
                 found[escapes] = parts
     return found or {usual: [_part(dialect, text)]}
-
-
-_cached_readings = functools.lru_cache(CACHED_TEXTS_MAX)(_readings)
 
 
 def ending_in(parts: list[Part]) -> str:
@@ -212,6 +204,11 @@ def _split(dialect: str, text: str, escapes: bool) -> list[Part]:
 
 
 def _part(dialect: str, text: str) -> Part:
+    is_cached = type(text) is str and len(text) <= CACHED_CHARACTERS_MAX
+    return (_classify_cached if is_cached else _classify)(dialect, text)
+
+
+def _classify(dialect: str, text: str) -> Part:
     if (match := _SYNTAX[dialect].first_words.match(text)) is None:
         return Part(Kind.WRITE, "", text)
     if match["READ"]:
@@ -222,3 +219,6 @@ def _part(dialect: str, text: str) -> Part:
         return Part(kind, match["quoted"], text)
     name = match["quoted"] or match["name"]
     return Part(kind, name.lower() if name else match[kind.name].upper(), text)
+
+
+_classify_cached = functools.lru_cache(CACHED_STATEMENTS_MAX)(_classify)

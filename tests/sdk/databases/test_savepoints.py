@@ -79,10 +79,10 @@ def test_only_a_certain_read_is_no_write(sql, is_read):
     assert [each.kind.name for each in parts_of("postgresql", sql)] == ["READ" if is_read else "WRITE"]
 
 
-def test_only_short_texts_are_cached():
+def test_only_short_statements_are_cached():
     short, long = "SELECT 1".ljust(CACHED_CHARACTERS_MAX), "SELECT 1".ljust(CACHED_CHARACTERS_MAX + 1)
-    assert parts_of("postgresql", short) is parts_of("postgresql", short.encode())
-    assert parts_of("postgresql", long) is not parts_of("postgresql", long)
+    assert parts_of("postgresql", short)[0] is parts_of("postgresql", short.encode())[0]
+    assert parts_of("postgresql", long)[0] is not parts_of("postgresql", long)[0]
     assert parts_of("postgresql", "CALL p()") != parts_of("mysql", "CALL p()")
 
 
