@@ -183,12 +183,12 @@ class Relay:
         return False
 
     async def _run(self) -> None:
-        has_warned = False
+        has_failed_before = False
         while True:
             self._is_resting = False
             try:
                 async with self._stepping:
-                    has_more, has_warned = await self.step(), False
+                    has_more, has_failed_before = await self.step(), False
                 if has_more:
                     continue
                 self._is_resting = not self._is_held_elsewhere and not (self._tenure and self._tenure.has_work)
@@ -198,11 +198,16 @@ class Relay:
                 self._failed = True
                 self._failures += 1
             except Exception as error:  # noqa: BLE001 - any driver error is retried
-                level = logging.WARNING if is_refusal(error) or (self._is_primary and not has_warned) else logging.INFO
-                has_warned = True
+                is_news = is_refusal(error) or (self._is_primary and not has_failed_before)
+                level = logging.WARNING if is_news else logging.INFO
                 log.log(
                     level, "The outbox cannot be shipped from the database now: %s: %s", type(error).__name__, error
                 )
+                if has_failed_before:
+                    # While the error lasts, wake-ups must not shorten the pause: each attempt opens a connection.
+                    await asyncio.gather(self._pause(), asyncio.sleep(jitter(PAUSE_S)))
+                    continue
+                has_failed_before = True
             await self._pause()
 
     async def _pause(self) -> None:

@@ -99,7 +99,7 @@ class MarkerCleaner:
                     await self._wake.wait()
             # Markers are confirmed during a deletion too. They wait for a full batch, and after a failure for the whole
             # interval. Otherwise a busy client would open one connection after another.
-            if not await self._delete(checker, next_batch_min=BATCH):
+            while not await self._delete(checker, next_batch_min=BATCH):  # noqa: ASYNC110 - it retries after an error
                 await asyncio.sleep(PAUSE_S)
             self._wake.clear()
 

@@ -166,3 +166,19 @@ def test_a_missing_table_fails_the_first_transaction_before_it_commits(place, pa
 def test_wrong_settings_are_rejected(options, error):
     with pytest.raises(ConfigurationError, match=error):
         Tally("memory://", group="bank", **options)
+
+
+def test_commits_do_not_hurry_the_shipper_during_a_lasting_database_error(place, path, monkeypatch, caplog):
+    monkeypatch.setattr(relay, "PAUSE_S", FOR_EVER_S)
+    caplog.set_level("INFO", "tallymq")
+
+    def attempts_after_a_commit():
+        with tally.transaction(db) as tx:
+            tx.publish("transfers", 1)
+        return caplog.text.count("cannot be shipped from the database")
+
+    with client(place, path, shutdown_timeout_s=0.1) as tally, contextlib.closing(sqlite3.connect(path, 30)) as db:
+        tally.start()
+        db.execute("DROP TABLE tallymq_relay")
+        wait_for("a second failure", lambda: attempts_after_a_commit() >= 2)
+        assert {attempts_after_a_commit() for _ in range(50)} == {2}
