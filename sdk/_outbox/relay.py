@@ -64,6 +64,15 @@ RETRY_S = 0.1
 """The shortest pause before a topic that the service has rejected is tried again."""
 
 
+def warn_of_unshipped_rows(group: str) -> None:
+    """Log that a closing client may leave committed messages in the outbox."""
+    log.warning(
+        "Messages of producer group %s wait in tallymq_outbox, unless another client has shipped them. They go out "
+        'once a client of the group with mode="outbox", or `tallymq relay`, runs and reaches the service',
+        group,
+    )
+
+
 class Relay:
     """The outbox shipper of one client. Runs on the engine's loop."""
 
@@ -102,7 +111,7 @@ class Relay:
         self._gather_s = 0.0
         self._stepping = asyncio.Lock()
         self._is_held_elsewhere = False
-        self._has_written = False
+        self._has_written = self._is_closed = False
         self._is_resting = False
         """True while the shipper waits after a round that left nothing to ship."""
         self._wake = asyncio.Event()
@@ -117,6 +126,8 @@ class Relay:
         """Poll now: this client has written rows."""
         self._has_written = True
         self._wake.set()
+        if self._is_closed:
+            warn_of_unshipped_rows(self._outbox.group)
 
     def retry_topic(self, topic: str) -> None:
         """Ship the rows that were rejected because this topic did not exist yet."""
@@ -143,22 +154,22 @@ class Relay:
     async def close(self, deadline: float) -> None:
         """Stop and release the lease. The next shipper completes an interrupted shipment.
 
-        In outbox mode, first wait until the rows that exist now are shipped, at most until `deadline` (loop time).
+        In outbox mode, first wait until the rows that exist now are shipped, at most until `deadline` (loop time). Warn
+        if that fails, or if the program commits further rows meanwhile.
         """
         if self._task is None:
             return
         self._linger_s = self._linger_until = 0.0
-        if self._is_primary and self._has_written and not await self._drain(deadline):
-            log.warning(
-                "Messages of producer group %s wait in tallymq_outbox. They go out once a client of the group with "
-                'mode="outbox", or `tallymq relay`, runs and reaches the service',
-                self._outbox.group,
-            )
+        must_drain, self._has_written = self._is_primary and self._has_written, False
+        leaves_rows = must_drain and not await self._drain(deadline)
         with contextlib.suppress(TimeoutError):
             # Let the running round finish, because an interrupted round would leave the lease locked.
             async with asyncio.timeout(0 if self._failed else RELEASE_S):
                 await self._stepping.acquire()
         await stop_tasks([self._task])
+        self._is_closed = True
+        if leaves_rows or self._has_written:
+            warn_of_unshipped_rows(self._outbox.group)
         try:
             async with asyncio.timeout(RELEASE_S):
                 await self._release()

@@ -35,6 +35,7 @@ from tallymq._db.guard import Guard, guard_of
 from tallymq._db.identity import Identity, Moved, identify, leads_to, only_in
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Deferred
+from tallymq._outbox.relay import warn_of_unshipped_rows
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.late_rollback import roll_back_after_close
@@ -438,6 +439,9 @@ def _report(work: UnitOfWork, call: EngineCall) -> Flow[None]:
     except TallyError as error:
         if work.opened:
             log.warning("The outcome of a database transaction could not be sent; the check will find out: %s", error)
+        elif call.is_notice:
+            # The transaction has committed outbox rows, and the client was closed before it could ship them.
+            warn_of_unshipped_rows(work.settings.group)
 
 
 def _roll_back(work: UnitOfWork) -> Flow[None]:

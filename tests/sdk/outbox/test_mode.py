@@ -2,6 +2,7 @@
 
 import contextlib
 import sqlite3
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from django.db import transaction
@@ -146,6 +147,34 @@ def test_close_ships_its_rows_or_says_that_they_wait_for_a_later_client(place, p
     with client(place, path) as tally:
         spend(tally, path, "transfers", 2, "k")
     assert (bodies(place), ask(path, ROWS), "wait in" in caplog.text) == ([1, 2], [(0,)], False)
+
+
+def test_a_commit_while_close_ships_is_reported(place, path, caplog, freeze):
+    frozen, thawed = freeze("before")
+    with client(place, path) as tally, ThreadPoolExecutor(1) as thread:
+        spend(tally, path, "transfers", 1, "k")
+        assert frozen.wait(WAIT_S)
+        shipper = tally._host.runtime()._relay
+        closing = thread.submit(tally.close)
+        wait_for("the start of the drain", lambda: not (shipper._linger_s or shipper._has_written))
+        spend(tally, path, "transfers", 2, "k")
+        thawed.set()
+        closing.result()
+    assert caplog.text.count("wait in tallymq_outbox") == 1
+
+
+def test_a_commit_that_close_overtakes_is_reported(place, path, caplog):
+    class ClosesTheClient(sqlite3.Connection):
+        def execute(self, sql, *parameters):
+            cursor = super().execute(sql, *parameters)
+            if sql == "COMMIT":
+                tally.close()
+            return cursor
+
+    db = sqlite3.connect(path, factory=ClosesTheClient, isolation_level=None)
+    with contextlib.closing(db), client(place, path) as tally, tally.transaction(db) as tx:
+        tx.publish("transfers", 1)
+    assert caplog.text.count("wait in tallymq_outbox") == 1
 
 
 def test_a_missing_table_fails_the_first_transaction_before_it_commits(place, path):
