@@ -34,10 +34,11 @@ from tallymq.raftlog.storage.store import Pair, Store
 from tallymq.raftlog.transport.codec import decode_entry
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.txn import machine
-from tallymq.txn.model.commands import RaiseVersion, StepTime, needs_more_nodes
+from tallymq.txn.model.commands import RaiseVersion, StepTime
 from tallymq.txn.model.keys import SEARCHED
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Delete, Effect, Put
+from tallymq.txn.model.versions import needs_more_nodes
 
 PENDING_BYTES_MAX = 32 << 20
 """Maximum size of the overlay. It holds several group commits, enough to hide a stall of a few seconds."""

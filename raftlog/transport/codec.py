@@ -34,6 +34,7 @@ from tallymq.raftlog.raft.messages import (
 from tallymq.raftlog.settings import FRAME_BYTES_MAX
 from tallymq.txn.model import commands
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
+from tallymq.txn.model.versions import machine_version
 
 FORMAT_VERSION = 1
 """Format version written into every message and entry. Higher versions are rejected."""
@@ -353,7 +354,7 @@ def encode_entry(stamped_ms: int, joined: Sequence[tuple[commands.Command, Seque
     `joined` pairs each command with one body per batch, in order. Raises ValueError if they do not match or the header
     is too large.
     """
-    version = commands.machine_version(command for command, _ in joined)
+    version = machine_version(command for command, _ in joined)
     header = replicated_pb2.Entry(format_version=FORMAT_VERSION, machine_version=version, stamped_ms=stamped_ms)
     bodies: list[Payload] = []
     batches: list[replicated_pb2.Batch] = []

@@ -31,8 +31,9 @@ from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.topic_groups import groups_of, is_deleted
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.model.answers import GroupInfo, GroupRecord, TopicInfo
-from tallymq.txn.model.commands import Command, EnsureQueue, PutGroup, machine_version
+from tallymq.txn.model.commands import Command, EnsureQueue, PutGroup
 from tallymq.txn.model.types import ALL_METADATA, NO_OPTIONS, MetadataChanged
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
 BEHIND_MS = 50

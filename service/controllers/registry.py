@@ -18,9 +18,10 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.signals import Signal
 from tallymq.service.core.topology import MEMBERS, declared_nodes_max, names_of
 from tallymq.txn.model.answers import NodeInfo, OperationInfo
-from tallymq.txn.model.commands import PutNode, machine_version
+from tallymq.txn.model.commands import PutNode
 from tallymq.txn.model.outcomes import Rejection, Result
 from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED, NodeStage
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.revocations import revocations
 

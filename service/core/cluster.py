@@ -21,10 +21,11 @@ from tallymq.service.core.survey import ask_each
 from tallymq.service.core.time_slices import SharedTimeSlice, answer_of
 from tallymq.txn.model import outcomes
 from tallymq.txn.model.answers import TopicInfo
-from tallymq.txn.model.commands import Command, machine_version
+from tallymq.txn.model.commands import Command
 from tallymq.txn.model.layout import Layout
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import MetadataChanged
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import cross_shard, lookup
 
 Given = TypeVarTuple("Given")

@@ -28,8 +28,9 @@ from tallymq.service.core.transactions.resolution_codec import (
 )
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers.rpc import PeerRpc
-from tallymq.txn.model.commands import Resolution, Resolve, machine_version
+from tallymq.txn.model.commands import Resolution, Resolve
 from tallymq.txn.model.outcomes import Answers, Rejection, Resolved
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries.apply_cost import resolutions_in_chunks
 
 ASKED_MAX = 64

@@ -8,6 +8,7 @@ from tallymq.txn.model.access import ADMINISTRATOR, AccessKey, AuthMode, Grant
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.model.versions import machine_version
 from tests.support.view import Shard
 
 A, B, C = (AccessKey(name, name.encode() * 32) for name in "abc")
@@ -84,4 +85,4 @@ def test_a_decision_for_any_principal_stays_within_its_group():
     owners = [("g", "bob"), ("other", c.ANY_PRINCIPAL), ("g", c.ANY_PRINCIPAL)]
     decide = [c.Decide(*owner, "call", decisions) for owner in owners]
     assert [shard.do(each).outcomes[0].refusal for each in decide] == [*[Rejection.FOREIGN_HANDLE] * 2, None]
-    assert [c.machine_version([each]) for each in decide] == [1, 11, 11]
+    assert [machine_version([each]) for each in decide] == [1, 11, 11]

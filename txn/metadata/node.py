@@ -23,20 +23,12 @@ from msgspec.structs import replace
 
 from tallymq.txn.metadata import versioning
 from tallymq.txn.model import keys
-from tallymq.txn.model.commands import (
-    NODES_MAX_DEFAULT,
-    BeginAdd,
-    BeginReplace,
-    Join,
-    PutNode,
-    RaiseVersion,
-    machine_version,
-    needs_more_nodes,
-)
+from tallymq.txn.model.commands import NODES_MAX_DEFAULT, BeginAdd, BeginReplace, Join, PutNode, RaiseVersion
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import NewestOperation, NodeState
 from tallymq.txn.model.types import NodeStage
+from tallymq.txn.model.versions import machine_version, needs_more_nodes
 
 RECORDS_MAX = 500
 """The most node records, including removed nodes. At the limit, the record of the earliest removed node is deleted."""

@@ -1,23 +1,19 @@
 """The commands of the state machine. Every command is replicated before it is applied.
 
 Applying a command never fails: `machine.apply` returns a result or a named rejection (see `outcomes`). The codec
-derives protobuf names from the class and field names here, so they must not change.
+derives protobuf names from the class and field names here, so they must not change. A new command or field needs a row
+in `versions.TABLE`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from tallymq.txn.model.access import AccessKey, Grant
 from tallymq.txn.model.audit import AuditRecord
 from tallymq.txn.model.layout import AddedShard, Layout
 from tallymq.txn.model.mirror import Checkpoint, Copy, Mirror
 from tallymq.txn.model.types import (
-    MACHINE_VERSION_11,
-    MACHINE_VERSION_12,
-    MACHINE_VERSION_13,
-    MACHINE_VERSION_14,
     NO_OPTIONS,
     Batch,
     Coordinator,
@@ -1312,138 +1308,3 @@ def records_of(command: Command) -> int:
     if isinstance(command, Decide):
         return sum([(part.commit | part.roll_back).bit_count() for part in command.decisions])
     return sum([batch.count for batch in command.batches]) if isinstance(command, Publish | Prepare) else 0
-
-
-# State machine versions
-
-
-_SINCE: dict[type[Struct], int] = {
-    TrimQueue: 2,
-    PutNode: 3,
-    BeginAdd: 3,
-    Join: 3,
-    BeginRemove: 3,
-    BeginReplace: 3,
-    CancelOperation: 3,
-    EndOperation: 3,
-    PrepareCoordinator: 6,
-    PrepareParticipant: 6,
-    Inquire: 6,
-    Resolve: 6,
-    Confirm: 6,
-    RaiseVersion: 6,
-    DeleteGroup: 7,
-    DropGroup: 7,
-    DropDeadLetters: 10,
-    CompactDeadLetters: MACHINE_VERSION_12,
-    CountUsage: MACHINE_VERSION_12,
-    DeleteMqttSession: MACHINE_VERSION_12,
-    RedriveDeadLetters: MACHINE_VERSION_11,
-    Redeliver: MACHINE_VERSION_12,
-    DiscardDeadLetters: MACHINE_VERSION_11,
-    CancelDelayed: MACHINE_VERSION_11,
-    UpdateTopic: MACHINE_VERSION_11,
-    Release: MACHINE_VERSION_11,
-    FilteredLease: MACHINE_VERSION_11,
-    PutTopicPolicy: MACHINE_VERSION_11,
-    JoinGroup: MACHINE_VERSION_11,
-    PutLayout: MACHINE_VERSION_11,
-    ResetQueue: MACHINE_VERSION_11,
-    PutMirror: MACHINE_VERSION_11,
-    DeleteMirror: MACHINE_VERSION_11,
-    StoreCopies: MACHINE_VERSION_11,
-    AdvanceGroup: MACHINE_VERSION_11,
-    CommitOffset: MACHINE_VERSION_12,
-    SendBack: MACHINE_VERSION_12,
-    LockQueue: MACHINE_VERSION_12,
-    ForgetGroups: MACHINE_VERSION_12,
-    RecordAudit: MACHINE_VERSION_11,
-    EndReset: MACHINE_VERSION_11,
-    BeginReset: MACHINE_VERSION_11,
-    ExpireGroup: MACHINE_VERSION_11,
-    CreateWebhook: MACHINE_VERSION_11,
-    UpdateWebhook: MACHINE_VERSION_11,
-    DisableWebhook: MACHINE_VERSION_12,
-    DeleteWebhook: MACHINE_VERSION_11,
-    PutQuotas: MACHINE_VERSION_11,
-    PutDefaultQuotas: MACHINE_VERSION_12,
-    DeleteTenant: MACHINE_VERSION_11,
-    UpdateGroup: MACHINE_VERSION_11,
-    PublishOnce: MACHINE_VERSION_11,
-    PrepareOnce: MACHINE_VERSION_11,
-    PublishEach: MACHINE_VERSION_11,
-    PrepareEach: MACHINE_VERSION_11,
-    Ship: MACHINE_VERSION_13,
-    FenceSource: MACHINE_VERSION_13,
-    StepTime: MACHINE_VERSION_14,
-    OpenMqttSession: MACHINE_VERSION_11,
-    SaveMqttSession: MACHINE_VERSION_11,
-    CloseMqttSession: MACHINE_VERSION_11,
-    DropMqttServer: MACHINE_VERSION_11,
-    RetainMqttMessage: MACHINE_VERSION_11,
-    SweepMqtt: MACHINE_VERSION_11,
-    CreateUser: MACHINE_VERSION_11,
-    AddKey: MACHINE_VERSION_11,
-    DeleteKey: MACHINE_VERSION_11,
-    DeleteUser: MACHINE_VERSION_11,
-    SuspendUser: MACHINE_VERSION_12,
-    ChangeGrants: MACHINE_VERSION_11,
-    SetAuthMode: MACHINE_VERSION_11,
-    RecoverAdministrator: MACHINE_VERSION_11,
-}
-"""The version that introduced each command. The rest date from version 1, except for the fields that `_version`
-checks."""
-
-
-_LATER_FIELDS: dict[type[Struct], tuple[int, Callable[[Any], bool]]] = {
-    OpenMqttSession: (MACHINE_VERSION_12, lambda command: bool(command.principal or command.client_id)),
-    PutGroup: (MACHINE_VERSION_12, lambda command: any(each.dead_letters_kept_ms for each in command.options)),
-    UpdateGroup: (MACHINE_VERSION_12, lambda command: "dead_letters_kept_ms" in command.changed),
-    PutQuotas: (MACHINE_VERSION_12, lambda command: "groups" in command.changed),
-    RedriveDeadLetters: (MACHINE_VERSION_14, lambda command: bool(command.checked_offsets)),
-}
-"""For older commands: the version that added a field, and whether a command uses that field."""
-
-
-def needs_more_nodes(command: Struct) -> bool:
-    """Return whether a command sets a node limit above what versions before 9 support."""
-    # This runs for every metadata command, and isinstance would build a union of the two types each time.
-    return (type(command) is PutNode or type(command) is BeginAdd) and command.nodes_max > NODES_MAX_DEFAULT
-
-
-def machine_version(joined: Iterable[Command]) -> int:
-    """Return the lowest state machine version that can apply all of these commands."""
-    return max((_version(command) for command in joined), default=1)
-
-
-def _version(command: Command) -> int:
-    # Compare exact types: the subclasses of Prepare need a later version, and isinstance would build a union each time.
-    if type(command) is Publish or type(command) is Prepare:
-        return 5 if any(batch.key_hashes for batch in command.batches) else 1
-    if type(command) is Decide:
-        return MACHINE_VERSION_11 if command.principal == ANY_PRINCIPAL else 1
-    if type(command) in _LATER_FIELDS and _LATER_FIELDS[type(command)][1](command):
-        return _LATER_FIELDS[type(command)][0]
-    if isinstance(command, RaiseVersion):
-        return max(command.version, _SINCE[RaiseVersion])
-    if type(command) is CreateTopic or type(command) is EnsureQueue:
-        is_grown = type(command) is EnsureQueue and command.grown_count
-        return MACHINE_VERSION_11 if is_grown or command.options != NO_OPTIONS else 5 if command.ordered_by_key else 1
-    if isinstance(command, RecordChecks) and any(check.asked or check.answered for check in command.checks):
-        return 4
-    if (
-        (type(command) is Lease and (command.refund_expired or command.start_at_ms or command.no_backoff))
-        or (type(command) is Extend and command.begin_attempt)
-        or (type(command) is PutGroup and (command.sets_policies or command.options_version))
-    ):
-        return MACHINE_VERSION_11
-    if (type(command) is Lease and command.key_records_max) or (isinstance(command, PutGroup) and command.deletion):
-        return 7
-    since = MACHINE_VERSION_13 if type(command) is Redeliver and command.marks_repair else _SINCE.get(type(command), 1)
-    if since == MACHINE_VERSION_11 and (
-        ((type(command) is CreateUser or type(command) is AddKey) and command.key.expires_ms)
-        or (type(command) is PutMirror and command.mirror.owner)
-    ):
-        return MACHINE_VERSION_12
-    # Only commands from version 3 carry a node limit, so the others skip the call.
-    return 9 if since == 3 and needs_more_nodes(command) else since

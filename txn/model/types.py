@@ -12,7 +12,7 @@ import msgspec
 
 STATE_MACHINE_VERSION = 14
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
-is stamped with the lowest version that can apply it (`commands.machine_version`). What each version added:
+is stamped with the lowest version that can apply it (`versions.machine_version`). What each version added:
 
 - 2: TrimQueue.
 - 3: nodes and node operations.
@@ -117,7 +117,8 @@ class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
 
     `paused` stops new leases. `expires_after_ms`, for the whole group only, deletes it after so long without consumers.
     `tags` and `where`, for one topic only, are its filter: the leader evaluates it, and no lease may bypass it.
-    A new option also needs a field of the same name in both `GroupOptions` protobuf messages.
+    A new option also needs a field of the same name in both `GroupOptions` protobuf messages, and a row in
+    `versions.TABLE`.
     """
 
     topic: str = ""

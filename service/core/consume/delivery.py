@@ -31,8 +31,9 @@ from tallymq.service.core.time_slices import TimeSlices
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
-from tallymq.txn.model.commands import Extend, Lease, LeasedRange, machine_version
+from tallymq.txn.model.commands import Extend, Lease, LeasedRange
 from tallymq.txn.model.outcomes import Leased, LeasedRun, Rejection
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
 RETRY_S, RETRY_S_MAX = 0.2, 5.0

@@ -13,7 +13,8 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.answers import GroupInfo, GroupRecord
-from tallymq.txn.model.commands import PutGroup, machine_version
+from tallymq.txn.model.commands import PutGroup
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
 

@@ -10,8 +10,9 @@ from tallymq.proto.broker_logic.validation import PARTICIPANTS_MAX, TIME_MS_MAX,
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.txn.model.commands import Prepare, machine_version
+from tallymq.txn.model.commands import Prepare
 from tallymq.txn.model.types import Participant
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries.apply_cost import TRANSACTION_COST_MAX, cost_of_participants
 
 

@@ -32,7 +32,8 @@ from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.messages.check_backoff import back_off_ms, unknown_wait_ms
 from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
 from tallymq.txn.model.answers import HalfInfo
-from tallymq.txn.model.commands import ANY_PRINCIPAL, CheckSent, RecordChecks, machine_version
+from tallymq.txn.model.commands import ANY_PRINCIPAL, CheckSent, RecordChecks
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
 AT_ONCE = 256

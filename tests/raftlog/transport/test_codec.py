@@ -25,7 +25,6 @@ from tallymq.raftlog.transport.codec import (
     encode_message,
 )
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.commands import needs_more_nodes
 from tallymq.txn.model.draft import decode, encode
 from tallymq.txn.model.mirror import Checkpoint, Copy, Mirror, Origin
 from tallymq.txn.model.state import Counts, FrameState, HalfState, Source
@@ -44,6 +43,7 @@ from tallymq.txn.model.types import (
     Shipment,
     TopicPolicy,
 )
+from tallymq.txn.model.versions import machine_version, needs_more_nodes
 
 MESSAGES = [
     AppendEntries(3, 4, 5, 2, 5),
@@ -346,9 +346,9 @@ def test_an_entry_of_a_newer_version_is_not_guessed_at(header) -> None:
 
 def test_recording_the_checked_producer_needs_a_newer_state_machine_version() -> None:
     plain = c.RecordChecks((c.CheckSent(1, 2, 3), c.CheckSent(1, 2, 3, counted=False)))
-    assert c.machine_version([plain]) == 1
-    assert c.machine_version([c.RecordChecks((c.CheckSent(1, 2, 3, asked="teller"),))]) == 4
-    assert c.machine_version([c.RecordChecks((c.CheckSent(1, 2, 3, answered=True),))]) == 4
+    assert machine_version([plain]) == 1
+    assert machine_version([c.RecordChecks((c.CheckSent(1, 2, 3, asked="teller"),))]) == 4
+    assert machine_version([c.RecordChecks((c.CheckSent(1, 2, 3, answered=True),))]) == 4
     # The bytes that the first version wrote.
     before = replicated_pb2.CheckSent.FromString(bytes.fromhex("0801100218032001"))
     assert (before.index, before.batch, before.next_check_ms, before.counted) == (1, 2, 3, True)
@@ -392,18 +392,18 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
         payload = b"".join(encode_entry(1, [(command, []) for command in joined]))
         (length,) = LENGTH.unpack_from(payload)
         assert replicated_pb2.Entry.FromString(payload[LENGTH.size : LENGTH.size + length]).machine_version == version
-    assert {c.machine_version([command]) for command in of_nodes} == {3, 9}
-    assert [type(command) for command in of_nodes if c.machine_version([command]) == 9] == [c.PutNode, c.BeginAdd]
-    ordered = [command for command in COMMANDS if c.machine_version([command]) == 5]
+    assert {machine_version([command]) for command in of_nodes} == {3, 9}
+    assert [type(command) for command in of_nodes if machine_version([command]) == 9] == [c.PutNode, c.BeginAdd]
+    ordered = [command for command in COMMANDS if machine_version([command]) == 5]
     assert [type(command) for command in ordered] == [c.Publish, c.Prepare, c.CreateTopic, c.EnsureQueue]
-    assert {c.machine_version([command]) for command in CROSS_SHARD} == {6}
-    assert [c.machine_version([command]) for command in COMMANDS if type(command) is c.Lease] == [1, 7, 11, 11]
-    assert [type(command) for command in COMMANDS if c.machine_version([command]) == 10] == [c.DropDeadLetters]
-    assert [command for command in COMMANDS if c.machine_version([command]) == 11] == REFUNDS
-    assert {c.machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
-    assert {c.machine_version([command]) for command in SHIPMENTS} == {13}
-    assert c.machine_version([STEP]) == c.machine_version([CHECKED_REDRIVE]) == STATE_MACHINE_VERSION == 14
-    assert c.machine_version([c.RaiseVersion(8)]) == 8
+    assert {machine_version([command]) for command in CROSS_SHARD} == {6}
+    assert [machine_version([command]) for command in COMMANDS if type(command) is c.Lease] == [1, 7, 11, 11]
+    assert [type(command) for command in COMMANDS if machine_version([command]) == 10] == [c.DropDeadLetters]
+    assert [command for command in COMMANDS if machine_version([command]) == 11] == REFUNDS
+    assert {machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
+    assert {machine_version([command]) for command in SHIPMENTS} == {13}
+    assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == STATE_MACHINE_VERSION == 14
+    assert machine_version([c.RaiseVersion(8)]) == 8
 
 
 def test_fields_that_the_second_release_would_ignore_need_version_12() -> None:
@@ -414,7 +414,7 @@ def test_fields_that_the_second_release_would_ignore_need_version_12() -> None:
         c.PutQuotas("acme/", c.Quotas(groups=1), ("groups",), False),
         c.OpenMqttSession(bytes(32), "", 1, 2, True, 3, b"", 4, "", "lamp"),
     )
-    assert [c.machine_version([command]) for command in newer] == [12] * 4
+    assert [machine_version([command]) for command in newer] == [12] * 4
 
 
 def test_an_entry_from_before_key_ordering_keeps_its_meaning() -> None:

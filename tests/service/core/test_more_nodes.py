@@ -18,6 +18,7 @@ from tallymq.service.core import leaderless
 from tallymq.service.core.topology import places_of
 from tallymq.txn.model import commands
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, NodeStage, OperationStage
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import cross_shard, lookup
 from tests.service.bad_admin_requests import join_request, signing_request
 from tests.service.bootstrapped import begin, connect, stage_of, until, view
@@ -123,7 +124,7 @@ async def test_up_to_five_nodes_write_only_what_the_previous_version_knows(tmp_p
         await node.admin.AddNode(admin_pb2.AddNodeRequest(node="node-5"), timeout=SECONDS)
         written = node.host.shards[0].commands
         assert {type(each) for each in written} >= {commands.PutNode, commands.BeginAdd, commands.RaiseVersion}
-        assert commands.machine_version(written) == 8
+        assert machine_version(written) == 8
 
 
 async def test_a_sixth_node_is_admitted_once_all_members_support_it(tmp_path: Path) -> None:
@@ -138,7 +139,7 @@ async def test_a_sixth_node_is_admitted_once_all_members_support_it(tmp_path: Pa
         assert node.state() == before
         node.host.rules["node-2"] = 9
         begun = await node.admin.AddNode(admin_pb2.AddNodeRequest(node="node-6"), timeout=SECONDS)
-        assert commands.machine_version(node.host.shards[0].commands[-1:]) == 9
+        assert machine_version(node.host.shards[0].commands[-1:]) == 9
         # Once that is stored, a node that is down blocks nothing, whichever node leads.
         number = begun.operation.operation
         await node.admin.CancelOperation(admin_pb2.CancelOperationRequest(operation=number), timeout=SECONDS)
@@ -154,4 +155,4 @@ async def test_more_than_five_bootstrap_members_are_registered_even_if_some_are_
         node.host.connected |= set(NAMES[1:5])
         await until(lambda: len(lookup.nodes(view(node))) == len(NAMES))
         written = [each for each in node.host.shards[0].commands if isinstance(each, commands.PutNode)]
-        assert {commands.machine_version([each]) for each in written} == {9}
+        assert {machine_version([each]) for each in written} == {9}

@@ -15,6 +15,7 @@ from tallymq.txn.model.draft import decode, reading
 from tallymq.txn.model.outcomes import LeasedRun, Rejection, Result
 from tallymq.txn.model.state import CursorState, DeadState, GroupState, QueueEntry, QueueState, Source
 from tallymq.txn.model.types import MACHINE_VERSION_11, Delete, Effect, GroupChanged, Put, QueueGrew, Reference
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup, quotas
 from tallymq.txn.queries.cross_shard import recorded_version
 from tests.simulator.swarm.catalog import Catalog
@@ -101,7 +102,7 @@ class ShardModel:
     def _check_versions(self, commands: Sequence[c.Command]) -> None:
         supported, recorded = min(node.version for node in self._world.nodes.values()), recorded_version(self.view)
         for command in commands:
-            needed = c.machine_version([command])
+            needed = machine_version([command])
             recorded = max(recorded, needed) if isinstance(command, c.RaiseVersion) else recorded
             if needed > supported:
                 raise Violation(f"version: a member supports only {supported}, and cannot apply {command}")

@@ -17,10 +17,10 @@ from tallymq.txn.model.commands import (
     EndOperation,
     Join,
     PutNode,
-    machine_version,
 )
 from tallymq.txn.model.outcomes import Done, OperationBegun, Rejection
 from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import cross_shard, lookup
 from tests.support.view import Shard
 

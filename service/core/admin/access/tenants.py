@@ -18,10 +18,11 @@ from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.metadata import mirror, webhook
 from tallymq.txn.metadata.tenant import defaults, tenant_subject
 from tallymq.txn.model.access import Grant
-from tallymq.txn.model.commands import DeleteTenant, PutDefaultQuotas, PutQuotas, machine_version
+from tallymq.txn.model.commands import DeleteTenant, PutDefaultQuotas, PutQuotas
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.types import MACHINE_VERSION_12, Quotas
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import quotas as queries
 
 

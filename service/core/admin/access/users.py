@@ -42,10 +42,10 @@ from tallymq.txn.model.commands import (
     RecoverAdministrator,
     SetAuthMode,
     SuspendUser,
-    machine_version,
 )
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12
+from tallymq.txn.model.versions import machine_version
 
 USERS_LISTED_MAX = 100
 """Users per page. With the most grants and the longest names, a page has 3 MB."""

@@ -54,10 +54,10 @@ from tallymq.txn.model.commands import (
     Command,
     Entry,
     PutLayout,
-    needs_more_nodes,
 )
 from tallymq.txn.model.layout import Layout
 from tallymq.txn.model.types import MACHINE_VERSION_14, NodeStage, OperationKind, OperationStage
+from tallymq.txn.model.versions import needs_more_nodes
 from tallymq.txn.queries import lookup
 
 CALLER_APART_MS_MAX = 60_000

@@ -57,16 +57,10 @@ from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.core.watching import catch_up_followers, poll_until, wait_until
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo, TopicInfo
-from tallymq.txn.model.commands import (
-    DeleteGroup,
-    DropDeadLetters,
-    PutGroup,
-    PutTopicPolicy,
-    UpdateGroup,
-    machine_version,
-)
+from tallymq.txn.model.commands import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy, UpdateGroup
 from tallymq.txn.model.outcomes import DeadLettersDropped
 from tallymq.txn.model.types import GroupOptions, Reset, TopicPolicy
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup, resets
 
 COPY_WAIT_S = 2.0

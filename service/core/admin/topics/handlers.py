@@ -44,6 +44,7 @@ from tallymq.txn.model.answers import QueueInfo, TopicInfo
 from tallymq.txn.model.commands import CreateTopic, DeleteTopic
 from tallymq.txn.model.outcomes import LeasedRun, Result, TopicCreated
 from tallymq.txn.model.types import NO_OPTIONS, Reference, TopicClass, TopicOptions
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
 BROWSE_BYTES_MAX = 3 << 20
@@ -121,7 +122,7 @@ class TopicAdmin:
             raise Refused(Error.OUT_OF_RANGE, f"queues cannot be added to a topic with over {GROWTH_GROUPS_MAX} groups")
         if dry_run:
             return after, before
-        await require_version(self._cluster, self._cluster.metadata)
+        await require_version(self._cluster, self._cluster.metadata, machine_version([command]))
         await self._cluster.require(self._cluster.metadata, command)
         self._loads.add(after.queue_shards[len(before.queue_shards) :])
         await wait_until(lambda: self._is_in_force(after))
@@ -246,7 +247,7 @@ class TopicAdmin:
         result = None
         try:
             if command.options != NO_OPTIONS:
-                await require_version(self._cluster, self._cluster.metadata)
+                await require_version(self._cluster, self._cluster.metadata, machine_version([command]))
             result = await self._cluster.require(self._cluster.metadata, command)
         finally:
             if not isinstance(result, TopicCreated) or result.repeated:

@@ -7,7 +7,8 @@ import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.service.fronts.grpc import calls
-from tallymq.txn.model.commands import Lease, machine_version
+from tallymq.txn.model.commands import Lease
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 from tests.service.core.consume.test_consuming import M, Subscriber, fetch, leased, publish, texts_of
 from tests.service.running import SECONDS, error_info

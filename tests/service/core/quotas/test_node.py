@@ -14,9 +14,10 @@ from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.quotas import charges, storage
-from tallymq.txn.model.commands import Decide, Decision, Prepare, StoreCopies, machine_version
+from tallymq.txn.model.commands import Decide, Decision, Prepare, StoreCopies
 from tallymq.txn.model.mirror import Copy, Origin
 from tallymq.txn.model.types import Batch, Identity, Participant
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import quotas as quota_queries
 from tests.service.bootstrapped import MEMBERS
 from tests.service.running import SECONDS, batch, bodies, error_info, running
