@@ -87,16 +87,6 @@ class Deployment:
         """Wait for a dead letter, and return all."""
         return self.cli.run(f"dead-letter list {group} {topic}", until=bool)
 
-    @contextlib.contextmanager
-    def earlier(self, distance: timedelta) -> Iterator[None]:
-        """Run a node that has not started yet, and the block's programs, with their clock set back."""
-        (node,), usual = self.cluster.nodes, self.environment
-        node.environment = self.environment = usual | archives.clock_at(archives.RECORDED_AT - distance)
-        self.cluster.start()
-        yield
-        assert node.stop() == 0
-        node.environment = self.environment = usual
-
 
 @contextlib.contextmanager
 def _database(name: str, folder: Path, clock: Mapping[str, str]) -> Iterator[Engine]:
@@ -116,7 +106,8 @@ def recorded(code: dict[str, str], database: str, folder: Path, archive: Path) -
     with archives.cluster_to_record(folder, code | clock, 1) as cluster, _database(database, folder, clock) as engine:
         tables.execute(engine, [tables.EVENTS_TABLE])
         yield Deployment(cluster, engine, code | clock | {"RECORDING": "1"}, archives.ANONYMOUS)
-        dump = [_TRACEBACK_FOLDERS.sub("", each) for each in tables.dump(engine)]
+        # The relay's notes hold the path of an SQLite file.
+        dump = [_TRACEBACK_FOLDERS.sub("", each).replace(str(folder), "/recorded") for each in tables.dump(engine)]
     archives.pack(cluster, {}, {"database": database, "dump": dump}, archive, *folder.glob(BACKUP))
 
 

@@ -12,11 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import RELEASES, ROOT
+from tests.conftest import FIRST_RELEASE, RELEASES, ROOT
 
 RECORDINGS = Path(__file__).parent / "recordings"
 PROGRAM_S = 300
-VERSION_0_2, VERSION_0_3 = "bcb76b45", "38abd7c9"
+VERSION_0_2 = "bcb76b45"
+VERSION_0_3 = "38abd7c9"
+VERSION_0_4 = "58f98589"
 
 
 def recordings(pattern: str) -> list[Path]:
@@ -35,9 +37,9 @@ def is_since(path: Path, release: str) -> bool:
     return RELEASES.index(path.parent.name) >= RELEASES.index(release)
 
 
-def cases(pattern: str, *, in_ci: str) -> list:
+def cases(pattern: str, *, in_ci: str, since: str = FIRST_RELEASE) -> list:
     """Return a test parameter for each recording. Those whose id does not begin with `in_ci` run in `make soak`."""
-    ids = {path: recording_id(path) for path in recordings(pattern)}
+    ids = {path: recording_id(path) for path in recordings(pattern) if is_since(path, since)}
     assert any(id_.startswith(in_ci) for id_ in ids.values()), f"CI would run no case of {pattern}"
     return [pytest.param(path, id=id_, marks=soak_unless(id_.startswith(in_ci))) for path, id_ in ids.items()]
 
@@ -46,11 +48,16 @@ def soak_unless(is_in_ci: bool) -> list[pytest.MarkDecorator]:
     return [] if is_in_ci else [pytest.mark.soak]
 
 
-def export(commit: str, folder: Path) -> dict[str, str]:
-    """Unpack a commit into `folder` and return the environment in which Python imports that TallyMQ."""
+def unpack_commit(commit: str, folder: Path) -> None:
+    """Write the files of COMMIT or COMMIT:SUBFOLDER into `folder`."""
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         tar.extractall(folder, filter="data")
+
+
+def export(commit: str, folder: Path) -> dict[str, str]:
+    """Unpack a commit into `folder` and return the environment in which Python imports that TallyMQ."""
+    unpack_commit(commit, folder)
     project = tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))
     for package, source in sorted(project["tool"]["setuptools"]["package-dir"].items()):
         shutil.copytree(folder / source, folder.joinpath("site", *package.split(".")))

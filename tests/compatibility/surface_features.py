@@ -53,6 +53,7 @@ def features(folder: Path, source: str) -> dict:
             found |= _status(cli, node, gateway)
             found |= database_commands(cli, folder)
             _devices(cli, settings["listen_mqtt"])
+            cli.note("shard sync-time 0 --yes", until=succeeds)
             _users(cli, node)
     found |= cli.found | surface_peers.peer_calls(folder / "calls")
     return {name: fact for name, fact in found.items() if not PASSING_STATE.match(name)}
@@ -98,6 +99,7 @@ def _dead_letters(cli: NotingCli) -> None:
     cli.note("message trace missing --topic jobs")
     cli.note("dead-letter show strict jobs", first)
     cli.note("dead-letter redrive strict jobs --dry-run")
+    cli.note("dead-letter redrive strict jobs --dry-run --skip-overtaken")
     cli.note("dead-letter redrive strict jobs --yes --id", first)
     cli.note("dead-letter delete strict jobs --yes")
 

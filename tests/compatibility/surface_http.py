@@ -66,3 +66,5 @@ def _consume(http: Http) -> None:
     http.note("POST nack", {"receipts": [event["tallymqreceipt"]], "dead_letter": True, "reason": "unwanted"})
     http.note(f"POST {GROUP}/receive/binary?wait_ms=60000")
     http.note("POST topics/web/read", {"start_at_earliest": True, "wait_ms": 60_000})
+    (message,) = http.note(f"{receive}&refund_expired=true&decompress=true")["messages"]
+    http.note("POST release", {"receipts": [message["receipt"]]})

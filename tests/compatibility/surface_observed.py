@@ -176,6 +176,8 @@ def _groups(cli: NotingCli) -> None:
 
 def _cluster(cli: NotingCli) -> None:
     cli.note("cluster health", until=succeeds)
+    cli.note("node ok-to-stop node-3", until=succeeds)
+    cli.note("node ok-to-stop node-2 node-3")
     cli.note("node remove node-3 --dry-run", until=succeeds)
     cli.note("node replace node-3 node-5 --dry-run", until=succeeds)
     operation = cli.note("node add node-4 --yes --no-wait", until=succeeds)["operation"]["operation"]

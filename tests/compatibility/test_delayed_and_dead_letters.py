@@ -5,9 +5,9 @@ from datetime import timedelta
 import pytest
 
 from tallymq import Tally, exceptions
-from tests.compatibility.releases import export
+from tests.compatibility.releases import VERSION_0_3, export
 from tests.compatibility.test_rolling_upgrade import CURRENT, SETTINGS
-from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
+from tests.conftest import FIRST_RELEASE
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -48,7 +48,7 @@ def test_what_the_release_stored_can_be_cancelled_and_redriven_after_the_upgrade
 def test_a_node_that_cannot_tell_what_is_overtaken_refuses_to_leave_it_out(tmp_path):
     with Cluster.create(tmp_path, 1, SETTINGS) as cluster:
         (node,) = cluster.nodes
-        node.environment = export(LATEST_RELEASE, tmp_path / "release")
+        node.environment = export(VERSION_0_3, tmp_path / "release")
         cluster.start()
         cluster.create_topic("orders", order="key")
         with Tally(cluster.url) as tally:

@@ -7,11 +7,11 @@ from datetime import timedelta
 import pytest
 
 from tallymq import Decision, Tally
-from tests.compatibility import archives
+from tests.compatibility import archives, time_steps
 from tests.compatibility.cli import Cli
 from tests.compatibility.comparison import recorded_part
 from tests.compatibility.directories import PHASES, lasting_state, momentary_state
-from tests.compatibility.releases import VERSION_0_3, cases, is_since, recording_id, recordings
+from tests.compatibility.releases import PROGRAM_S, VERSION_0_3, VERSION_0_4, cases, is_since, recording_id, recordings
 from tests.compatibility.wire import Wire, leased_range
 from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
@@ -113,10 +113,40 @@ def test_an_hour_later_leases_retries_and_delays_still_hold(archive, tmp_path):
                 wire.settle("Acknowledge", phase, notes["leases"][phase])
 
 
+@pytest.mark.long
+@pytest.mark.needs_faketime
+@pytest.mark.parametrize("archive", cases("*.time-steps.tar.xz", in_ci=f"{LATEST_RELEASE}-flushed"))
+def test_a_recorded_jump_expires_nothing_and_can_be_undone(archive, tmp_path):
+    cluster, _ = archives.unpack(archive, tmp_path)
+    later = timedelta(hours=1)
+    cluster.nodes[0].environment = archives.clock_at(archives.RECORDED_AT + later)
+    with cluster:
+        archives.start(cluster)
+        with Wire(cluster) as wire:
+            time_steps.wait_for_time(wire, later)
+            wire.publish(time_steps.TOPIC, 0, "new")
+        messages = Cli(cluster.addresses).run(f"message tail {time_steps.TOPIC}")
+        assert {each["offset"]: each["body"] for each in messages} == dict(enumerate([*time_steps.CLOCKS_AHEAD, "new"]))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("archive", cases("one-node.data.tar.xz", in_ci=LATEST_RELEASE, since=VERSION_0_4))
+def test_a_recorded_high_mark_reveals_that_the_end_of_the_log_is_lost(archive, tmp_path):
+    cluster, _ = archives.unpack(archive, tmp_path)
+    (node,) = cluster.nodes
+    segment = max((node.data / "log").glob("*.segment"))
+    content = segment.read_bytes()
+    segment.write_bytes(content[: len(content.rstrip(b"\0")) // 2].ljust(len(content), b"\0"))
+    with cluster:
+        node.start()
+        assert node.process.wait(PROGRAM_S) != 0
+    assert "had been synced up to byte" in node.log.read_text()
+
+
 @pytest.mark.parametrize("archive", recordings("*.tar.xz"), ids=recording_id)
 def test_recordings_are_small_and_hold_no_keys_or_paths(archive):
     assert archive.stat().st_size < 100_000
     with tarfile.open(archive) as tar:
         for member in filter(tarfile.TarInfo.isfile, tar):
             content = tar.extractfile(member).read().rstrip(b"\0")
-            assert not re.search(rb"PRIVATE KEY|/(tmp|home|root|usr|var)/", content), member.name
+            assert not re.search(rb"PRIVATE KEY|/(dev|tmp|home|root|usr|var)/", content), member.name

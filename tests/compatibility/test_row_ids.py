@@ -1,11 +1,11 @@
-"""The current relay gives a row the id that the relay of 0.3.0 has given it."""
+"""The current relay gives a row the id that the relay of a release has given it."""
 
 # ruff: noqa: F811 - fixtures
 
 import pytest
 
 from tallymq.databases.schema import table_names
-from tests.compatibility.releases import VERSION_0_3, export, run_python
+from tests.compatibility.releases import VERSION_0_3, VERSION_0_4, export, run_python
 from tests.sdk.conftest import mariadb, postgres  # noqa: F401 - fixtures
 from tests.sdk.relay.conftest import INSERT, Db, db, every_dialect  # noqa: F401 - a fixture
 from tests.sdk.relay.copies import Copies, copies, moved_ids, send  # noqa: F401 - a fixture
@@ -23,6 +23,13 @@ ask(lineage.heartbeat)
 found = ask(lambda dialect: layout.layout_of(dialect, table.table_of()))
 batch = ask(lambda _dialect: moving.read(found, "bank"))
 assert ask(lambda _dialect: moving.move(batch, batch.encoded(), "bank"))
+"""
+REGISTER = """
+import sys
+from tallymq.relay import database, layout, registration, table
+ask = database.Database(sys.argv[1]).ask
+found = ask(lambda dialect: layout.layout_of(dialect, table.table_of()))
+ask(lambda _dialect: registration.register(found))
 """
 
 
@@ -65,3 +72,26 @@ def test_rows_keep_the_ids_that_0_3_gave_them(db: Db, copies: Copies, released) 
         # A backup from before the first relay has no registration.
         db.do("DELETE FROM tallymq_intake", bring_back)
         assert send(db) == second
+
+
+@pytest.mark.sample(1)
+@every_dialect
+def test_rows_keep_their_ids_in_each_epoch_that_0_4_has_noted(db: Db, copies: Copies, tmp_path) -> None:
+    code = export(VERSION_0_4, tmp_path / "release")
+    db.do(ROW)
+    run_python(code, "-c", REGISTER, db.url)
+    db.do(ROW)
+    restored = copies.restore(copies.dump(db))
+    run_python(code, "-c", REGISTER, restored.url)
+    restored.do(ROW)
+    backup = copies.dump(restored)
+    run_python(code, "-c", MOVE, restored.url)
+    ids = moved_ids(restored)
+    assert len(set(ids)) == 3
+    assert send(copies.restore(backup)) == ids
+
+    # The release reads the notes that the current relay has written, too.
+    shared = copies.restore(backup)
+    shared.read()
+    run_python(code, "-c", MOVE, shared.url)
+    assert moved_ids(shared) == ids

@@ -1,6 +1,5 @@
 """A shop with sagas, an inbox and an outbox: `workflow_program.py FUNCTION [ARGUMENT ...]`. See `deployment.py`."""
 
-import functools
 import os
 import sqlite3
 import sys
@@ -116,9 +115,12 @@ def dying_engine(stage: str):
             os._exit(0)
         return result
 
+    def dying(plain):
+        return lambda cursor, *arguments, **options: execute_or_die(cursor, plain, *arguments, **options)
+
     # The relay uses the driver's connection, so SQLAlchemy's events do not see its statements.
     for kind in (SqliteCursor, psycopg.Cursor, pymysql.cursors.Cursor):
-        kind.execute = functools.partialmethod(execute_or_die, kind.execute)
+        kind.execute = dying(kind.execute)
     url = os.environ["DATABASE"]
     return create_engine(url, connect_args={"factory": SqliteConnection} if url.startswith("sqlite") else {})
 

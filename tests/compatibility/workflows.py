@@ -1,10 +1,11 @@
 """Records a pruned inbox, sagas in every state, and outbox and relay rows at every stage, on each database."""
 
-from datetime import timedelta
 from pathlib import Path
 
 from tests.compatibility import tables
 from tests.compatibility.deployment import Deployment, recorded
+from tests.compatibility.releases import PROGRAM_S
+from tests.compatibility.wire import Wire
 from tests.compatibility.workflow_program import HELD, LOCKED, STEP_TOPICS
 from tests.support.waiting import wait_for
 
@@ -20,13 +21,11 @@ def record(code: dict[str, str], scratch: Path, output: Path) -> None:
     for name in DATABASES:
         with recorded(code, name, scratch / name, output / f"{name}.workflows.tar.xz") as shop:
             tables.migrate(code, name, shop.engine)
-            with shop.earlier(timedelta(hours=1)):
-                for topic in (*STEP_TOPICS, REPLIES, "payments"):
-                    shop.cli.run(f"topic create {topic} --queues 1")
-                for topic in (*STAGES, "rows"):
-                    shop.cli.run(f"topic create {topic} --queues 1 --order key")
-                _complete(shop, "pruned")
             shop.cluster.start()
+            for topic in (*STEP_TOPICS, REPLIES, "payments"):
+                shop.cli.run(f"topic create {topic} --queues 1")
+            for topic in (*STAGES, "rows"):
+                shop.cli.run(f"topic create {topic} --queues 1 --order key")
             _pruning(shop)
             _sagas(shop)
             _outbox_and_relay(shop)
@@ -52,8 +51,13 @@ def _complete(shop: Deployment, name: str) -> None:
 
 
 def _pruning(shop: Deployment) -> None:
+    """Pruning ignores a jump of the clocks, so the rows must really grow a minute old."""
+    _complete(shop, "pruned")
+    with Wire(shop.cluster) as wire:
+        old_ms = wire.now_ms() + 65_000
+        wait_for("the rows to age", lambda: wire.now_ms() > old_ms, timeout_s=PROGRAM_S, pause_s=1)
+    shop.run("tallymq.cli", "inbox", "prune", shop.database_url, "--keep", "1m")
     _complete(shop, "done")
-    shop.run("tallymq.cli", "inbox", "prune", shop.database_url, "--keep", "30m")
     assert [each["id"] for each in shop.cli.run("saga list", shop.database_url)] == ["done"]
     assert shop.column("SELECT COUNT(*) FROM tallymq_inbox WHERE topic = 'payments'") == [1]
 

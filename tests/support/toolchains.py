@@ -12,6 +12,7 @@ from tests.support.programs import program_path
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
 GO_LIBRARY = ROOT / "clients" / "go"
+GO_MODULE = "tallymq.example/tallymq"
 BUILD_S = 600
 """The first build on a machine downloads and compiles the dependencies."""
 QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData")
@@ -48,6 +49,11 @@ def exclusive(language: str) -> Iterator[None]:
 def go(folder: Path, *arguments: str, **environment: str) -> str:
     """Run `go` and return its output. Raises RuntimeError."""
     return run_go_tool(folder, "go", *arguments, **environment)
+
+
+def pinned_go_tool(name: str) -> str:
+    """Build one of the tools that the Go library pins, and return its path."""
+    return run(GO_LIBRARY / "tools", "go", "tool", "-n", name, GOFLAGS="-buildvcs=false").strip()
 
 
 def run_go_tool(folder: Path, program: str, *arguments: str, **environment: str) -> str:

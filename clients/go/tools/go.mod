@@ -1,10 +1,11 @@
-// This module only pins the generators and the linter, so that their dependencies do not change those of the tests.
+// This module only pins the generators and the checkers, so that their dependencies do not change those of the tests.
 module tallymq.example/tallymq/tools
 
 go 1.25.0
 
 require (
 	github.com/BurntSushi/toml v1.4.1-0.20240526193622-a339e1f7089c // indirect
+	golang.org/x/exp v0.0.0-20251219203646-944ab1f22d93 // indirect
 	golang.org/x/exp/typeparams v0.0.0-20231108232855-2478ac86f678 // indirect
 	golang.org/x/mod v0.31.0 // indirect
 	golang.org/x/sync v0.19.0 // indirect
@@ -15,6 +16,7 @@ require (
 )
 
 tool (
+	golang.org/x/exp/cmd/apidiff
 	google.golang.org/grpc/cmd/protoc-gen-go-grpc
 	google.golang.org/protobuf/cmd/protoc-gen-go
 	honnef.co/go/tools/cmd/staticcheck

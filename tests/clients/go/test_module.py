@@ -8,12 +8,11 @@ import sys
 
 import pytest
 
-from tests.support.toolchains import EXAMPLES, GO_LIBRARY, ROOT, go, run, run_go_tool
+from tests.support.toolchains import EXAMPLES, GO_LIBRARY, GO_MODULE, ROOT, go, pinned_go_tool, run, run_go_tool
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.needs_go
 
-MODULE = "tallymq.example/tallymq"
 INTEGRATION = GO_LIBRARY / "integration"
 OTHERS = (EXAMPLES / "go", ROOT / "benchmarks" / "unary", ROOT / "benchmarks" / "library" / "load")
 
@@ -26,8 +25,7 @@ def test_gofmt_and_go_vet_find_nothing():
 
 
 def test_staticcheck_finds_nothing():
-    staticcheck = run(GO_LIBRARY / "tools", "go", "tool", "-n", "staticcheck", GOFLAGS="-buildvcs=false").strip()
-    assert run_go_tool(GO_LIBRARY, staticcheck, "./...") == ""
+    assert run_go_tool(GO_LIBRARY, pinned_go_tool("staticcheck"), "./...") == ""
 
 
 def test_the_unit_tests_and_the_shared_vectors_pass():
@@ -74,7 +72,7 @@ def test_the_example_works_in_a_new_module(locate, cluster, postgres, tmp_path):
     (folder := tmp_path / "bank").mkdir()
     shutil.copy(EXAMPLES / "go" / "main.go", folder)
     replacement, variables = locate(tmp_path)
-    for words in (["init", "example.com/bank"], ["edit", "-replace", f"{MODULE}={replacement}"], ["tidy"]):
+    for words in (["init", "example.com/bank"], ["edit", "-replace", f"{GO_MODULE}={replacement}"], ["tidy"]):
         go(folder, "mod", *words, **variables)
     go(folder, "build", "-o", "bank", **variables)
 

@@ -1,0 +1,43 @@
+"""Programs that compile with a release of the Go library still compile, as far as apidiff can tell."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.releases import VERSION_0_4, soak_unless, unpack_commit
+from tests.conftest import LATEST_RELEASE, RELEASES
+from tests.support.toolchains import GO_LIBRARY, GO_MODULE, pinned_go_tool, run_go_tool
+
+pytestmark = pytest.mark.needs_go
+
+# Every new call adds a method to the generated client interface. Programs use that interface, and gRPC implements it.
+NEW_CALL = re.compile(r"- \./tallymqv1\.\w+Client\.\w+: added")
+GO_RELEASES = RELEASES[RELEASES.index(VERSION_0_4) :]
+
+
+def breaks(released: Path, current: Path) -> list[str]:
+    """Return the incompatible changes between two copies of the module."""
+    apidiff = pinned_go_tool("apidiff")
+    api = str(released / "api")
+    run_go_tool(released, apidiff, "-m", "-w", api, GO_MODULE)
+    report = run_go_tool(current, apidiff, "-m", "-incompatible", api, GO_MODULE)
+    return [line for line in report.splitlines() if not NEW_CALL.fullmatch(line)]
+
+
+@pytest.mark.needs_release
+@pytest.mark.parametrize(
+    "release", [pytest.param(each, marks=soak_unless(each == LATEST_RELEASE)) for each in GO_RELEASES]
+)
+def test_apidiff_finds_no_incompatible_change_since_a_release(release, tmp_path):
+    unpack_commit(f"{release}:clients/go", tmp_path)
+    assert breaks(tmp_path, GO_LIBRARY) == []
+
+
+def test_a_removed_call_is_a_break_and_a_new_call_is_not(tmp_path):
+    for call in ("Old", "New"):
+        package = tmp_path / call / "tallymqv1"
+        package.mkdir(parents=True)
+        (package.parent / "go.mod").write_text(f"module {GO_MODULE}\n")
+        (package / "admin.go").write_text(f"package tallymqv1\ntype AdminClient interface {{ {call}() }}\n")
+    assert breaks(tmp_path / "Old", tmp_path / "New") == ["- ./tallymqv1.AdminClient.Old: removed"]
