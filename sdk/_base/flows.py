@@ -23,10 +23,13 @@ class Request:
     __slots__ = ()
 
 
-def run(flow: Flow[Result], serve: Serve | None = None) -> Result:
-    """Run a flow whose calls block."""
+def run(flow: Flow[Result], serve: Serve | None = None, interruption: BaseException | None = None) -> Result:
+    """Run a flow whose calls block.
+
+    A signal handler may raise between two steps. The flow gets that exception too, so that it can clean up.
+    """
     try:
-        pending = next(flow)
+        pending = next(flow) if interruption is None else flow.throw(interruption)
         while True:
             try:
                 result = serve(pending) if serve and isinstance(pending, Request) else pending
@@ -36,6 +39,10 @@ def run(flow: Flow[Result], serve: Serve | None = None) -> Result:
                 pending = flow.send(result)
     except StopIteration as stop:
         return cast("Result", stop.value)
+    except BaseException as error:
+        if not getattr(flow, "gi_suspended", False):
+            raise
+        return run(flow, serve, error)
 
 
 async def run_async(flow: Flow[Result], serve: Serve | None = None) -> Result:

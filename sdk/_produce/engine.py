@@ -58,7 +58,7 @@ class Engine:
         self.settings, self.loop, self.routes = cluster.settings, cluster.loop, cluster.routes
         self.instance = _new_instance()
         self.open_ids: set[str] = set()
-        """The ids of this process's half messages whose database transaction has not ended."""
+        """The ids of the outbox shipper's half messages whose database transaction has not ended."""
         self.claims = Claims()
         self.on_new_instance: Callable[[], None] = lambda: None
         """Called when the instance id changes, so that the check sessions register the new one."""
@@ -96,12 +96,15 @@ class Engine:
     async def prepare(self, outgoing: Outgoing, deadline: float, claim: Claim | None = None) -> HalfHandle:
         """Store a half message by `deadline` (loop time). Raises TallyError.
 
-        The transaction counts as open from before it is sent. It stays open while `claim` is alive or, without a claim,
+        The transaction counts as open from before it is sent. It stays open while `claim` is held or, without a claim,
         until the caller removes its id from `open_ids`.
         """
-        open_ids = self.open_ids if claim is None else Claimed(self.claims, claim)
-        handle: HalfHandle = await self._store("prepare", outgoing, deadline, open_ids)
+        handle: HalfHandle = await self._store("prepare", outgoing, deadline, self.open_ids_for(claim))
         return handle
+
+    def open_ids_for(self, claim: Claim | None) -> OpenIds:
+        """Return where a transaction is recorded as open."""
+        return self.open_ids if claim is None else Claimed(self.claims, claim)
 
     def would_queue(self, kind: Kind, outgoing: Outgoing) -> bool:
         """Return whether a message would only queue behind a frame that is in flight. Thread-safe.

@@ -99,11 +99,15 @@ def publish(message: Outgoing, timeout_s: float) -> Flow[Receipt]:
 
 @tracing.flow("prepare")
 def prepare(message: Outgoing, timeout_s: float, claim: Claim) -> Flow[HalfHandle]:
-    """Store a half message that the caller will decide. No check decides it while `claim` is alive."""
-    handle: HalfHandle = yield EngineCall(
-        lambda runtime: runtime.prepare_claimed(message, timeout_s, claim),
-        can_wait=lambda runtime: runtime.engine.would_queue("prepare", message),
-    )
+    """Store a half message that the caller will decide. No check decides it while `claim` is held."""
+    try:
+        handle: HalfHandle = yield EngineCall(
+            lambda runtime: runtime.prepare_claimed(message, timeout_s, claim),
+            can_wait=lambda runtime: runtime.engine.would_queue("prepare", message),
+        )
+    except BaseException:
+        claim.is_released = True
+        raise
     return handle
 
 

@@ -256,7 +256,9 @@ class Runtime:
             self._relay.wake()
             self._topics.ensure_soon()
 
-    async def prepare_all(self, outgoing: Sequence[Outgoing], timeout_s: float, opened: dict[int, HalfHandle]) -> None:
+    async def prepare_all(
+        self, outgoing: Sequence[Outgoing], timeout_s: float, claim: Claim, opened: dict[int, HalfHandle]
+    ) -> None:
         """Store the half messages of one database transaction, as one service transaction.
 
         Each handle that needs a decision is added to `opened` as it is stored. If some node does not support
@@ -266,7 +268,7 @@ class Runtime:
         Raises Deferred if the messages must go to the outbox. The caller then rolls back what is in `opened`.
         """
         await self._prepare_or_defer(
-            outgoing, timeout_s, lambda within_s: self._prepare_all(outgoing, within_s, opened)
+            outgoing, timeout_s, lambda within_s: self._prepare_all(outgoing, within_s, claim, opened)
         )
 
     def would_queue(self, outgoing: Sequence[Outgoing]) -> bool:
@@ -295,16 +297,18 @@ class Runtime:
         except TallyError as error:
             raise self._outbox.mark_unavailable(error) from error
 
-    async def _prepare_all(self, outgoing: Sequence[Outgoing], timeout_s: float, opened: dict[int, HalfHandle]) -> None:
+    async def _prepare_all(
+        self, outgoing: Sequence[Outgoing], timeout_s: float, claim: Claim, opened: dict[int, HalfHandle]
+    ) -> None:
         deadline = self.engine.loop.time() + timeout_s
         for topic in dict.fromkeys(each.topic for each in outgoing):
             # Resolve all routes first. Messages that wait for a route resume in any order, which would reorder a key.
             await self.cluster.routes.queue_shards(topic, deadline)
 
         async def prepare(number: int, each: Outgoing) -> None:
-            opened[number] = await self.engine.prepare(self._mark(each), deadline)
+            opened[number] = await self.engine.prepare(self._mark(each), deadline, claim)
 
-        cross_shard = await self._cross_shard.prepare(outgoing, deadline) if len(outgoing) > 1 else None
+        cross_shard = await self._cross_shard.prepare(outgoing, deadline, claim) if len(outgoing) > 1 else None
         if cross_shard is not None:
             opened[0] = cross_shard
         elif len(outgoing) == 1:
@@ -314,7 +318,7 @@ class Runtime:
         self.cluster.channels.passed("prepared")
 
     async def prepare_claimed(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
-        """Store a half message that no check may decide while `claim` is alive.
+        """Store a half message that no check may decide while `claim` is held.
 
         This also opens the check sessions. Without a session, the service would send the check to another client, which
         knows nothing of the claim.
@@ -322,11 +326,7 @@ class Runtime:
         self._has_claims = True
         self.open_sessions()
         handle = await self.engine.prepare(outgoing, self.engine.loop.time() + timeout_s, claim)
-        try:
-            self.cluster.channels.passed("prepared")
-        except BaseException:
-            self.engine.claims.pop(handle.id, None)
-            raise
+        self.cluster.channels.passed("prepared")
         return handle
 
     def committed(self, handles: Sequence[HalfHandle]) -> None:
@@ -356,7 +356,8 @@ class Runtime:
         consuming = consuming and all(puller.is_settled for puller in self._pullers)
         if self._relay is not None and not self._relay.is_settled:
             return False
-        return streams >= expected and consuming and not self.engine.open_ids and self.engine.idle
+        is_committing = bool(self.engine.open_ids) or self.engine.claims.has_brief
+        return streams >= expected and consuming and not is_committing and self.engine.idle
 
     async def close(self) -> None:
         """Let handlers finish, flush, clean up and disconnect, within `shutdown_timeout_s`. Idempotent.

@@ -40,6 +40,7 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.late_rollback import roll_back_after_close
 from tallymq._runtime.flows import OPEN, EngineCall, decide
+from tallymq._runtime.runtime import Runtime
 from tallymq._transactions.home import Expected
 from tallymq.exceptions import ConfigurationError, SimulatedCrash, TallyError, Unavailable
 from tallymq.proto.headers import PG_XACT_HEADER
@@ -79,10 +80,8 @@ class UnitOfWork:
     delivery_path: DeliveryPath | None = None
     guard: Guard | None = None
     """The guard of the transaction. None if an ORM has begun the transaction and will commit it."""
-    claim: Claim | None = None
-    """Set for a single message of a transaction whose rollback the client may not be told of. While the claim is alive,
-    checks are answered UNKNOWN.
-    """
+    claim: Claim = field(default_factory=partial(Claim, is_brief=True))
+    """Keeps checks from deciding the half messages. Whoever calls `store` must release it after any exception."""
     xact_header: str = ""
     """With `by_status`, the header that identifies the PostgreSQL transaction: see `status.current`."""
     is_of_handler: bool = False
@@ -229,13 +228,13 @@ def store(work: UnitOfWork) -> Flow[None]:
         if not is_confirmed and (yield work.adapter.is_undone(work.connection)):
             raise undone.undone()
         database = yield from _presumed_database(work)
-        claim = work.claim
         try:
             yield from _store_in(work, database)
         except Moved as moved:
             yield from rolled_back(work)
             work.opened.clear()
-            work.claim, work.delivery_path = claim, None
+            work.claim = Claim(is_brief=work.claim.is_brief)
+            work.delivery_path = None
             database = yield from require_checkers_database(work, moved.found)
             yield from _store_in(work, replace(database, key=""))
     except SimulatedCrash:
@@ -288,9 +287,10 @@ def _prepare(work: UnitOfWork, database: Identity | None) -> Flow[None]:
         work.xact_header = yield from work.execute(status.current())
         work.outgoing = [with_header(each, PG_XACT_HEADER, work.xact_header) for each in work.outgoing]
     halves = work.outgoing if database is None else [database.stamped(each) for each in work.outgoing]
-    if (claim := work.claim) is None:
+    claim = work.claim
+    if claim.is_brief:
         yield EngineCall(
-            lambda runtime: runtime.prepare_all(halves, work.timeout_s, work.opened),
+            lambda runtime: runtime.prepare_all(halves, work.timeout_s, claim, work.opened),
             can_wait=lambda runtime: runtime.would_queue(halves),
         )
     else:
@@ -320,6 +320,13 @@ def _require_relay(work: UnitOfWork, expected: Expected, group: str, database: I
 def finish(work: UnitOfWork) -> Flow[None]:
     """Commit the application's database transaction together with its messages."""
     try:
+        yield from _store_and_commit(work)
+    finally:
+        work.claim.is_released = True
+
+
+def _store_and_commit(work: UnitOfWork) -> Flow[None]:
+    try:
         require_awaited(work.unawaited_starts)
         if work.outgoing:
             # Flush now, so that its errors occur while certainly nothing has committed.
@@ -335,8 +342,7 @@ def finish(work: UnitOfWork) -> Flow[None]:
         try:
             yield from _roll_back(work)
         finally:
-            # Report the outcome even if the rollback is cancelled. Until then the transaction counts as open in this
-            # process, and no check can decide it.
+            # Report the outcome even if the rollback is cancelled.
             if work.outgoing:
                 yield from commit_failed(work, error)
         raise
@@ -407,7 +413,7 @@ def report_rollback(work: UnitOfWork) -> None:
     def send() -> Flow[None]:
         yield EngineCall(lambda runtime: runtime.rolled_back(work.handles))
 
-    work.claim = None
+    work.claim.is_released = True
     try:
         work.drive(send())
     except TallyError:
@@ -419,7 +425,12 @@ def report_rollback(work: UnitOfWork) -> None:
 
 def rolled_back(work: UnitOfWork) -> Flow[None]:
     """Send the rollbacks: the database certainly did not commit."""
-    yield from _report(work, EngineCall(lambda runtime: runtime.rolled_back(work.handles)))
+
+    async def send(runtime: Runtime) -> None:
+        # Read the handles on the loop, which may finish a prepare after its caller was interrupted.
+        await runtime.rolled_back(work.handles)
+
+    yield from _report(work, EngineCall(send))
 
 
 def leave_to_check(work: UnitOfWork) -> Flow[None]:
@@ -433,7 +444,6 @@ def _report(work: UnitOfWork, call: EngineCall) -> Flow[None]:
     A TallyError is logged, not raised. Raising would suggest that nothing happened although the database may have
     committed, or would hide the original error.
     """
-    work.claim = None
     try:
         yield call
     except TallyError as error:
@@ -442,6 +452,8 @@ def _report(work: UnitOfWork, call: EngineCall) -> Flow[None]:
         elif call.is_notice:
             # The transaction has committed outbox rows, and the client was closed before it could ship them.
             warn_of_unshipped_rows(work.settings.group)
+    finally:
+        work.claim.is_released = True
 
 
 def _roll_back(work: UnitOfWork) -> Flow[None]:

@@ -14,6 +14,7 @@ from typing import Any
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
+from sqlalchemy.pool import ConnectionPoolEntry, Pool, PoolResetState
 
 from tallymq._base import tracing
 from tallymq._base.flows import Flow
@@ -48,6 +49,8 @@ _AUTOCOMMIT = "tallymq autocommit"
 """A key of session.info: the error that explains why the open transaction cannot send messages."""
 _ENGINES = "tallymq engines"
 """A key of session.info: the engines on which the open transaction has begun, each with its root transaction."""
+_UNCOMMITTED = "tallymq uncommitted"
+"""A key of connection.info: a session has written markers on the connection, and has not committed them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +77,8 @@ class _Pending:
     """
     marked: RootTransaction | None = None
     """The database transaction that holds the markers."""
+    marked_info: dict[Any, Any] = field(default_factory=dict)
+    """The `info` of that transaction's connection."""
     unawaited_starts: int = 0
     delivery_path: DeliveryPath | None = None
     """The delivery path, reported once the transaction has committed."""
@@ -91,6 +96,11 @@ class _Pending:
     def report_failures(self) -> None:
         for failure in drop_failures(self.messages):
             failure.report()
+
+    def release_claims(self) -> None:
+        """Let checks decide the stored messages whose outcome has not been reported."""
+        for work in self.stored + self.within_savepoints:
+            work.claim.is_released = True
 
 
 class Binding:
@@ -247,13 +257,19 @@ class Binding:
             # Earlier messages of this transaction are in the outbox but uncommitted, so the test that keeps key order
             # cannot see them. Put these messages into the outbox too.
             work.outbox_group = self._group
-        self._drive(sending.store(work))
-        note_last_check(connection := session.connection())
-        pending.marked = connection.get_transaction()
-        pending.messages.clear()
-        pending.savepoints.reset()
-        pending.delivery_path = work.delivery_path
-        (pending.within_savepoints if session.in_nested_transaction() else pending.stored).append(work)
+        try:
+            self._drive(sending.store(work))
+            note_last_check(connection := session.connection())
+            pending.marked = connection.get_transaction()
+            pending.marked_info = connection.info
+            pending.marked_info[_UNCOMMITTED] = True
+            pending.messages.clear()
+            pending.savepoints.reset()
+            pending.delivery_path = work.delivery_path
+            (pending.within_savepoints if session.in_nested_transaction() else pending.stored).append(work)
+        except BaseException:
+            work.claim.is_released = True
+            raise
 
     def _require_one_database(self, session: Session) -> None:
         """Raise ConfigurationError if the session changed another database and did not use the markers' database.
@@ -287,12 +303,16 @@ class Binding:
             pending.messages.clear()
             raise too_late()
         pending.has_committed = True
+        pending.marked_info.pop(_UNCOMMITTED, None)
         try:
             while pending.stored:
-                self._drive(sending.committed(pending.stored.pop(0)))
+                self._drive(sending.committed(pending.stored[0]))
+                del pending.stored[0]
         except SimulatedCrash as crash:
             # Raise it after the session has returned its connection. The test did not ask for a connection leak.
             pending.crash = crash
+        finally:
+            pending.release_claims()
 
     def _after_transaction_end(self, session: Session, transaction: SessionTransaction) -> None:
         pending = self._pending(session)
@@ -304,6 +324,7 @@ class Binding:
             )
         if pending is None or transaction is not pending.root:
             return
+        pending.release_claims()
         del session.info[self._key]
         for stop in pending.stops:
             stop()
@@ -313,6 +334,13 @@ class Binding:
         report = sending.rolled_back if was_refused(pending.marked) else sending.leave_to_check
         for work in pending.stored + pending.within_savepoints:
             self._drive(report(work))
+
+
+@event.listens_for(Pool, "reset")
+def _roll_back_markers(driver: Any, entry: ConnectionPoolEntry | None, state: PoolResetState) -> None:
+    """Roll back a commit that was interrupted before COMMIT. SQLAlchemy would pool the connection with its locks."""
+    if entry is not None and entry.info.pop(_UNCOMMITTED, False) and state.asyncio_safe:
+        driver.rollback()
 
 
 def _begun(session: Session) -> list[Connection]:

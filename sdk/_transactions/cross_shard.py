@@ -13,7 +13,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from tallymq._base.records import Outgoing
-from tallymq._produce.batcher import CrossShardRole, HalfHandle, Item, cut_frames
+from tallymq._produce.batcher import CrossShardRole, HalfHandle, Item, OpenIds, cut_frames
+from tallymq._produce.claims import Claim
 from tallymq._produce.dispatch import RESIZED
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import TallyError, refusal_error
@@ -44,7 +45,9 @@ class CrossShardPreparer:
         self._mark = mark
         self._unsupported_until = 0.0
 
-    async def prepare(self, outgoing: Sequence[Outgoing], deadline: float) -> HalfHandle | None:
+    async def prepare(
+        self, outgoing: Sequence[Outgoing], deadline: float, claim: Claim | None = None
+    ) -> HalfHandle | None:
         """Store the messages as one transaction and return its handle, or None if the cluster does not support that.
 
         The transaction counts as open, for checks, from before its coordinator frame is sent. `deadline` is in loop
@@ -55,7 +58,7 @@ class CrossShardPreparer:
             return None
         while True:
             try:
-                return await self._attempt(outgoing, deadline)
+                return await self._attempt(outgoing, deadline, self._engine.open_ids_for(claim))
             except (UnsupportedError, TallyError) as error:
                 if isinstance(error, UnsupportedError) or error.name == Error.JOINT_UNSUPPORTED:
                     self._unsupported_until = loop.time() + UNSUPPORTED_S
@@ -67,7 +70,7 @@ class CrossShardPreparer:
                         self._engine.routes.forget_topic(topic)
             await asyncio.sleep(jitter(RETRY_S))
 
-    async def _attempt(self, outgoing: Sequence[Outgoing], deadline: float) -> HalfHandle:
+    async def _attempt(self, outgoing: Sequence[Outgoing], deadline: float, open_ids: OpenIds) -> HalfHandle:
         engine = self._engine
         items: list[Item] = []
         by_shard: dict[int, list[Item]] = {}
@@ -88,7 +91,7 @@ class CrossShardPreparer:
         )
         part = CrossShardRole(whole.deadline_ms, coordinator=named)
         handles = await self._store_parts(frames, part)
-        last[0].open_ids = engine.open_ids
+        last[0].open_ids = open_ids
         if self._mark is not None:
             last[0].outgoing = self._mark(last[0].outgoing)
         try:
@@ -103,7 +106,7 @@ class CrossShardPreparer:
                     Error.QUEUE_COUNT_CHANGED, "A topic of the transaction was recreated on another shard."
                 )
         except BaseException:
-            engine.open_ids.discard(last[0].id)
+            open_ids.discard(last[0].id)
             raise
         return replace(stored[0], ids=tuple(item.future.result().id for item in items))
 

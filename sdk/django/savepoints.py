@@ -49,15 +49,33 @@ class Watcher:
         if connection.vendor in DIALECTS:
             # Insert at the front, because Django removes the program's own wrappers from the end of the list.
             connection.execute_wrappers.insert(0, watcher)
-            # Django has no signal for a rollback, and runs no execute wrapper for it.
+            # Django has no signal for a commit or a rollback, and runs no execute wrapper for them.
+            connection.__dict__.setdefault("commit", watcher._commit)
             connection.__dict__.setdefault("rollback", watcher._roll_back)
         return watcher
+
+    def _commit(self) -> None:
+        """Replace the connection's commit(). Django skips the on_commit callbacks that follow an interruption."""
+        try:
+            type(self._connection).commit(self._connection)
+        finally:
+            self._release_claims(self._connection.run_on_commit)
+
+    def _release_claims(self, callbacks: list[Any]) -> None:
+        # Inside a block, commit() and rollback() do not end the transaction.
+        if not self._connection.in_atomic_block:
+            for _savepoints, each, *_ in callbacks:
+                if isinstance(each, Stored):
+                    each.release_claim()
 
     def _roll_back(self) -> None:
         """Replace the connection's rollback(), and notify the `Stored` callbacks that the rollback discards."""
         connection = self._connection
         callbacks: list[Any] = connection.run_on_commit
-        type(connection).rollback(connection)
+        try:
+            type(connection).rollback(connection)
+        finally:
+            self._release_claims(callbacks)
         # In a guarded block, rollback() only returns to a savepoint, and the list stays the same object.
         if connection.run_on_commit is callbacks:
             return

@@ -118,15 +118,17 @@ class _Written(Stored, Withdrawable):
     def __init__(self, work: UnitOfWork) -> None:
         self._work = work
         self.is_in_outbox = work.delivery_path is DeliveryPath.OUTBOX
+        self._is_undecided = bool(work.opened)
+        """Whether there is a half message to decide. False for an outbox row, and once a test has run this callback."""
 
     def __call__(self) -> None:
+        self._is_undecided = False
         has_committed = self.is_in_outbox or self._has_committed()
         self._work.drive((sending.committed if has_committed else sending.leave_to_check)(self._work))
 
-    @property
-    def _is_undecided(self) -> bool:
-        """Whether there is a half message to decide. False for an outbox row, and once a test has run this callback."""
-        return bool(self._work.opened) and self._work.claim is not None
+    def release_claim(self) -> None:
+        """See `Stored`."""
+        self._work.claim.is_released = True
 
     def withdraw(self) -> None:
         """Roll the half message back. The savepoint still existed, so nothing has committed since the message.
@@ -145,6 +147,7 @@ class _Written(Stored, Withdrawable):
             self._work.drive(sending.withdraw(self._work))
         except BaseException:
             self._work.connection.close()
+            self.release_claim()
             raise
 
     def after_rollback(self) -> None:
@@ -250,6 +253,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
         # Put our callback first, because an application callback that raises stops the callbacks after it.
         connection.run_on_commit[:] = [(set(), committed, True), *others]
     except BaseException as error:
+        work.claim.is_released = True
         block.inner.__exit__(type(error), error, error.__traceback__)
         raise
     try:
@@ -258,6 +262,8 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
         if not committed.was_called:
             client._drive(sending.commit_failed(work, error))
         raise
+    finally:
+        work.claim.is_released = True
 
 
 @overload
@@ -377,13 +383,18 @@ def require_no_other_block(connection: BaseDatabaseWrapper) -> None:
 
 def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float) -> None:
     work = _work(client, connection, timeout_s)
-    work.outgoing, work.claim = [sent], Claim()
+    work.outgoing = [sent]
+    work.claim = Claim()
     if any(isinstance(each, _Written) and each.is_in_outbox for _savepoints, each, *_ in connection.run_on_commit):
         # An earlier message of this transaction is in the outbox but uncommitted, so the test that keeps key order
         # cannot see it. Put this message into the outbox too.
         work.outbox_group = client.settings.group
-    client._drive(sending.store(work))
-    transaction.on_commit(_Written(work), using=connection.alias, robust=True)
+    try:
+        client._drive(sending.store(work))
+        transaction.on_commit(_Written(work), using=connection.alias, robust=True)
+    except BaseException:
+        work.claim.is_released = True
+        raise
 
 
 def blocks_of_program(connection: BaseDatabaseWrapper) -> list[Any]:

@@ -17,6 +17,9 @@ from tallymq._db.undone import has_undone
 class Stored:
     """The base of on_commit callbacks for messages whose marker was written before the end of the transaction."""
 
+    def release_claim(self) -> None:
+        """Let a check decide the message, because its database transaction has ended."""
+
     def after_rollback(self) -> None:
         """React to the rollback of the whole transaction. Statements that this method runs are rolled back too."""
 

@@ -27,6 +27,7 @@ from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.adapters import delivered
 from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
 from tests.support.faulty_broker import FaultyBroker
+from tests.support.interruptions import UNAWAITED, interruptions
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, Postgres
 from tests.support.traces import recorded
@@ -595,3 +596,23 @@ def test_service_and_topics_in_the_settings(place: Broker) -> None:
         finally:
             tally().consumers.clear()
             tally()._topics.clear()
+
+
+@pytest.mark.long
+@UNAWAITED
+@pytest.mark.parametrize("world", ["default"], indirect=True)
+@pytest.mark.parametrize("is_plain", [False, True], ids=["tallymq's block", "Django's block"])
+def test_an_interrupted_block_leaves_nothing_open(world: World, is_plain: bool) -> None:
+    from tallymq.django import atomic, publish
+
+    world.tally.start()
+    world.place.create_topic("transfers")
+    for interruption in interruptions("store"):
+        with interruption, transaction.atomic() if is_plain else atomic():
+            world.take()
+            publish("transfers", "a")
+        connections["default"].close()
+        world.place.wait_until_idle(WAIT_S)
+        world.place.advance(60)
+        assert 100 * len(world.bodies()) == 1_000 - world.balance()
+        assert world.place.in_doubt() == []
