@@ -85,7 +85,7 @@ mysqlclient: .venv/installed ## Add mysqlclient to .venv for its tests (needs a 
 SDK_EXTRAS := server,aiomysql,aiosqlite,asyncpg,celery,django-tasks,otel,psycopg,psycopg2,pymysql,sqlalchemy
 SDK_TEST_TOOLS := grpcio-status hypothesis opentelemetry-sdk psutil psycopg-pool pydantic pytest pytest-asyncio \
 	pytest-xdist standardwebhooks
-SDK_SOAK_TOOLS := gevent gunicorn ipykernel mypy mysqlclient nbclient \
+SDK_SOAK_TOOLS := Flask-SQLAlchemy freezegun gevent gunicorn ipykernel mypy mysqlclient nbclient pyuwsgi \
 	$(addprefix opentelemetry-instrumentation-,asyncpg mysqlclient psycopg psycopg2 pymysql sqlalchemy sqlite3)
 INSTALL314 := PYTHONSAFEPATH= $(BIN)/pip --python build/python314/bin/python install -qq --no-compile \
 	--constraint build/python314/constraints.txt
