@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run, run_async
+from tallymq._base.forks import notice_fork, watch_fork
 from tallymq._base.records import outgoing, published
 from tallymq._base.settings import Forwarding, Mode, OnRejected, settings_of
 from tallymq._base.tasks import Done
@@ -21,7 +22,6 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
-from tallymq._runtime.host import watch_fork
 from tallymq._runtime.immediate import warn_in_transaction
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
@@ -456,6 +456,7 @@ class AsyncTally(Registry):
             raise ClosedError("The client is closed.")
 
     def _check_process(self) -> None:
+        notice_fork()
         if os.getpid() != self._pid:
             raise ForkedHandleError("This AsyncTally was used before a fork and after it.")
 

@@ -13,6 +13,9 @@ from typing import Any, TypeVar
 
 Result = TypeVar("Result")
 
+at_thread_exit: list[Callable[[], object]] = []
+"""Functions that each thread of a pool calls as it ends. The Django app closes the thread's connections."""
+
 
 def are_greenlets() -> bool:
     """Return whether gevent has turned threads into greenlets. Never imports gevent."""
@@ -152,6 +155,12 @@ class DaemonThreads(Executor):
                 job[0].cancel()
 
     def _serve(self) -> None:
+        self._run_jobs()
+        for function in at_thread_exit:
+            with contextlib.suppress(Exception):
+                function()
+
+    def _run_jobs(self) -> None:
         while (job := self._work.get()) is not None:
             future, function = job
             if future is None:

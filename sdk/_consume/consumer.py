@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import chain
 
+from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait
 from tallymq._base.settings import SETTLE_S_MIN
 from tallymq._base.tasks import end_tasks
@@ -214,7 +214,7 @@ class Consumer:
             if works[0].suspect:
                 await self._buffer.extend(works[0].shard, works, begin_attempt=True)
                 check_wanted()
-            began = time.monotonic()
+            began = monotonic()
             try:
                 messages = await _readable(worker, works) if instead is None else [instead]
                 return await self._outage.handle(worker, messages, any_lost, can_wait)

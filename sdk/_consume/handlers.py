@@ -9,7 +9,6 @@ import logging
 import math
 import secrets
 import threading
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -18,6 +17,7 @@ from typing import Literal, TypeVar
 
 from tallymq._base import flows, tracing
 from tallymq._base.callables import finish, is_async, reject_generator
+from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait, Mailbox
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
@@ -118,7 +118,7 @@ class _Call:
 
     def begin(self) -> None:
         """In the thread: start the clock. Time spent on the inbox's own statements does not count."""
-        self._began = time.monotonic()
+        self._began = monotonic()
 
     def end(self) -> None:
         """In the thread: stop the clock.
@@ -133,7 +133,7 @@ class _Call:
     def time_left_s(self, timeout_s: float) -> float:
         """On the loop: return how much longer the call may take. Once that is 0, the call has expired for good."""
         with self._lock:
-            left_s = timeout_s if self._began is None else max(0.0, self._began + timeout_s - time.monotonic())
+            left_s = timeout_s if self._began is None else max(0.0, self._began + timeout_s - monotonic())
             self._expired = left_s == 0
             return left_s
 
@@ -173,7 +173,7 @@ class Worker:
     @property
     def ended_time(self) -> float:
         """When the last `handle` ended, on the monotonic clock."""
-        return min(self._call.ended_time, time.monotonic())
+        return min(self._call.ended_time, monotonic())
 
     @property
     def conflicts(self) -> int:
@@ -281,7 +281,7 @@ class Worker:
                 is_new, can_wait = in_thread(call, inbox, loop), call.can_wait
             except Exception as error:  # noqa: BLE001 - the loop raises it
                 call.error, is_new, can_wait = error, False, None
-            call.ended_time = time.monotonic()
+            call.ended_time = monotonic()
             with suppress(ClosedError):
                 mailbox.post(lambda: None if result.done() else result.set_result(is_new), can_wait)
 

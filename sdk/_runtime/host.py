@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
-import os
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
+from tallymq._base.clock import monotonic
+from tallymq._base.forks import notice_fork, watch_fork
 from tallymq._base.mailbox import Mailbox
 from tallymq._base.tasks import end_tasks
 from tallymq._base.threads import are_greenlets
@@ -24,8 +25,8 @@ if TYPE_CHECKING:
 
 Result = TypeVar("Result")
 
-_hosts: weakref.WeakSet[Any] = weakref.WeakSet()
-"""The objects that own a runtime. Each is notified in a forked child, and each Host is also closed at exit."""
+_hosts: weakref.WeakSet[Host] = weakref.WeakSet()
+"""The hosts to close at exit."""
 _abandoned: list[object] = []
 """Runtimes inherited from the parent process. Never freed, since their finalizers would touch the parent's resources.
 """
@@ -46,9 +47,11 @@ class Host:
         self._runtime: Runtime | None = None
         self._closed = False
         _hosts.add(self)
+        watch_fork(self)
 
     def runtime(self) -> Runtime:
         """Return the runtime, opening it on first use. Raises ConfigurationError on the engine's own loop."""
+        notice_fork()
         self._reject_own_thread()
         return self._runtime or self._started()
 
@@ -105,6 +108,8 @@ class Host:
     def _start_loop(self) -> Mailbox:
         self._greenlet_loop = _new_greenlet_loop()
         self._loop = self._greenlet_loop or asyncio.new_event_loop()
+        if isinstance(self._loop, asyncio.BaseEventLoop):
+            self._loop.time = monotonic  # type: ignore[method-assign]
         mailbox = Mailbox(self._loop)
         self._thread = threading.Thread(target=self._serve, args=(self._loop, mailbox), name="tallymq", daemon=True)
         self._thread.start()
@@ -137,11 +142,12 @@ class Host:
             self._thread.join()
         self._greenlet_loop = self._thread = self._runtime = None
 
-    def close(self) -> None:
-        """Close the runtime, and stop the thread even if that fails. Idempotent; the host cannot be used afterwards."""
+    def close(self, *, may_reopen: bool = False) -> None:
+        """Close the runtime, and stop the thread even if that fails. Idempotent, and final unless `may_reopen`."""
+        notice_fork()
         self._reject_own_thread()
         with self._lifecycle_lock():
-            self._closed = True
+            self._closed |= not may_reopen
             try:
                 if self._runtime is not None:
                     self._runtime.cluster.mailbox.call(self._runtime.close())
@@ -169,30 +175,18 @@ def _new_greenlet_loop() -> GreenletLoop | None:
     return GreenletLoop()
 
 
-def watch_fork(holder: object) -> None:
-    """Have `holder.forked()` called in a forked child."""
-    _hosts.add(holder)
-
-
 async def _end_tasks(mailbox: Mailbox) -> None:
     """Cancel all remaining tasks, including calls posted at the last moment, so that no caller waits forever."""
     mailbox.close()
     await end_tasks([task for task in asyncio.all_tasks() if task is not asyncio.current_task()])
 
 
-def _after_fork() -> None:
-    for host in list(_hosts):
-        host.forked()
-
-
 def _at_exit() -> None:
     for host in list(_hosts):
-        if isinstance(host, Host) and host._runtime is not None:
+        if host._runtime is not None:
             # Flush unsent decisions. If that fails, the transaction check resolves them.
             with contextlib.suppress(Exception):
                 host.close()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
 atexit.register(_at_exit)

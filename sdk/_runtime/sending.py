@@ -19,13 +19,13 @@ from __future__ import annotations
 
 import itertools
 import logging
-import time
 from collections.abc import Callable, Container, Generator
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
 
 from tallymq._base import tracing
+from tallymq._base.clock import monotonic
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, numbered, with_header
 from tallymq._base.settings import Settings
@@ -250,7 +250,7 @@ def _presumed_database(work: UnitOfWork) -> Flow[Identity | None]:
     if work.expected is None or not work.is_stamped:
         return None
     yield OPEN
-    known, now = work.expected.identity, time.monotonic()
+    known, now = work.expected.identity, monotonic()
     if known is not None and known.key and known.dialect == work.adapter.dialect:
         if work.outbox_group or now - work.expected.confirmed_at < IDENTITY_AGE_S_MAX:
             return known

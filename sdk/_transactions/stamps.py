@@ -8,10 +8,10 @@ only in the stamped database or its successor.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Container, Generator, Sequence
 from functools import partial
 
+from tallymq._base.clock import monotonic
 from tallymq._db import lineage, steps
 from tallymq._db.checker import Checker
 from tallymq._db.identity import Stamp
@@ -63,8 +63,8 @@ class Ownership:
         return chosen
 
     async def _report(self, transaction_id: str, stamp: Stamp) -> None:
-        if time.monotonic() >= self._report_time:
-            self._report_time, self._reported = time.monotonic() + REPORT_S, set()
+        if monotonic() >= self._report_time:
+            self._report_time, self._reported = monotonic() + REPORT_S, set()
         if stamp in self._reported or len(self._reported) >= REPORTS_MAX:
             return
         self._reported.add(stamp)

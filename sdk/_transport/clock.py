@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 
+from tallymq._base.clock import monotonic
+
 DIFFERENT_MS = 1_000
 """A smaller change of the offset is attributed to network latency."""
 
@@ -42,4 +44,4 @@ class ServiceClock:
 
 
 def _monotonic_ms() -> int:
-    return time.monotonic_ns() // 1_000_000
+    return int(monotonic() * 1_000)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import atexit
-import os
 import time
 from contextlib import suppress
 
 from celery import signals
 from kombu.exceptions import OperationalError
 
+from tallymq._base.forks import notice_fork, watch_fork
 from tallymq._base.settings import TIMEOUT_S_MAX
 from tallymq._inbox.causes import receiver
 from tallymq._runtime import flows
@@ -52,10 +52,14 @@ class Broker:
         )
         self.routing = Routing()
         self.topics = Topics(self.client, options.namespace)
-        self.reset()
+        self._create_threaded_parts()
+        watch_fork(self)
 
-    def reset(self) -> None:
-        """Create the parts that have threads: at the start, and in a forked child."""
+    def forked(self) -> None:
+        """In a forked child, replace the parts whose threads are gone."""
+        self._create_threaded_parts()
+
+    def _create_threaded_parts(self) -> None:
         self.mailboxes = Mailboxes(self.routing, self._read)
         self.background = Background(
             lambda topic, body: self._publish_now(topic, body, {}, EVENT_TIMEOUT_S, is_broadcast=True)
@@ -185,6 +189,7 @@ class Broker:
             self.client().publish(topic, body, timeout_s=timeout_s, **options)
 
     def _publish_later(self, topic: str, body: bytes) -> None:
+        notice_fork()
         if not self._flushes_at_exit:
             # Registered after the client's own function, and so called before it.
             self._flushes_at_exit = True
@@ -197,6 +202,7 @@ _brokers: dict[tuple[Endpoint, Options], Broker] = {}
 
 def broker_of(endpoint: Endpoint, options: Options) -> Broker:
     """Return this process's broker. Raises ConfigurationError."""
+    notice_fork()
     return _brokers.get((endpoint, options)) or _brokers.setdefault((endpoint, options), Broker(endpoint, options))
 
 
@@ -207,12 +213,3 @@ def _before_child_exits(**_arguments: object) -> None:
 
 
 signals.worker_process_shutdown.connect(_before_child_exits)
-
-
-def _after_fork() -> None:
-    for broker in _brokers.values():
-        broker.reset()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)

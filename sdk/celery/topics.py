@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
 from tallymq import exceptions
+from tallymq._base.clock import monotonic
 from tallymq._runtime import flows
 from tallymq.client import Tally
 from tallymq.exceptions import OutcomeUnknown, Refused, TallyError, Unavailable, UnknownTopic
@@ -56,8 +56,8 @@ class Topics:
 
     def ensure_for_outbox(self, topic: str, *, is_broadcast: bool) -> None:
         """Like `ensure`, but an outage is no error. The first `ensure` after it has the waiting rows shipped."""
-        if topic not in self._known and time.monotonic() >= self._next_try.get(topic, 0):
-            self._next_try[topic] = time.monotonic() + OUTBOX_RETRY_S
+        if topic not in self._known and monotonic() >= self._next_try.get(topic, 0):
+            self._next_try[topic] = monotonic() + OUTBOX_RETRY_S
             with suppress(TallyError):
                 self.ensure(topic, is_broadcast=is_broadcast, timeout_s=OUTBOX_WAIT_S)
 

@@ -10,6 +10,7 @@ from typing import Any, Literal, TypeVar, Unpack, cast
 from django.conf import settings
 from django.core.signals import setting_changed
 from django.db import close_old_connections
+from django.db.backends.base.creation import BaseDatabaseCreation
 from django.utils.module_loading import import_string
 
 from tallymq._base.callables import check_function, is_async
@@ -150,6 +151,22 @@ def _changed(*, setting: str, **_others: object) -> None:
 
 
 setting_changed.connect(_changed)
+_destroy_test_db = BaseDatabaseCreation.destroy_test_db
+
+
+@functools.wraps(_destroy_test_db)
+def _disconnect_and_destroy(*arguments: Any, **options: Any) -> None:  # noqa: ANN401 - Django's own
+    """Stop the client before a test runner drops its database, for which Django has no signal.
+
+    The client's connections would block the DROP. Afterwards the alias names the real database again, and a handler
+    that was still running would write to it.
+    """
+    if _client is not None:
+        _client._host.close(may_reopen=True)
+    _destroy_test_db(*arguments, **options)
+
+
+BaseDatabaseCreation.destroy_test_db = _disconnect_and_destroy  # type: ignore[method-assign]
 
 
 def consumer(

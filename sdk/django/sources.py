@@ -6,8 +6,11 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import load_backend
 
+from tallymq._base.threads import at_thread_exit
 from tallymq._db.adapter import Adapter
 from tallymq._db.sources import Source
+
+at_thread_exit.append(connections.close_all)
 
 
 def source_of_alias(alias: str) -> Source:

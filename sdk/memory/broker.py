@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Literal, Protocol, Self
 
+from tallymq._base.clock import monotonic
 from tallymq._base.compression import plain_body
 from tallymq._base.settings import Settings, check_given_name
 from tallymq._base.topics import QUEUES_MAX
@@ -135,7 +136,8 @@ class Broker:
 
     def now_ms(self) -> int:
         """Return the time of its clock in Unix milliseconds. Internal."""
-        return self._core.state.now_ms
+        with self._core.locked():
+            return self._core.state.now_ms
 
     def create_topic(self, name: str, queues: int = QUEUES, *, order: Literal["key"] | None = None) -> None:
         """Create a topic. Creating an identical one again has no effect.
@@ -177,7 +179,7 @@ class Broker:
         such an assertion fails on a slow machine.
         """
         with self._core.locked():
-            self._core.state.stop_clock()
+            self._core.state.clock.stop()
 
     def advance(self, seconds: float) -> None:
         """Advance the clock and run what becomes due: checks, delayed messages, retries and lease expiry.
@@ -207,9 +209,9 @@ class Broker:
         """
         if self._core.is_own_loop():
             raise ConfigurationError("The loop of a client would wait for itself.", hint="await broker.until_idle()")
-        deadline = time.monotonic() + timeout_s
+        deadline = monotonic() + timeout_s
         while not self._core.is_idle():
-            if time.monotonic() >= deadline:
+            if monotonic() >= deadline:
                 raise TimeoutError(self._busy(timeout_s))
             time.sleep(POLL_S)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from tallymq.exceptions import MemoryFull
 from tallymq.memory.state import PRINCIPAL, State
 from tallymq.memory.streams import ReplyQueue
@@ -91,7 +93,8 @@ class ProduceStream:
             if topic and batch.queue_count in topic.earlier_counts and not topic.ordered_by_key:
                 self._tell_once(topic, batch.queue_count)
             hashes = hashes_of_keys(batch.topic, batch.records) if topic and topic.ordered_by_key else ()
-            plain = describe_batch(batch, batch.queue, batch.queue_count, hashes)
+            times_ms = [each and self._state.clock.from_wall_ms(each) for each in batch.delivery_times_ms]
+            plain = describe_batch(replace(batch, delivery_times_ms=times_ms), batch.queue, batch.queue_count, hashes)
             described.append(plain if topic is None else adapt(topic, plain, batch.records))
         return tuple(described)
 

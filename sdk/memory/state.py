@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from tallymq.memory.clock import Clock
 from tallymq.memory.faults import Faults
 from tallymq.memory.shard import Shard
 from tallymq.memory.streams import ReplyQueue, StreamHandler
@@ -42,21 +42,16 @@ class State:
         """Topics that have new messages or new consumer credit."""
         self.armed_ms = 0
         """When the clients' timers fire next; 0 if they must be set again."""
-        self._ahead_ms = time.time_ns() // 1_000_000 - time.monotonic_ns() // 1_000_000
-        self._stopped_at_ms: int | None = None
+        self.clock = Clock()
 
     @property
     def now_ms(self) -> int:
         """Unix milliseconds: monotonic, plus the time that the test has skipped."""
-        return (self._stopped_at_ms or time.monotonic_ns() // 1_000_000) + self._ahead_ms
-
-    def stop_clock(self) -> None:
-        """From now on only `skip_ms` moves the clock."""
-        self._stopped_at_ms = self.now_ms - self._ahead_ms
+        return self.clock.now_ms()
 
     def skip_ms(self, ms: int) -> None:
         """Advance the clock. What becomes due runs when the lock is released."""
-        self._ahead_ms += ms
+        self.clock.skip(ms)
         self.armed_ms = 0
 
     def apply(self, command: Command, bodies: Sequence[bytes] = ()) -> Result:

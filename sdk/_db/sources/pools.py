@@ -6,6 +6,7 @@ import inspect
 import time
 from typing import Any
 
+from tallymq._base.clock import monotonic
 from tallymq._db.adapter import Adapter, adapter_of
 from tallymq._db.sources.source import Source
 from tallymq._db.steps import Statement, number
@@ -75,12 +76,12 @@ def from_psycopg2_pool(pool: Any) -> Source:
         )
 
     def take() -> Any:
-        deadline = time.monotonic() + POOL_WAIT_S
+        deadline = monotonic() + POOL_WAIT_S
         while True:
             try:
                 return pool.getconn()
             except psycopg2.pool.PoolError:
-                if pool.closed or time.monotonic() >= deadline:
+                if pool.closed or monotonic() >= deadline:
                     raise
             time.sleep(_POOL_POLL_S)
 

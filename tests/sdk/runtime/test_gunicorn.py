@@ -1,4 +1,4 @@
-"""A client created before gunicorn forks works in each worker."""
+"""A client created before gunicorn or uWSGI forks works in each worker."""
 
 import os
 import signal
@@ -27,21 +27,26 @@ ROUNDS_MIN, ROUNDS_MAX = 5, 200
 pytestmark = pytest.mark.needs_fork
 
 
-class Site:
-    """gunicorn with the application loaded before its workers are forked."""
+def gunicorn(address: str, folder: Path) -> list[str]:
+    command = [sys.executable, "-m", "gunicorn", "--preload", "--workers", str(WORKERS), "--bind", address]
+    command += ["--pythonpath", str(Path(__file__).parents[1]), "--worker-tmp-dir", str(folder)]
+    return [*command, "--no-control-socket", "--timeout", "300", "gunicorn_program:application"]
 
-    def __init__(self, url: str, topic: str, folder: Path) -> None:
+
+def uwsgi(address: str, _folder: Path) -> list[str]:
+    """uWSGI forks without running Python's fork hooks."""
+    command = [str(Path(sys.executable).with_name("pyuwsgi")), "--master", "--need-app", "--die-on-term"]
+    command += ["--processes", str(WORKERS), "--threads", "4", "--http-socket", address]
+    return [*command, "--wsgi-file", str(Path(__file__).parents[1] / "gunicorn_program.py")]
+
+
+class Site:
+    """A web server with the application loaded before its workers are forked."""
+
+    def __init__(self, server, url: str, topic: str, folder: Path) -> None:
         self.address = f"127.0.0.1:{free_port()}"
-        self.log = folder / "gunicorn.txt"
-        command = [sys.executable, "-m", "gunicorn", "--preload", "--workers", str(WORKERS), "--bind", self.address]
-        command += [
-            "--pythonpath",
-            str(Path(__file__).parents[1]),
-            "--worker-tmp-dir",
-            str(folder),
-            "--no-control-socket",
-        ]
-        command += ["--timeout", "300", "gunicorn_program:application"]
+        self.log = folder / "server.txt"
+        command = server(self.address, folder)
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(
                 command,
@@ -67,9 +72,9 @@ class Site:
             return False
 
 
-@pytest.fixture
-def site(cluster: Cluster, topic: str, tmp_path: Path) -> Iterator[Site]:
-    made = Site(cluster.url, topic, tmp_path)
+@pytest.fixture(params=[gunicorn, uwsgi])
+def site(request: pytest.FixtureRequest, cluster: Cluster, topic: str, tmp_path: Path) -> Iterator[Site]:
+    made = Site(request.param, cluster.url, topic, tmp_path)
     try:
         yield made
     finally:
@@ -77,10 +82,10 @@ def site(cluster: Cluster, topic: str, tmp_path: Path) -> Iterator[Site]:
 
 
 @pytest.mark.long
-def test_a_tally_made_before_gunicorn_forks_publishes_once_from_each_worker(
+def test_a_tally_made_before_the_server_forks_publishes_once_from_each_worker(
     cluster: Cluster, topic: str, site: Site
 ) -> None:
-    wait_for("gunicorn", site.is_ready)
+    wait_for("the server", site.is_ready)
     asked: list[tuple[int, str]] = []
     with ThreadPoolExecutor(CALLERS) as callers:
         for round_ in range(ROUNDS_MAX):
