@@ -43,8 +43,9 @@ class Tally(Registry):
         service: The name of this service, the same in all of its processes. It is the default for `group` and for the
             groups of consumers. If you rename the service, pass the old name as `group` to the client and to its
             consumers.
-        database: The service's database: a URL, an SQLAlchemy engine or session maker, a pool, or a function that
-            connects. It is the default for `inbox` and, given a `service` or `group`, for `checker`.
+        database: The service's database: a URL, an SQLAlchemy engine, session maker or scoped session (such as
+            Flask-SQLAlchemy's `db.session`), a pool, or a function that connects. It is the default for `inbox` and,
+            given a `service` or `group`, for `checker`.
         group: The producer group, needed for transactions. Its members answer checks for one another, so they must
             share one database.
         checker: The database that holds the marker rows: a URL, an SQLAlchemy engine, a pool, or a function that

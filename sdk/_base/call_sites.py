@@ -10,7 +10,7 @@ from typing import NamedTuple
 log = logging.getLogger("tallymq")
 
 CALL_SITES_MAX = 1_000
-_LIBRARIES = {"tallymq", "contextlib", "celery", "kombu", "django", "django_tasks", "sqlalchemy"}
+_LIBRARIES = {"tallymq", "contextlib", "celery", "kombu", "django", "django_tasks", "sqlalchemy", "flask_sqlalchemy"}
 
 _logged: set[tuple[CallSite, str]] = set()
 

@@ -147,6 +147,11 @@ def packages_of(value: object) -> set[str]:
     return {each.__module__.partition(".")[0] for each in value.__class__.__mro__}
 
 
+def unscoped(db: Any) -> Any:
+    """Return the current session of SQLAlchemy's scoped session. Return any other value unchanged."""
+    return db() if hasattr(db, "session_factory") and callable(db) else db
+
+
 def adapter_of(connection: object) -> Adapter:
     """Return the adapter for a connection or session. Raises ConfigurationError for an unsupported one."""
     # Use __class__ and not type(), because the proxies of instrumentation libraries forward only __class__.

@@ -23,6 +23,7 @@ from dataclasses import replace
 from typing import Any
 
 from tallymq._base.records import HEADER_BYTES_MAX, HEADERS_MAX, RECORD_BYTES_MAX, Outgoing
+from tallymq._db.adapter import unscoped
 from tallymq._db.intercept import unwrapped
 from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import DERIVED_HEADER, REPAIR_HEADER, REPAIR_HELD, derived_value
@@ -139,7 +140,5 @@ def receiver(*, has_inbox: bool) -> Iterator[None]:
 
 
 def _key(connection: Any) -> int:  # noqa: ANN401 - a connection, or any kind of SQLAlchemy's sessions
-    connection = unwrapped(connection)
-    if hasattr(connection, "session_factory") and callable(connection):
-        connection = connection()
+    connection = unscoped(unwrapped(connection))
     return id(getattr(connection, "sync_session", connection))

@@ -119,6 +119,7 @@ class Inbox:
         self._sender = sender
         self._group = group
         self._kept: tuple[Adapter, Any] | None = None
+        self._between_calls: Callable[[], None] = lambda: None
         self._claim = InboxClaim(group)
         self._cause = Cause()
         self._progress: tuple[InboxClaim, int] | None = None
@@ -228,6 +229,7 @@ class Inbox:
                 for number, call in enumerate(calls):
                     if number:
                         yield from guard.flush(is_last=False)
+                        self._between_calls()
                         adapter.expire(connection)
                     self._progress = (self._claim, number + 1)
                     self._set_cause(messages, number)
@@ -355,6 +357,10 @@ class Inbox:
         return (yield from self._try_transaction(body))
 
     def _try_transaction(self, body: Body) -> Flow[bool]:
+        with self._source.around_transaction() as self._between_calls:
+            return (yield from self._transact(body))
+
+    def _transact(self, body: Body) -> Flow[bool]:
         adapter, connection = self._kept or (
             yield (self._source.open_async if self._is_async else self._source.open_blocking)()
         )

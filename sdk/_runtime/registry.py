@@ -19,7 +19,7 @@ from tallymq._consume.handlers import ConsumerSpec, Handler
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import signature_of, warn_if_not_decoded
-from tallymq._db.adapter import adapter_of, packages_of
+from tallymq._db.adapter import adapter_of, packages_of, unscoped
 from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
@@ -182,6 +182,7 @@ class Registry(ABC):
     def _transaction_on(self, connection: object, timeout_s: float | None) -> UnitOfWork:
         """Return a new transaction for a block, or the handler's if `connection` is a handler's `db`."""
         self._require_checker("transaction()")
+        connection = unscoped(connection)
         adapter = adapter_of(connection)
         if adapter.is_async and not self._takes_async:
             raise ConfigurationError("A Tally takes blocking connections.", hint="Use AsyncTally with an async one.")
@@ -207,6 +208,7 @@ class Registry(ABC):
         options: MessageOptions,
     ) -> Outgoing | None:
         """Queue the message of a publish() for the commit of `db`. Without `db`, return it to be sent at once."""
+        db = unscoped(db)
         with self._transactions.publishing(db):
             sent = outgoing(topic, body, self.settings.compression, self.settings.encoder, **options)
             if request_id is not None:
@@ -232,7 +234,7 @@ class Registry(ABC):
     def _connection_of(self, transaction: object) -> object:
         """Return the connection of a `Transaction`. Any other value is assumed to be a connection or a session."""
         if not isinstance(transaction, BaseTransaction):
-            return transaction
+            return unscoped(transaction)
         transaction._require_open()
         return transaction._work.connection
 

@@ -7,6 +7,7 @@ the messages; rolling back a savepoint withdraws those that were published in it
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -17,6 +18,7 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionm
 from sqlalchemy.pool import ConnectionPoolEntry, Pool, PoolResetState
 
 from tallymq._base import tracing
+from tallymq._base.call_sites import CallSite
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
@@ -27,6 +29,7 @@ from tallymq._runtime.open_transactions import OpenTransactions
 from tallymq._runtime.sending import UnitOfWork
 from tallymq._sqlalchemy.adapter import adapter_for, need_transactions
 from tallymq._sqlalchemy.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
+from tallymq._sqlalchemy.dropped import publishing_site, warn_of_dropped
 from tallymq._sqlalchemy.events import (
     follow,
     has_changes,
@@ -36,6 +39,7 @@ from tallymq._sqlalchemy.events import (
     too_late,
     was_refused,
 )
+from tallymq._sqlalchemy.scoped import PinningRegistry
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
 
@@ -49,16 +53,19 @@ _AUTOCOMMIT = "tallymq autocommit"
 """A key of session.info: the error that explains why the open transaction cannot send messages."""
 _ENGINES = "tallymq engines"
 """A key of session.info: the engines on which the open transaction has begun, each with its root transaction."""
+_HAS_COMMITTED = "tallymq has committed"
+"""A key of session.info: an earlier transaction of the session has committed."""
 _UNCOMMITTED = "tallymq uncommitted"
 """A key of connection.info: a session has written markers on the connection, and has not committed them."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Published:
-    """A message and its timeout."""
+    """A message, its timeout, and the line that published it."""
 
     outgoing: Outgoing
     timeout_s: float
+    site: CallSite | None
 
 
 @dataclass
@@ -83,6 +90,8 @@ class _Pending:
     delivery_path: DeliveryPath | None = None
     """The delivery path, reported once the transaction has committed."""
     has_committed: bool = False
+    is_outcome_known: bool = False
+    """Whether the program knows what became of the messages: it called commit() or rollback(), or got an error."""
     has_own_listener: bool = False
     """Whether the commit is left to a listener on the session itself, which runs after those of its class."""
     crash: SimulatedCrash | None = None
@@ -96,6 +105,15 @@ class _Pending:
     def report_failures(self) -> None:
         for failure in drop_failures(self.messages):
             failure.report()
+
+    def report_dropped(self) -> None:
+        if not self.is_outcome_known:
+            self.is_outcome_known = True
+            warn_of_dropped(each.site for each in self.messages if isinstance(each, _Published))
+
+    def __del__(self) -> None:
+        # The session may never have been closed.
+        self.report_dropped()
 
     def release_claims(self) -> None:
         """Let checks decide the stored messages whose outcome has not been reported."""
@@ -123,6 +141,7 @@ class Binding:
         event.listen(self.session_class, "before_commit", self._once(self._before_commit))
         event.listen(self.session_class, "after_flush_postexec", self._once(self._after_flush))
         event.listen(self.session_class, "after_commit", self._once(self._after_commit))
+        event.listen(self.session_class, "after_rollback", self._once(self._after_rollback))
         event.listen(self.session_class, "after_transaction_end", self._once(self._after_transaction_end))
         self._transactions.bindings.append(self)
 
@@ -152,7 +171,7 @@ class Binding:
         if pending.is_collected and _is_ending(pending.root) and not sqlalchemy_is_flushing(session):
             raise ConfigurationError("The session is committing already; publish before commit().")
         note_message([*_begun(session), session.bind])
-        self._queue(session, pending, _Published(tracing.created(outgoing), timeout_s))
+        self._queue(session, pending, _Published(tracing.created(outgoing), timeout_s, publishing_site()))
 
     def add_failure(self, given: object, failure: FailedPublish) -> None:
         """Have the session's commit report a failed publish."""
@@ -224,6 +243,7 @@ class Binding:
         if not _is_outermost_commit(session):
             return
         pending = self._pending(session) or self._new_pending(session)
+        pending.is_outcome_known = True
         sending.require_awaited(pending.unawaited_starts)
         pending.is_collected = False
         pending.report_failures()
@@ -303,6 +323,7 @@ class Binding:
             pending.messages.clear()
             raise too_late()
         pending.has_committed = True
+        session.info[_HAS_COMMITTED] = True
         pending.marked_info.pop(_UNCOMMITTED, None)
         try:
             while pending.stored:
@@ -313,6 +334,11 @@ class Binding:
             pending.crash = crash
         finally:
             pending.release_claims()
+
+    def _after_rollback(self, session: Session) -> None:
+        # After the rollback of a savepoint, the root is still active.
+        if (pending := self._pending(session)) is not None and not pending.root.is_active:
+            pending.is_outcome_known = True
 
     def _after_transaction_end(self, session: Session, transaction: SessionTransaction) -> None:
         pending = self._pending(session)
@@ -328,6 +354,9 @@ class Binding:
         del session.info[self._key]
         for stop in pending.stops:
             stop()
+        # An exception explains the loss, unless the messages may be about rows that have committed.
+        pending.is_outcome_known |= sys.exception() is not None and _HAS_COMMITTED not in session.info
+        pending.report_dropped()
         if pending.crash is not None:
             raise pending.crash
         # The messages were stored, but no commit was confirmed. It may have failed, or only its reply was lost.
@@ -396,6 +425,7 @@ def _plain(session: Any) -> Any:
 def class_of_blocking(target: object) -> type[Session]:
     """Return the class to bind for a Session class, sessionmaker or scoped_session. Raises ConfigurationError."""
     if isinstance(target, scoped_session):
+        PinningRegistry.of(target)
         target = target.session_factory
     if isinstance(target, sessionmaker):
         target = target.class_
@@ -407,6 +437,7 @@ def class_of_blocking(target: object) -> type[Session]:
 def class_of_async(target: object) -> type[Session]:
     """Return the blocking class behind an AsyncSession class or async_sessionmaker. Raises ConfigurationError."""
     if isinstance(target, async_scoped_session):
+        PinningRegistry.of(target)
         target = target.session_factory
     if isinstance(target, async_sessionmaker):
         chosen = target.kw.get("sync_session_class")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -13,24 +14,55 @@ from sqlalchemy.engine import Engine, make_url
 from sqlalchemy.util import greenlet_spawn
 
 from tallymq._db import url_options, urls
-from tallymq._db.adapter import DRIVERS, Adapter
+from tallymq._db.adapter import DRIVERS, Adapter, packages_of
 from tallymq._db.sources import mysql_tls
 from tallymq._db.sources.by_url import MEMORY, in_memory, require_installed
 from tallymq._db.sources.source import Source
+from tallymq._sqlalchemy.scoped import PinningRegistry, is_scoped
 from tallymq.exceptions import ConfigurationError
 
 _MYSQL_FAMILIES = {"mysql", "mariadb"}
 
 
 def from_object(where: Any) -> Source:
-    """Return the source of an engine or a session maker. Raises ConfigurationError."""
+    """Return the source of an engine, a session maker or a scoped session. Raises ConfigurationError."""
     if hasattr(where, "connect") and hasattr(where, "dialect"):
         return _from_engine(where)
+    if is_scoped(where):
+        return _from_scoped(where)
     if callable(where):
         source = Source(where, pooled=True)
-        source.gives_sessions = True
+        source.engine_source = partial(_from_bind, where)
         return source
     raise ConfigurationError("From SQLAlchemy, give an engine or a session maker.")
+
+
+def _from_scoped(scoped: Any) -> Source:
+    source = Source(scoped, pooled=True)
+    registry = PinningRegistry.of(scoped)
+    extension = getattr(scoped.session_factory, "kw", {}).get("db")
+    if "flask_sqlalchemy" in packages_of(extension) and hasattr(extension, "_app_engines"):
+        from tallymq._sqlalchemy.flask import Application
+
+        application = Application(extension, registry)
+        source.around_transaction = application.around_transaction
+        source.engine_source = partial(_from_later_engine, application.engine)
+    else:
+        source.around_transaction = registry.around_transaction
+        source.engine_source = partial(_from_bind, scoped.session_factory)
+    return source
+
+
+def _from_bind(make_session: Callable[[], Any]) -> Source:
+    # Making a session does not connect.
+    if (engine := getattr(make_session(), "bind", None)) is None:
+        raise ConfigurationError("The session maker is bound to no single engine.", hint="Give it bind=engine.")
+    return from_object(engine)
+
+
+def _from_later_engine(engine: Callable[[], Engine]) -> Source:
+    """Return a source of private connections, for an engine that need not exist until one is opened."""
+    return Source(lambda: _from_engine(engine()).unpooled.open())
 
 
 def _from_engine(engine: Any) -> Source:

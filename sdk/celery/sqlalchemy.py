@@ -38,6 +38,7 @@ from sqlalchemy.orm import (
 from tallymq._base.records import outgoing
 from tallymq._db.guard import guard_of
 from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session, async_sessionmaker
+from tallymq._sqlalchemy.dropped import is_reported_elsewhere
 from tallymq._sqlalchemy.events import listen, release_quietly
 from tallymq._sqlalchemy.writes import Writes
 from tallymq.celery.notices import warn_once
@@ -168,6 +169,7 @@ class Sessions:
     ) -> None:
         """Publish with that transaction."""
         context = copy_context()
+        context.run(is_reported_elsewhere.set, True)
 
         def publish(session: Session) -> None:
             context.run(lambda: self._tally.publish(session, topic, body, timeout_s=timeout_s, **options))

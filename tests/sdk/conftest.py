@@ -106,3 +106,9 @@ def place() -> Iterator[Broker]:
 def path(bank: Bank) -> Path:
     """Li Lei's bank."""
     return bank("lilei")
+
+
+@pytest.fixture
+def unlogged_call_sites(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the warnings that are logged once for each line appear again, as in a new process."""
+    monkeypatch.setattr("tallymq._base.call_sites._logged", set())

@@ -42,15 +42,11 @@ def source_of(where: object) -> Source:
         return Source(where)
     raise ConfigurationError(
         f"A {type(where).__module__}.{type(where).__qualname__} is not a source of connections.",
-        hint="Give a URL, an engine, a pool or a function that connects. An inbox may also be a session maker.",
+        hint="Give a URL, an engine, a pool or a function that connects. database= and inbox= also take a session "
+        "maker or a scoped session, such as db.session.",
     )
 
 
 def without_sessions(source: Source) -> Source:
     """Return the source of a session maker's engine, or else the source itself. Raises ConfigurationError."""
-    if not source.gives_sessions:
-        return source
-    # Making a session does not connect.
-    if (engine := getattr(source.open(), "bind", None)) is None:
-        raise ConfigurationError("The session maker is bound to no single engine.", hint="Give it bind=engine.")
-    return source_of(engine)
+    return source if source.engine_source is None else source.engine_source()

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from tallymq._db.adapter import Adapter, adapter_of
 from tallymq.exceptions import ConfigurationError
+
+
+def _no_context() -> AbstractContextManager[Callable[[], None]]:
+    return nullcontext(lambda: None)
 
 
 class Source:
@@ -30,14 +35,23 @@ class Source:
         """Sets up a blocking connection of `open_own` that is kept for frequent statements."""
         self.open_own = open_
         """Opens a connection for checks: like `open`, but without the application's engine listeners."""
-        self.gives_sessions = False
-        """True if it opens ORM sessions."""
+        self.engine_source: Callable[[], Source] | None = None
+        """Set if it opens ORM sessions. Returns the source of their engine, or raises ConfigurationError."""
+        self.around_transaction: Callable[[], AbstractContextManager[Callable[[], None]]] = _no_context
+        """Surrounds each transaction of an inbox, from `open` to `give_back`. It gives a function that a group commit
+        calls between two calls of the handler.
+        """
         self.open_for_async: Callable[[], Any] | None = None
         """Opens connections for async handlers, if `open` gives blocking ones."""
         self.unpooled = self
         """An equivalent source outside the pool. It is for work that transactions wait for while they may hold every
         connection of the pool.
         """
+
+    @property
+    def gives_sessions(self) -> bool:
+        """Whether it opens ORM sessions."""
+        return self.engine_source is not None
 
     def open_blocking(self) -> tuple[Adapter, Any]:
         """Return an adapter and a blocking connection. Raises ConfigurationError if the connection is async."""

@@ -11,7 +11,7 @@ import aiosqlite
 import pytest
 from sqlalchemy import StaticPool, create_engine
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from sqlalchemy.orm import scoped_session, sessionmaker
+from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Message, Retry, Tally, Tls, Unavailable
 from tallymq._db.sources import by_url
@@ -113,7 +113,7 @@ def test_an_engine_with_a_creator_is_taken_for_what_it_opens(path: Path) -> None
 def test_a_transaction_requires_a_connection_or_session(tally: Tally, path: Path) -> None:
     engine = create_engine(f"sqlite:///{path}")
     with contextlib.closing(sqlite3.connect(path)) as connection:
-        for wrong in (engine, sessionmaker(engine), scoped_session(sessionmaker(engine)), connection.cursor()):
+        for wrong in (engine, sessionmaker(engine), connection.cursor()):
             with pytest.raises(ConfigurationError, match="Give a connection or a session"):
                 tally.transaction(wrong)
 

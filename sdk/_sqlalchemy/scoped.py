@@ -1,0 +1,187 @@
+"""Makes an application's `scoped_session` return the inbox's session while a handler's transaction is open."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any
+
+from sqlalchemy import event
+from sqlalchemy.engine import Connection
+from sqlalchemy.orm import Session, scoped_session
+
+from tallymq._base.call_sites import call_site
+from tallymq._db.guard import current_guards, guard_of
+from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session
+from tallymq.exceptions import ConfigurationError
+
+_NO_SCOPE = object()
+_USED_AT = "tallymq used in a handler"
+"""A key of session.info: the line at which a handler first used a session that is not its own."""
+_HAS_FAILED = "tallymq inner scope has failed"
+"""A key of session.info: an exception has ended an inner scope, whose work is not rolled back yet."""
+_SEPARATE = (
+    "%s:%d uses a scoped session that commits outside the handler's transaction, so its work may happen twice. Give "
+    "the client that scoped session as database=, and use it in the handler's own scope"
+)
+
+
+@dataclass(slots=True)
+class Pin:
+    """The session of one inbox transaction, and the scopes that get it."""
+
+    session: Any
+    scope: object
+    thread: int | None
+    """If set, every other scope that the handler enters on this thread gets the session too."""
+    inner_scopes: dict[object, BaseException | None] = field(default_factory=dict)
+    """Those other scopes that have used the session, each with the exception that was being handled at that time."""
+    has_ended: bool = False
+    """Tasks that the handler has started may outlive the transaction, and keep a copy of its context."""
+
+
+class PinningRegistry:
+    """Stands in for the registry of a scoped session. Outside of handlers it passes every call on."""
+
+    def __init__(self, scoped: Any) -> None:
+        self._plain = scoped.registry
+        self._factory = scoped.session_factory
+        self._is_async = isinstance(scoped, async_scoped_session)
+        self._pin: ContextVar[Pin | None] = ContextVar("tallymq pinned session", default=None)
+
+    @classmethod
+    def of(cls, scoped: Any) -> PinningRegistry:
+        """Return a scoped session's registry, which is installed on first use."""
+        if not isinstance(scoped.registry, cls):
+            scoped.registry = cls(scoped)
+        registry: PinningRegistry = scoped.registry
+        return registry
+
+    # The interface of SQLAlchemy's registries
+
+    def __call__(self) -> Any:
+        if (pin := self.current_pin()) is None:
+            return _watched(self._plain())
+        if (scope := self.scope()) != pin.scope:
+            pin.inner_scopes.setdefault(scope, sys.exception())
+        return pin.session
+
+    def has(self) -> bool:
+        """Return whether the scope has a session. An inner scope has none, so its `remove()` closes nothing."""
+        pin = self.current_pin()
+        return bool(self._plain.has() if pin is None else self.scope() == pin.scope)
+
+    def clear(self) -> None:
+        """Forget the scope's session. A pin stays, because a new session would commit by itself."""
+        pin = self.current_pin()
+        if pin is None or self._is_scope_private():
+            self._plain.clear()
+        elif (scope := self.scope()) in pin.inner_scopes and sys.exception() not in (pin.inner_scopes.pop(scope), None):
+            _require_rollback(pin.session)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._plain, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        object.__setattr__(self._plain if name in {"createfunc", "scopefunc", "registry"} else self, name, value)
+
+    # For the inbox
+
+    def scope(self) -> object:
+        """Return the key of the current scope."""
+        try:
+            return getattr(self._plain, "scopefunc", threading.get_ident)()
+        except Exception:  # noqa: BLE001 - a function that looks for the current request may raise anything
+            return _NO_SCOPE
+
+    def current_pin(self) -> Pin | None:
+        """Return the pin that applies to the caller."""
+        pin = self._pin.get()
+        if pin is None or pin.has_ended:
+            return None
+        return pin if pin.thread == threading.get_ident() or pin.scope == self.scope() else None
+
+    @contextmanager
+    def pinned(self, *, covers_inner_scopes: bool = False) -> Iterator[Pin]:
+        """Give the current scope a session that no other worker has.
+
+        If there is no scope outside of requests, handlers must enter one of their own, so those scopes are covered too.
+        """
+        scope = self.scope()
+        pin = Pin(
+            session=self._plain() if self._is_scope_private() else self._factory(),
+            scope=scope,
+            thread=threading.get_ident() if covers_inner_scopes or scope is _NO_SCOPE else None,
+        )
+        self._pin.set(pin)
+        try:
+            yield pin
+        finally:
+            pin.has_ended = True
+
+    @contextmanager
+    def around_transaction(self) -> Iterator[Callable[[], None]]:
+        """See `Source.around_transaction`."""
+        with self.pinned():
+            yield lambda: None
+
+    def _is_scope_private(self) -> bool:
+        """Return whether the scope is the worker's thread or task. Other keys, such as None, may be shared."""
+        if not self._is_async:
+            return self.scope() in (threading.get_ident(), threading.current_thread())
+        scope = self.scope()
+        return isinstance(scope, asyncio.Task) and scope is asyncio.current_task()
+
+
+def is_scoped(value: object) -> bool:
+    """Return whether a value is a scoped session, blocking or async."""
+    return isinstance(value, scoped_session | async_scoped_session)
+
+
+def _require_rollback(session: Any) -> None:
+    """Keep the unfinished work of a failed inner scope from committing. A session of its own would discard it."""
+    guard = guard_of(session)
+    if guard is not None and (not guard.is_idle or session.new or session.dirty or session.deleted):
+        session.info[_HAS_FAILED] = True
+        event.listen(_blocking(session), "before_commit", _refuse_after_failure)
+        event.listen(_blocking(session), "after_rollback", _forget_failure)
+
+
+def _refuse_after_failure(session: Session) -> None:
+    if _HAS_FAILED in session.info:
+        raise ConfigurationError(
+            "An application context or a session scope failed inside the handler. Its unfinished work cannot commit.",
+            hint="Let the error propagate, or roll the session back where you catch the error.",
+        )
+
+
+def _forget_failure(session: Session) -> None:
+    session.info.pop(_HAS_FAILED, None)
+
+
+def _blocking(session: Any) -> Any:
+    return getattr(session, "sync_session", session)
+
+
+def _is_in_handler() -> bool:
+    return any(guard.is_in_call for guard in current_guards())
+
+
+def _watched(session: Any) -> Any:
+    """Return a session. If a handler uses it beside its own, have its commit log a warning."""
+    if _is_in_handler() and guard_of(session) is None and _USED_AT not in session.info:
+        session.info[_USED_AT] = call_site()
+        event.listen(_blocking(session), "after_commit", _warn_of_commit)
+    return session
+
+
+def _warn_of_commit(session: Session) -> None:
+    is_joined = isinstance(session.bind, Connection) and session.bind.in_transaction()
+    if _is_in_handler() and not is_joined and guard_of(session) is None:
+        session.info[_USED_AT].log_once(logging.WARNING, _SEPARATE)
