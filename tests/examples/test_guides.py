@@ -11,7 +11,7 @@ ROOT = Path(__file__).resolve().parents[2]
 GUIDES = ROOT / "docs" / "guides"
 EXAMPLES = [
     path
-    for folder in ("python", "celery", "django", "tasks", "fastapi", "webhooks")
+    for folder in ("python", "celery", "django", "tasks", "fastapi", "flask", "webhooks")
     for path in (ROOT / "examples" / folder).rglob("*.py")
 ]
 NAMES = {
