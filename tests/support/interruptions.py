@@ -32,8 +32,10 @@ class Interruption:
         return error is self.error
 
     def _on_event(self, frame, event, _argument) -> None:
-        if not frame.f_globals.get("__name__", "").startswith("tallymq.") or frame.f_code.co_name == "__del__":
+        if not frame.f_globals.get("__name__", "").startswith("tallymq."):
             return
+        if any(each.f_code.co_name == "__del__" for each in (frame, frame.f_back)):
+            return  # Python ignores an exception there.
         self._is_counting |= frame.f_code.co_name == self._after
         # An exception from the profiler would skip the handlers of a generator that is being resumed.
         is_start = event == "call" and not frame.f_code.co_flags & inspect.CO_GENERATOR

@@ -94,4 +94,5 @@ async def test_a_cancelled_commit_leaves_nothing_open(place, path, is_session):
             if not sending.cancelled():
                 break
         await sending
+        assert turns > 0
     await engine.dispose()
