@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tallymq import DeliveryPath
-from tallymq._base.records import Outgoing
+from tallymq import AsyncTally, DeliveryPath
+from tallymq._base.records import Outgoing, outgoing
 from tallymq._outbox import leases
 from tallymq._outbox.halves import HalfShipper
 from tallymq._produce.batcher import HalfHandle
@@ -21,8 +21,9 @@ from tallymq.exceptions import refusal_error
 from tests.sdk.conftest import Bank, ask
 from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, numbers_of, put, spend
 from tests.sdk.transactions.test_transactions import transactions
+from tests.support.faulty_broker import FaultyBroker, Frame
 from tests.support.nodes import Cluster
-from tests.support.waiting import wait_for
+from tests.support.waiting import until, wait_for
 
 pytestmark = pytest.mark.usefixtures("by_halves")
 
@@ -154,3 +155,18 @@ def test_a_false_already_decided_reply_loses_nothing(
         tally.start()
         wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
         assert sorted(seen.wait(5)) == list(range(5))
+
+
+async def test_an_unanswered_coordinator_is_left_to_the_check() -> None:
+    """The shipper prepares without a claim, and gets no handle with which to close the transaction."""
+    with FaultyBroker() as broker:
+        broker.on_frame = Frame.deliver_and_drop_reply
+        async with AsyncTally(broker.url, group="bank", shutdown_timeout_s=0.1) as tally:
+            engine = tally._runtime.engine
+            messages = [outgoing("orders", number) for number in range(2)]
+            preparing = asyncio.create_task(CrossShardPreparer(engine).prepare(messages, engine.loop.time() + 60))
+            await until(broker.in_doubt)
+            assert any(map(engine.is_open, broker.in_doubt()))
+            preparing.cancel()
+            await asyncio.wait([preparing])
+            assert not any(map(engine.is_open, broker.in_doubt()))
