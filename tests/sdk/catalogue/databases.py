@@ -27,6 +27,10 @@ EXTRAS = {
             " AS 'UPDATE account SET balance = balance - amount WHERE id = 1 RETURNING balance'"
         ),
         (
+            "CREATE FUNCTION record_durability() RETURNS void LANGUAGE sql AS $$UPDATE account"
+            " SET balance = balance + 1 WHERE id = 3 AND current_setting('synchronous_commit') = 'remote_apply'$$"
+        ),
+        (
             "CREATE PROCEDURE credit(amount int) LANGUAGE sql"
             " AS 'UPDATE account SET balance = balance + amount WHERE id = 2'"
         ),

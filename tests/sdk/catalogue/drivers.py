@@ -63,6 +63,7 @@ class Application:
         self.driver, self.url, self.configure, self.options = driver, url, configure, options
         self.cleanup = contextlib.ExitStack()
         self.latest = None
+        self.on_take = lambda _db: None
         self.pool = self.make_pool() if pool else None
 
     def source(self):
@@ -94,6 +95,7 @@ class Application:
         self.cleanup.callback(self.close, db)
         if self.configure:
             self.configure(db)
+        self.on_take(db)
         return db
 
     def close(self, db):
@@ -243,7 +245,9 @@ class SqlAlchemy(Application):
         return self.sessions or self.engine
 
     def take(self):
-        return self.cleanup.enter_context(blocking(self.sessions() if self.sessions else self.engine.connect()))
+        db = self.cleanup.enter_context(blocking(self.sessions() if self.sessions else self.engine.connect()))
+        self.on_take(db)
+        return db
 
     def behind(self, _db):
         return None

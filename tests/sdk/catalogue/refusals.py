@@ -57,3 +57,30 @@ def refusal_of(driver, program, mode):
         if is_driver and fnmatchcase(program, each.program) and mode in each.modes.split():
             return each
     return None
+
+
+def allowed_errors(program):
+    """Return parts of the errors with which a generated program may be refused, although a release ran it.
+
+    Each comment names the test or the program that loses an effect without the refusal.
+    """
+    failures = {"duplicate", "orphan", "failed_commit"}
+    work = {"write", "add", "publish", "durable", "swallow", "savepoint"} | failures
+    drops_work = set()
+    has_work = False
+    for step in program.steps.split():
+        has_work |= step in work
+        if has_work and step in {"rollback", "close"} | failures:
+            drops_work.add(step)
+        has_work &= step not in {"commit", "rollback"}
+    allowed = []
+    if drops_work and program.mode != "block":
+        # caught_error_and_rollback
+        allowed.append("rolled back by its own call")
+    if drops_work and "discard" in program.listeners:
+        # after_commit_sends_mail
+        allowed.append("after_commit and rollback listeners")
+    if "close" in drops_work:
+        # test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message
+        allowed.append(UNDONE)
+    return allowed

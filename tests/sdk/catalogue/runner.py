@@ -3,6 +3,7 @@
 It is a process of its own, so that it can have other drivers or a released client. It uses only the client's public
 API. With the argument `bare` it cannot import the client, so the oracle is free of any process-wide patch.
 With `silent-handlers`, for a release whose handlers cannot publish, they use the bare driver's stand-in for `publish`.
+After an empty line, the next program runs in a process that has had no transaction yet.
 """
 
 import asyncio
@@ -10,6 +11,7 @@ import contextlib
 import faulthandler
 import inspect
 import json
+import os
 import re
 import sys
 import traceback
@@ -20,9 +22,10 @@ from django.test.utils import override_settings
 
 from tests.sdk.catalogue.bridge import blocking, spawn, unwrapped, wait
 from tests.sdk.catalogue.drivers import DRIVERS, set_up_django
+from tests.sdk.catalogue.generated import Generated, Interpreter
 
 DEADLINE_S = 60
-IDLE_S = 20
+IDLE_S = 4
 CHECK_ROUNDS = 5
 
 
@@ -38,6 +41,7 @@ class Run:
         self.client_options = client_options
         self.client = contextlib.ExitStack()
         self.broker = None
+        self.binds_sessions = False
         self.results, self.errors, self.listed = {}, [], []
 
     def call(self, number, db, publish):
@@ -79,6 +83,8 @@ class Run:
             options |= self.client_options
             tally = blocking(kind(self.broker.url, group="bank", checker=self.app.checker(), **options))
         self.client.callback(tally.close)
+        if self.binds_sessions:
+            tally.bind(self.app.sessions)
         return tally
 
     def settle(self):
@@ -97,16 +103,26 @@ class Run:
                 self.call(number, db, partial(self.record, db))
         return db
 
+    def bare_calls(self, *, closes):
+        """Like `bare`, but each call gets a new session, as a handler does. The program may close its connection."""
+        db = None
+        for number in range(self.times):
+            if db is None or closes or self.driver.kind == "session":
+                db = self.app.take()
+            with contextlib.suppress(Exception) if closes else self.noting_errors(), self.app.committing(db):
+                self.call(number, db, partial(self.record, db))
+
     def block(self):
         tally, db = self.start_client(), self.app.take()
         with self.noting_errors(), tally.transaction(db) as tx:
-            self.call(0, db, partial(tx.publish, "out", key="k"))
+            publish = partial(tally.publish, db) if self.binds_sessions else tx.publish
+            self.call(0, db, partial(publish, "out", key="k"))
         self.settle()
         return db
 
     def bound(self):
+        self.binds_sessions = True
         tally = self.start_client()
-        tally.bind(self.app.sessions)
         db = self.app.take()
         with self.noting_errors(), self.app.committing(db):
             self.call(0, db, lambda body: wait(tally.publish(db, "out", body, key="k")))
@@ -162,19 +178,36 @@ class Run:
     def group(self):
         return self.handler(group_commit=self.times)
 
+    def outcome(self):
+        sent = [each.body.decode() for each in self.broker.messages("out")] if self.broker else []
+        results = [shown(self.results[number]) for number in sorted(self.results)]
+        return {"errors": self.errors, "results": results, "messages": sent + self.listed}
+
 
 def observe(driver, program, url, mode, times, client_options):
     app = driver.application(driver, url, **program.options)
     run = Run(driver, program, app, times, client_options)
     with app.cleanup, run.client:
         db = getattr(run, mode)()
-        sent = [each.body.decode() for each in run.broker.messages("out")] if run.broker else []
         try:
             state = {name: shown(value) for name, value in app.state(db).items()}
         except Exception as error:  # noqa: BLE001 - the test compares it
             state = {"unusable": shown(error)}
-        results = [shown(run.results[number]) for number in sorted(run.results)]
-        return {"errors": run.errors, "results": results, "messages": sent + run.listed, "state": state}
+        return run.outcome() | {"state": state}
+
+
+def observe_generated(driver, generated, url, mode, times, client_options):
+    interpreter = Interpreter(generated)
+    interpreter.app = app = driver.application(driver, url, **interpreter.program.options)
+    app.on_take = interpreter.connected
+    run = Run(driver, interpreter.program, app, times, client_options)
+    run.binds_sessions = "events" in generated.listeners
+    with app.cleanup, run.client:
+        if mode == "bare":
+            run.bare_calls(closes="close" in generated.steps)
+        else:
+            getattr(run, mode)()
+        return run.outcome() | {"state": {}}
 
 
 def main():
@@ -184,14 +217,28 @@ def main():
         statements = dict.fromkeys(("sqlite", "postgresql", "mysql"), ())
     else:
         set_up_django(["tallymq.django"])
+        import_module("tallymq.memory").Broker  # noqa: B018 - imported once for all children
         schema = import_module("tallymq.databases.schema")
         statements = {each: schema.statements(each) for each in ("sqlite", "postgresql", "mysql")}
     print(json.dumps(statements), flush=True)
+    while os.fork():
+        if os.wait()[1]:
+            sys.exit(1)
+    serve()
+
+
+def serve():
     with asyncio.Runner() as loop:
         for line in sys.stdin:
+            if not line.strip():
+                print(flush=True)
+                os._exit(0)
             name, program, *others = json.loads(line)
             driver = DRIVERS[name]
-            run = partial(observe, driver, driver.programs[program], *others)
+            if isinstance(program, str):
+                run = partial(observe, driver, driver.programs[program], *others)
+            else:
+                run = partial(observe_generated, driver, Generated(*program), *others)
             faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
             try:
                 seen = loop.run(spawn(run)) if driver.is_async else run()
@@ -200,6 +247,7 @@ def main():
                 traceback.print_exc(limit=-12)
             faulthandler.cancel_dump_traceback_later()
             print(json.dumps(seen), flush=True)
+    os._exit(1)
 
 
 if __name__ == "__main__":

@@ -1,72 +1,24 @@
 """Each program has the same results, rows, messages and connection state with the client as on the bare driver."""
 
-import contextlib
 import functools
 import json
 import random
-import subprocess
-import sys
 from collections import defaultdict
 
 import pytest
 from packaging.version import Version
 
-from tests.compatibility.releases import VERSION_0_2, export, python_environment, run_python
+from tests.compatibility.releases import VERSION_0_2, run_python
 from tests.conftest import OLDEST_DRIVERS, RELEASES, SAMPLE_SEED
-from tests.sdk.catalogue import databases
 from tests.sdk.catalogue.drivers import DRIVERS
 from tests.sdk.catalogue.oldest import versions
+from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
 from tests.sdk.catalogue.refusals import REFUSALS, refusal_of
 
 pytestmark = pytest.mark.long
 
-GROUP_SIZE = 3
-WITHOUT_PUBLISHING_HANDLERS = ("f879a525", "8beba8fb")
 VERSIONS = "import importlib.metadata as m, json, sys; print(json.dumps([*map(m.version, sys.argv[1:])]))"
-SERVERS = {"postgresql": "postgres", "mysql": "mariadb"}
 
-
-class Runner:
-    """A process of `runner.py`, with a database of its own for each dialect."""
-
-    def __init__(self, name, place_of, *arguments, code=None):
-        self.name, self._place_of = name, place_of
-        self._command = [sys.executable, "-m", "tests.sdk.catalogue.runner", *arguments]
-        self._environment = python_environment({"PYTHONDONTWRITEBYTECODE": "", **(code or {})})
-        self._process = None
-        self._databases = {}
-        self.cleanup = contextlib.ExitStack()
-
-    def _start(self):
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        self._process = self.cleanup.enter_context(subprocess.Popen(self._command, env=self._environment, **pipes))
-        self.cleanup.callback(self._process.kill)
-        self._statements = json.loads(self._process.stdout.readline())
-
-    def database(self, dialect):
-        if self._process is None or self._process.poll() is not None:
-            self._start()
-        if dialect not in self._databases:
-            made = databases.create(dialect, self._place_of(dialect), self.name, self._statements[dialect])
-            self._databases[dialect] = self.cleanup.enter_context(made)
-        return self._databases[dialect]
-
-    def observe(self, driver, program, mode, times, **client_options):
-        """Run a program, and return what it left behind as a flat dict."""
-        database = self.database(DRIVERS[driver].dialect)
-        database.reset()
-        request = [driver, program, database.url, mode, times, client_options]
-        print(json.dumps(request), file=self._process.stdin, flush=True)
-        line = self._process.stdout.readline()
-        seen = json.loads(line) if line else {"crash": f"the runner ended with {self._process.wait()}"}
-        if "crash" in seen:
-            # Whatever is left in the process must not fail the next program.
-            self._process.kill()
-            self._process.wait()
-            return {"errors": [f"outside the program: {seen['crash']}"]}
-        seen["messages"] += database.sent()
-        seen |= {f"connection's {name}": value for name, value in seen.pop("state").items()}
-        return seen | {f"table {name}": rows for name, rows in database.rows().items()}
 
 
 class Comparison:
@@ -123,29 +75,6 @@ def on_bare_driver(bare, driver, program, times):
 
 
 @pytest.fixture(scope="module")
-def runner(request, tmp_path_factory):
-    """Return a function that makes a Runner. Processes and servers start when they are first used."""
-    folder = tmp_path_factory.mktemp("catalogue")
-    made = []
-
-    def place_of(dialect):
-        return request.getfixturevalue(SERVERS[dialect]) if dialect in SERVERS else folder
-
-    def make(name, *arguments, **options):
-        made.append(Runner(name, place_of, *arguments, **options))
-        return made[-1]
-
-    yield make
-    for each in made:
-        each.cleanup.close()
-
-
-@pytest.fixture(scope="module")
-def bare(runner):
-    return runner("bare", "bare")
-
-
-@pytest.fixture(scope="module")
 def current(runner, bare):
     return Comparison(bare, runner("latest"))
 
@@ -159,13 +88,8 @@ def oldest(runner):
 
 
 @pytest.fixture(scope="module")
-def releases(runner, bare, tmp_path_factory):
-    made = {}
-    for commit in RELEASES:
-        code = export(commit, tmp_path_factory.mktemp(commit))
-        arguments = ["silent-handlers"] * (commit in WITHOUT_PUBLISHING_HANDLERS)
-        made[commit] = Comparison(bare, runner(f"release_{commit}", *arguments, code=code))
-    return made
+def releases(release, bare):
+    return {commit: Comparison(bare, release(commit)) for commit in RELEASES}
 
 
 def cases(*, rest=None):
@@ -176,10 +100,8 @@ def cases(*, rest=None):
             drivers_of[program.function, program.name].append(driver)
     found = []
     for driver in DRIVERS.values():
-        needs = [SERVERS[driver.dialect]] if driver.dialect in SERVERS else []
-        needs += ["mysqlclient"] if driver.module.lower() in {"mysqldb", "mysql"} else []
         for name, program in driver.programs.items():
-            marks = [getattr(pytest.mark, f"needs_{need}") for need in needs]
+            marks = needs_of(driver)
             if rest and driver is not random.Random(f"{SAMPLE_SEED} {name}").choice(drivers_of[program.function, name]):
                 marks.append(rest)
             found.append(pytest.param(driver.name, name, marks=marks))

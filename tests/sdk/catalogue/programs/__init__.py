@@ -6,7 +6,7 @@ A blocking program also runs on the async form of its driver, through `bridge.py
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 DEBIT = "UPDATE account SET balance = balance - 10 WHERE id = 1"
 CREDIT = "UPDATE account SET balance = balance + 10 WHERE id = 2"
@@ -20,11 +20,11 @@ ORPHAN = "INSERT INTO entry (account, amount) VALUES (99, 10)"
 class Program:
     name: str
     function: Callable
-    only: frozenset
-    not_in: str
-    raises: str
-    keeps_all: bool
-    options: dict
+    only: frozenset = frozenset()
+    not_in: str = ""
+    raises: str = ""
+    keeps_all: bool = False
+    options: dict = field(default_factory=dict)
 
 
 def program(variant="", *, only="", not_in="", raises="", keeps_all=False, **options):

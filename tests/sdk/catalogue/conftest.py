@@ -1,0 +1,43 @@
+import functools
+
+import pytest
+
+from tests.compatibility.releases import export
+from tests.sdk.catalogue.processes import SERVERS, Runner
+
+WITHOUT_PUBLISHING_HANDLERS = ("f879a525", "8beba8fb")
+
+
+@pytest.fixture(scope="module")
+def runner(request, tmp_path_factory):
+    """Return a function that makes a Runner. Processes and servers start when they are first used."""
+    folder = tmp_path_factory.mktemp("catalogue")
+    made = []
+
+    def place_of(dialect):
+        return request.getfixturevalue(SERVERS[dialect]) if dialect in SERVERS else folder
+
+    def make(name, *arguments, **options):
+        made.append(Runner(f"{request.path.stem}_{name}", place_of, *arguments, **options))
+        return made[-1]
+
+    yield make
+    for each in made:
+        each.cleanup.close()
+
+
+@pytest.fixture(scope="module")
+def bare(runner):
+    return runner("bare", "bare")
+
+
+@pytest.fixture(scope="module")
+def release(runner, tmp_path_factory):
+    """Return a function that returns the Runner of a released commit."""
+
+    @functools.cache
+    def make(commit):
+        arguments = ["silent-handlers"] * (commit in WITHOUT_PUBLISHING_HANDLERS)
+        return runner(commit, *arguments, code=export(commit, tmp_path_factory.mktemp(commit)))
+
+    return make

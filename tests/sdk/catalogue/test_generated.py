@@ -1,0 +1,101 @@
+"""A generated program that any release ran like the bare driver still runs like the bare driver."""
+
+import functools
+import os
+import random
+
+import pytest
+from hypothesis import find, settings
+from hypothesis import strategies as st
+
+from tests.conftest import SAMPLE_SEED
+from tests.sdk.catalogue.drivers import DRIVERS
+from tests.sdk.catalogue.generated import LISTENERS, Generated, vocabulary
+from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
+from tests.sdk.catalogue.refusals import allowed_errors
+
+pytestmark = [pytest.mark.long, pytest.mark.needs_release]
+
+COMPARED_RELEASES = ("58f98589", "38abd7c9", "bcb76b45")
+STEPS_MAX = 10
+
+
+def generate(driver, chance):
+    # Each program uses only some kinds of steps, which makes a meeting of a few rare steps more likely.
+    all_steps = vocabulary(driver)
+    chosen = chance.sample(all_steps, chance.randint(2, 6)) + ["commit"] * ("commit" in all_steps)
+    steps = chance.choices(chosen, k=chance.randint(2, STEPS_MAX))
+    # No release lets a program close its connection before a commit.
+    if "commit" in steps and chance.random() < 0.15:
+        steps.append("close")
+    listeners = set(chance.sample(LISTENERS, chance.randint(0, 3) if driver.kind == "session" else 0))
+    listeners |= {listener for step, listener in (("event", "events"), ("mail", "mail")) if step in steps}
+    return Generated(
+        driver=driver.name,
+        mode=chance.choice(["block", "handler", "group"]),
+        steps=" ".join(steps),
+        listeners=" ".join(sorted(listeners)),
+        binds_early=driver.kind != "django" and chance.random() < 0.1,
+    )
+
+
+def shrink(program, fails):
+    """Return a part of a failing program that fails too."""
+
+    def parts(words):
+        # Hypothesis begins by keeping nearly every word, and shrinks towards keeping none.
+        kept = [st.sampled_from(["", *[word] * 20]) for word in words.split()]
+        return st.tuples(*kept).map(lambda chosen: " ".join(filter(None, chosen)))
+
+    smaller = st.builds(program._replace, steps=parts(program.steps), listeners=parts(program.listeners))
+    return find(smaller, functools.cache(fails), settings=settings(database=None))
+
+
+def observe(runner, program, mode):
+    if program.binds_early and mode != "bare":
+        runner.renew()
+    return runner.observe(program.driver, program, mode, GROUP_SIZE if program.mode == "group" else 1)
+
+
+def is_allowed_refusal(runner, program, seen):
+    initial = runner.database(DRIVERS[program.driver].dialect).initial_rows
+    return (
+        bool(seen["errors"])
+        and all(any(text in error for text in allowed_errors(program)) for error in seen["errors"])
+        and seen.get("messages") == []
+        and all(seen[f"table {name}"] == rows for name, rows in initial.items())
+    )
+
+
+@pytest.fixture(scope="module")
+def fault_of(bare, runner, release):
+    """Return a function that describes how the client is wrong on a program on which a release is right."""
+    current = runner("latest")
+
+    def compare(program):
+        expected = observe(bare, program, "bare")
+        assert expected["errors"] == [], f"{program} fails on the bare driver"
+        seen = observe(current, program, program.mode)
+        if seen == expected or is_allowed_refusal(current, program, seen):
+            return None
+        right = [each for each in COMPARED_RELEASES if observe(release(each), program, program.mode) == expected]
+        if os.environ.get("SURVEY"):
+            with open(os.environ["SURVEY"], "a") as f:
+                print("".join(str(4-COMPARED_RELEASES.index(r)) for r in right) or "-", tuple(program), [e[:110] for e in seen["errors"][:1]] or {k: (seen.get(k), v) for k, v in expected.items() if seen.get(k) != v}, file=f)
+            return
+        differences = {name: (value, expected[name]) for name, value in seen.items() if value != expected[name]}
+        return f"right in {right}, but now (seen, expected) {differences}" if right else None
+
+    return compare
+
+
+@pytest.mark.parametrize("count", [int(os.environ.get("COUNT", 15)), pytest.param(500, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("driver", [pytest.param(name, marks=needs_of(each)) for name, each in DRIVERS.items()])
+def test_generated(fault_of, driver, count):
+    chance = random.Random(f"{SAMPLE_SEED} {driver} {count}")
+    for _ in range(count):
+        program = generate(DRIVERS[driver], chance)
+        if fault := fault_of(program):
+            print(program, fault)
+            smallest = shrink(program, fault_of)
+            pytest.fail(f"Add to EXAMPLES: {smallest}, {fault_of(smallest)}", pytrace=False)
