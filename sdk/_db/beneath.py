@@ -8,7 +8,7 @@ from typing import Any
 from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db.adapter import DRIVERS, adapter_of, packages_of
-from tallymq._db.control import Kind, parts_of
+from tallymq._db.control import WRITES, Kind, parts_of
 from tallymq._db.guard import Guard, Run, leave
 from tallymq._db.intercept import Overrides
 from tallymq._db.savepoints import Stop
@@ -76,7 +76,7 @@ class _Beneath:
         # Only sqlite3 ends `with connection:` without calling those methods.
         return overrides | ({"__exit__": leave} if self._guard.dialect == "sqlite" else {})
 
-    def statement(self, sql: Any, send: Callable[[Any], object]) -> Flow[Any]:
+    def statement(self, sql: Any, send: Callable[[Any], object], parameters: object = None) -> Flow[Any]:
         """See `Observer`."""
         self.note(sql)
         result = yield send(sql)
@@ -90,7 +90,7 @@ class _Beneath:
         if not guard.is_running_own:
             parts = parts_of(guard.dialect, sql)
             kinds = {each.kind for each in parts}
-            if self._has_ended and kinds & {Kind.WRITE, Kind.PROCEDURE, Kind.SAVEPOINT}:
+            if self._has_ended and kinds & {*WRITES, Kind.SAVEPOINT}:
                 guard.is_broken = True
                 raise undone()
             if Kind.ROLLBACK in kinds and len(parts) == 1:

@@ -45,11 +45,14 @@ class Checkpoints:
         """Make a savepoint that has just been set the checkpoint."""
         self.name, self.is_innermost = name, True
 
-    def flush(self) -> Flow[None]:
-        """Do what an ORM does before it commits."""
+    def flush(self, *, is_repeat: bool = False) -> Flow[None]:
+        """Do what an ORM does before it commits.
+
+        `is_repeat` is for the client's commit, if the application has written nothing since its own last commit.
+        """
         yield None
 
-    def skip_next_flush(self) -> None:
+    def prepare_real_commit(self) -> None:
         """Keep the real commit from repeating what `flush` has done."""
 
     def set(self) -> Flow[None]:

@@ -1,9 +1,8 @@
 """Imitates the side effects of PostgreSQL's COMMIT, for a commit that the guard has replaced by a savepoint.
 
 COMMIT checks deferred constraints, ends `SET LOCAL`, and empties or drops temporary tables. A savepoint does none of
-these. PostgreSQL reveals neither a table's ON COMMIT clause nor the value that a local setting hides, so both are
-recorded as the application's statements pass. An effect that cannot be imitated is listed in `unknown`, and the guard
-then refuses the application's next statement.
+these. PostgreSQL does not reveal a table's ON COMMIT clause, so it is recorded as the application's statements pass. A
+cleanup that cannot be imitated is listed in `unknown`, and the guard then refuses the application's next statement.
 """
 
 from __future__ import annotations
@@ -13,31 +12,15 @@ from collections.abc import Callable
 from typing import Any
 
 from tallymq._base.flows import Flow
-from tallymq._db.control import Part, code_of
+from tallymq._db.control import LEADING_BLANKS, Part
 from tallymq._db.errors import first_line
+from tallymq._db.local_settings import LocalSettings
 from tallymq._db.steps import Statement, number, text
 
 _FLAGS = re.IGNORECASE | re.VERBOSE | re.DOTALL
-_START = r"(?:\s|/\*.*?\*/|--[^\n]*+)*+"
-_SET = re.compile(
-    rf"""{_START} (?: SET\s+(?P<local>LOCAL\s+)? | RESET\s+ ) (?:SESSION\s+)?
-    (?!TRANSACTION\b|CONSTRAINTS\b) (?P<name>[\w."]+)""",
-    _FLAGS,
-)
-_SET_CONFIG = re.compile(
-    r"""\bset_config\s*\(\s* (?: '(?P<name>[\w.]+)'\s*, )?
-    (?: (?: '[^']*+' | \([^()]*+\) | [^'()] )*? \b(?P<local>true|false) '?\s*\) )?""",
-    _FLAGS,
-)
-_SETTING_NAMES = {
-    "time": "timezone",
-    "schema": "search_path",
-    "names": "client_encoding",
-    "xml": "xmloption",
-    "authorization": "session_authorization",
-}
 _CREATE_TEMPORARY = re.compile(
-    rf"""{_START} CREATE\s+ (?:(?:GLOBAL|LOCAL)\s+)? TEMP(?:ORARY)?\s+TABLE\s+ (?:IF\s+NOT\s+EXISTS\s+)? (?:pg_temp\.)?
+    rf"""{LEADING_BLANKS} CREATE\s+ (?:(?:GLOBAL|LOCAL)\s+)? TEMP(?:ORARY)?\s+TABLE\s+
+    (?:IF\s+NOT\s+EXISTS\s+)? (?:pg_temp\.)?
     (?: "(?P<quoted>[^"]+)" | (?P<name>\w+) ) (?: .*? \bON\s+COMMIT\s+(?P<action>DELETE|DROP) )?""",
     _FLAGS,
 )
@@ -56,79 +39,32 @@ CHECK_CONSTRAINTS = Statement(
 )
 """Runs the deferred checks, and then gives each constraint its initial mode, as in a new transaction."""
 _SAVEPOINT = "SAVEPOINT tallymq_effects"
-_UNNAMED = "set_config()"
-_UNREAD = object()
 
 
 class CommitEffects:
     """The local settings and the temporary tables of one transaction."""
 
-    def __init__(self, execute: Callable[[Statement], object], *, has_queried: bool) -> None:
+    def __init__(self, execute: Callable[[Statement], object], settings: LocalSettings) -> None:
         self._execute = execute
-        self._has_queried = has_queried
-        """Whether the transaction has taken its snapshot. Until it has, the client must run no query, because the
-        application could then no longer choose the isolation level.
-        """
-        self._beneath: dict[str, object] = {}
-        """For each local setting, the value that a commit brings back."""
+        self.settings = settings
         self._on_commit: dict[str, str] = {}
         """For each temporary table whose CREATE was seen: DELETE, DROP, or "" if it keeps its rows."""
         self.unknown: dict[str, str] = {}
-        """The effects that the last commit could not imitate, as error texts by setting or table name."""
+        """The effects that the last commit could not imitate, as error texts by table name."""
 
-    def note(self, part: Part) -> Flow[bool]:
-        """Before a statement runs, record what a later commit needs to know. Return whether it changes a setting."""
-        if setting := _SET.match(part.text):
-            name = setting["name"].replace('"', "").lower()
-            yield from self._note_setting(_SETTING_NAMES.get(name, name), is_local=bool(setting["local"]))
-            return True
-        self._has_queried |= not part.name
-        lowered = part.text.lower()
-        if table := _CREATE_TEMPORARY.match(part.text):
-            self._on_commit[table["quoted"] or table["name"].lower()] = (table["action"] or "").upper()
-        elif "temp" in lowered and (table := _SELECT_INTO.search(part.text)):
-            self._on_commit[table[1].lower()] = ""
-        has_call = "set_config" in lowered and "set_config" in code_of("postgresql", part.text).lower()
-        calls = list(_SET_CONFIG.finditer(part.text)) if has_call else []
-        for call in calls:
-            name = call["name"].lower() if call["name"] and call["local"] else _UNNAMED
-            yield from self._note_setting(name, is_local=(call["local"] or "true").lower() == "true")
-        return bool(calls)
+    def note(self, parts: list[Part], parameters: object) -> Flow[bool]:
+        """Record statements before they run. Return whether they only change settings and control the transaction."""
+        for part in parts:
+            if table := _CREATE_TEMPORARY.match(part.text):
+                self._on_commit[table["quoted"] or table["name"].lower()] = (table["action"] or "").upper()
+            elif "temp" in part.text.lower() and (table := _SELECT_INTO.search(part.text)):
+                self._on_commit[table[1].lower()] = ""
+        return self.settings.note(parts, parameters)
 
-    def _note_setting(self, name: str, *, is_local: bool) -> Flow[None]:
-        self.unknown.pop(name, None)
-        if name == "all":
-            self._beneath = {each: value for each, value in self._beneath.items() if each == "role"}
-        elif not is_local:
-            self._beneath.pop(name, None)
-        elif name not in self._beneath:
-            self._beneath[name] = yield from self._read(name)
-
-    def _read(self, name: str) -> Flow[object]:
-        """Return a setting's current value, or _UNREAD if it cannot be read now.
-
-        SHOW takes no snapshot, but fails for a custom setting (a name with a dot) that was never set. Such a setting
-        needs a SELECT, which is allowed only once the transaction has its snapshot.
-        """
-        if name == _UNNAMED or ("." in name and not self._has_queried):
-            return _UNREAD
-        query = Statement("SELECT current_setting(?, true)", [name]) if "." in name else Statement(f'SHOW "{name}"')
-        value = (yield self._execute(query)).rows[0][0]
-        return None if value is None else text(value)
-
-    def forget_settings(self) -> None:
-        """Record a rollback, which has undone the local settings since the last commit."""
-        self._beneath.clear()
-
-    def end(self, *, with_tables: bool) -> Flow[bool]:
+    def end(self, *, with_tables: bool, has_work: bool) -> Flow[bool]:
         """End the local settings, and clean the temporary tables up. Return whether there was anything to do."""
         statements = (yield from self.cleanups()) if with_tables else []
-        while self._beneath:
-            name, value = self._beneath.popitem()
-            if value is _UNREAD:
-                self.unknown[name] = f"A statement follows a commit that should end the local setting of {name}"
-            else:
-                statements.append(Statement("SELECT set_config(?, ?, true)", [name, value]))
+        statements += yield from self.settings.end(has_work=has_work)
         if statements:
             yield self._execute(Statement(_SAVEPOINT))
             try:
@@ -138,7 +74,7 @@ class CommitEffects:
                 yield self._execute(Statement(f"ROLLBACK TO {_SAVEPOINT}"))
                 self.unknown[""] = f"A statement follows a commit whose cleanup has failed ({first_line(error)})"
             yield self._execute(Statement(f"RELEASE {_SAVEPOINT}"))
-        return bool(statements or self.unknown)
+        return bool(statements or self.unknown or self.settings.outlasts_commit)
 
     def cleanups(self) -> Flow[list[Statement]]:
         """Return the statements that stand for the ON COMMIT clauses of the temporary tables that were written."""

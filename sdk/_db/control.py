@@ -27,6 +27,8 @@ class Kind(enum.Enum):
     PROCEDURE = enum.auto()
     """Code in a MySQL server, which may commit without the client's knowledge."""
     READ = enum.auto()
+    MAY_WRITE = enum.auto()
+    """A query that calls a function which the client does not know, or a call that shows no SQL and may only read."""
     WRITE = enum.auto()
 
     # Each statement is looked up in several sets, and Enum's own hash is a call in Python.
@@ -35,8 +37,12 @@ class Kind(enum.Enum):
 
 COMMITS = frozenset({Kind.COMMIT, Kind.BEGIN})
 ENDINGS = COMMITS | {Kind.ROLLBACK, Kind.IMPLICIT_COMMIT}
+WRITES = frozenset({Kind.WRITE, Kind.MAY_WRITE, Kind.PROCEDURE})
 UNKNOWN_WRITE = "write"
-"""Stands for the SQL of a call that writes without showing a statement, such as COPY."""
+"""Stands for the SQL of a call that writes without showing a statement."""
+UNKNOWN_CALL = "read or write"
+"""Stands for the SQL of a call that may read or write, such as COPY."""
+LEADING_BLANKS = r"(?:\s|/\*.*?\*/|--[^\n]*+)*+"
 CACHED_STATEMENTS_MAX, CACHED_CHARACTERS_MAX = 256, 8_192
 """How many statements have their classification cached, and the longest such statement. Programs repeat their
 statements, and classifying an ORM's query can take as long as the driver takes to run it.
@@ -65,6 +71,7 @@ _MYSQL_KINDS = r"""
     )"""
 _READS = (
     "SELECT | WITH | SHOW | SET | RESET | BEGIN | START | DECLARE | FETCH | MOVE | CLOSE | DEALLOCATE | PRAGMA | VALUES"
+    " | EXPLAIN | DESCRIBE | TABLE"
 )
 _HARMLESS_BEFORE_BRACKET = """
     select from join on using where and or not in exists any some all as by values when then else over filter union
@@ -170,10 +177,13 @@ def code_of(dialect: str, text: str) -> str:
     return tokens.sub(lambda token: " quoted" if token[0][0] in '"`' else " ", text)
 
 
-def _may_write(dialect: str, query: str) -> bool:
-    """Return whether a query has a verb that writes, or calls a function that may. SQLite's functions cannot."""
+def _kind_of_query(dialect: str, query: str, first_word: str) -> Kind:
+    """Classify a statement that begins like a read. SQLite's functions cannot write."""
     code = code_of(dialect, query).lower()
-    return bool(_WRITING_VERB.search(code)) or (dialect != "sqlite" and not _READ_CALLS.issuperset(_CALL.findall(code)))
+    if _WRITING_VERB.search(code):
+        # Elsewhere the word may be a function's name, or belong to MySQL's SELECT ... INTO @variable.
+        return Kind.WRITE if first_word.upper() == "WITH" else Kind.MAY_WRITE
+    return Kind.READ if dialect == "sqlite" or _READ_CALLS.issuperset(_CALL.findall(code)) else Kind.MAY_WRITE
 
 
 def _controls(parts: list[Part]) -> list[Part]:
@@ -210,9 +220,9 @@ def _part(dialect: str, text: str) -> Part:
 
 def _classify(dialect: str, text: str) -> Part:
     if (match := _SYNTAX[dialect].first_words.match(text)) is None:
-        return Part(Kind.WRITE, "", text)
+        return Part(Kind.MAY_WRITE if text == UNKNOWN_CALL else Kind.WRITE, "", text)
     if match["READ"]:
-        return Part(Kind.WRITE if _may_write(dialect, text) else Kind.READ, "", text)
+        return Part(_kind_of_query(dialect, text, match["READ"]), "", text)
     groups = match.groupdict()
     kind = next(each for each in Kind if groups.get(each.name))
     if match["quoted"] and dialect == "postgresql":

@@ -29,7 +29,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
 from tallymq._base import flows
-from tallymq._base.call_sites import CallSite
+from tallymq._base.call_sites import CallSite, call_site
 from tallymq._base.flows import Flow
 from tallymq._db import control, errors
 from tallymq._db.checkpoints import PREFIX, Checkpoints
@@ -37,10 +37,11 @@ from tallymq._db.commit_effects import CHECK_CONSTRAINTS, CommitEffects
 from tallymq._db.control import COMMITS, ENDINGS, Kind, Part
 from tallymq._db.history import History
 from tallymq._db.intercept import Overrides, unwrapped
+from tallymq._db.local_settings import LocalSettings
 from tallymq._db.savepoints import Savepoints, Stop
 from tallymq._db.steps import Statement, number
 from tallymq._db.swallowed import FailedPublish, drop_failures, last_failures
-from tallymq._db.undone import cannot_imitate, early_end, ended_unseen, explain_open_transaction, separated, undone
+from tallymq._db.undone import cannot_imitate, early_end, ended_unseen, explain_open_transaction, undone
 
 log = logging.getLogger("tallymq")
 
@@ -49,6 +50,10 @@ Run = Callable[[Flow[Any]], Any]
 _DUPLICATE = (
     "%s:%d rolls back all of a handler's work because a key exists already, and the message counts as done. If that "
     "does not mean that the work was done before, let the error propagate out of the handler"
+)
+_SETTING_STAYS = (
+    "%s:%d runs with a local setting that the last commit could not end, because set_config() computed its name or its "
+    "scope. Give both as literals or as parameters"
 )
 _CLEANUPS = {Kind.ROLLBACK, Kind.ROLLBACK_TO, Kind.RELEASE}
 
@@ -66,6 +71,10 @@ class Hooks:
     is_open: Callable[[], bool]
     """Returns False if the database has reported that the transaction is over. It does no I/O."""
     checkpoints: Checkpoints | None = None
+    execute: Callable[[Statement], object] | None = None
+    """Runs a statement just before one of the application's, if the adapter cannot do so at that moment."""
+    listeners: Callable[[], list[object]] = list
+    """Returns the application's listeners on an ORM's session or connection."""
 
 
 class Observer(Protocol):
@@ -76,7 +85,7 @@ class Observer(Protocol):
     def overrides(self) -> Overrides:
         """Return the replacements of the methods that end a transaction."""
 
-    def statement(self, sql: Any, send: Callable[[Any], object]) -> Flow[Any]:
+    def statement(self, sql: Any, send: Callable[[Any], object], parameters: object = None) -> Flow[Any]:
         """Check a text of SQL, and pass the text or its replacement to `send`."""
 
     def note(self, sql: object) -> Callable[[], None]:
@@ -134,19 +143,19 @@ def leave(plain: Any, kind: object, *_error: object) -> object:
 
 
 def checking(guard: Observer) -> Callable[..., Any]:
-    """Return an override for a method whose first argument is a text of SQL."""
+    """Return an override for a method whose first argument is a text of SQL, followed by its parameters."""
 
     def override(plain: Callable[..., object], query: object, *others: object, **named: object) -> Any:
-        return guard.run(guard.statement(query, lambda sql: plain(sql, *others, **named)))
+        return guard.run(guard.statement(query, lambda sql: plain(sql, *others, **named), others))
 
     return override
 
 
-def noting(guard: Observer) -> Callable[..., Any]:
+def noting(guard: Observer, sql: str = control.UNKNOWN_CALL) -> Callable[..., Any]:
     """Return an override for a method that may write but has no SQL text to check, such as COPY."""
 
     def override(plain: Callable[..., object], /, *arguments: object, **named: object) -> Any:
-        return guard.run(guard.statement(control.UNKNOWN_WRITE, lambda _sql: plain(*arguments, **named)))
+        return guard.run(guard.statement(sql, lambda _sql: plain(*arguments, **named)))
 
     return override
 
@@ -209,10 +218,12 @@ class Guard:
         self._intercepts = intercepts
         self._expects_rollbacks = expects_rollbacks and intercepts
         self._is_shared = is_shared
-        is_imitated = self.dialect == "postgresql" and not self.only_watches
-        self._effects = CommitEffects(self.execute, has_queried=has_queried) if is_imitated else None
         self._key = id(unwrapped(connection))
         self._hooks = adapter.hook(connection, self)
+        self._effects: CommitEffects | None = None
+        if self.dialect == "postgresql" and not self.only_watches:
+            settings = LocalSettings(self._hooks.execute or self.execute, has_queried=has_queried)
+            self._effects = CommitEffects(self.execute, settings)
         self._checkpoints = self._hooks.checkpoints or Checkpoints(self.dialect, self.execute)
         self.history = History(self._checkpoints)
         _guards[self._key] = self
@@ -244,7 +255,7 @@ class Guard:
             if self._effects is not None:
                 # In a group commit, the previous call would have had a commit of its own, which ends its local
                 # settings.
-                yield from self._effects.end(with_tables=False)
+                yield from self._effects.end(with_tables=False, has_work=self.history.has_uncommitted_work)
             if self._expects_rollbacks:
                 yield from self._checkpoints.set()
             elif self._checkpoints.is_set:
@@ -272,15 +283,28 @@ class Guard:
         lacked_checkpoint = self._lacked_checkpoint and not self._expects_rollbacks and self._intercepts
         return not self.has_given_up and (lacked_checkpoint or not self.duplicates <= earlier_duplicates)
 
+    def listeners(self) -> list[object]:
+        """See `Hooks`."""
+        return self._hooks.listeners()
+
     def flush(self, *, is_last: bool) -> Flow[None]:
-        """Have an ORM prepare for a commit, between the calls of a group or after `stop`."""
+        """Have an ORM prepare for a commit, between the calls of a group or after the last call."""
         if self._has_flushed_last:
             return
-        if not self.history.is_committed:
-            yield from self._checkpoints.flush()
+        yield from self._checkpoints.flush(is_repeat=self.history.are_changes_committed)
         if is_last:
             self._has_flushed_last = True
-            self._checkpoints.skip_next_flush()
+            self._checkpoints.prepare_real_commit()
+
+    def finish(self) -> Flow[None]:
+        """Before `stop`, flush an ORM whose application has committed. Its listeners may still publish.
+
+        Otherwise releasing the checkpoint would flush a session's last objects before its listeners have seen them.
+        """
+        if not self.is_broken and (self._checkpoints.is_set or self.history.has_committed):
+            if self._effects is not None:
+                self._effects.unknown.clear()
+            yield from self.flush(is_last=True)
 
     def explain(self, error: BaseException) -> None:
         """Add a note about `guard=False` to an error of the application, if a real commit would have avoided it."""
@@ -316,11 +340,9 @@ class Guard:
             self._duplicate_site.log_once(logging.WARNING, _DUPLICATE)
         for failure in failures:
             failure.report()
-        if self._checkpoints.is_set:
-            # Flush first. Releasing the checkpoint would flush a session's last objects before its listeners have seen
-            # them.
-            yield from self.flush(is_last=True)
         yield from self._checkpoints.release()
+        if self._effects is not None:
+            yield from self._effects.settings.apply_durability(has_work=self.history.has_uncommitted_work)
         if self.history.has_committed and self.dialect == "postgresql":
             # After an error that the application caught, COMMIT would roll back silently. This query fails instead.
             yield self.execute(Statement("SELECT 1"))
@@ -333,9 +355,10 @@ class Guard:
     def _ended(self) -> Exception:
         if self._refusal is not None:
             return self._refusal()
-        # On PostgreSQL no error ends a transaction, and the guard sees the rollbacks. So a transaction that has ended
-        # there may have committed.
-        return ended_unseen() if self.has_ended and self.dialect == "postgresql" else undone()
+        # A transaction that has ended may have committed, unless an error or a rollback explains the end. On PostgreSQL
+        # neither leaves the connection without a transaction.
+        is_explained = self.dialect != "postgresql" and (self.history.has_error or self.history.has_rolled_back)
+        return ended_unseen() if self.has_ended and not is_explained else undone()
 
     @contextmanager
     def _own_statements(self) -> Iterator[None]:
@@ -364,10 +387,16 @@ class Guard:
         async def enter_async(_plain: object) -> object:
             return self._connection
 
+        def close(plain: Callable[..., object], **named: object) -> object:
+            if self.history.has_committed:
+                return run(self._close())
+            self.history.has_rolled_back = True
+            return plain(**named)
+
         return {
             "commit": lambda _plain: run(self.commit()),
             "rollback": lambda _plain: run(self.rollback()),
-            "close": lambda plain, **named: run(self._close()) if self.history.has_committed else plain(**named),
+            "close": close,
             "__enter__": lambda _plain: self._connection,
             "__exit__": leave,
             "__aenter__": enter_async,
@@ -408,7 +437,7 @@ class Guard:
                     self.history.failed(error)
                     yield from self.rollback()
                 raise
-            return (yield from self._effects.end(with_tables=True))
+            return (yield from self._effects.end(with_tables=True, has_work=self.history.has_uncommitted_work))
 
     def rollback(self) -> Flow[None]:
         """Go back to the last checkpoint.
@@ -417,8 +446,8 @@ class Guard:
         """
         # A handler's transaction begins with its inbox rows, so a real rollback always loses something. A block's
         # transaction may have only read so far.
-        loses_work = self.is_in_call or self.history.has_uncommitted_work or self.history.has_committed
-        self._note_own_rollback()
+        undoes_work = self._note_own_rollback()
+        loses_work = undoes_work or self.is_in_call or self.history.has_committed
         try:
             with self._own_statements():
                 if self._checkpoints.is_set:
@@ -435,16 +464,15 @@ class Guard:
             if not isinstance(error, Exception):
                 raise
 
-    def _note_own_rollback(self) -> None:
-        if self.history.rolls_back():
-            self._break(separated)
+    def _note_own_rollback(self) -> bool:
         self.is_idle = self.history.has_committed
         if self._effects is not None:
-            self._effects.forget_settings()
+            self._effects.settings.forget()
+        return self.history.rolls_back()
 
     def _close(self) -> Flow[None]:
         """Imitate close(): undo what followed the last commit. If that loses any work, nothing may commit."""
-        drops_work = self.history.has_uncommitted_work
+        drops_work = self.history.has_certain_work
         yield from self.rollback()
         self.is_broken |= drops_work
 
@@ -486,9 +514,9 @@ class Guard:
 
     # For the application's statements
 
-    def statement(self, sql: Any, send: Callable[[Any], object]) -> Flow[Any]:
+    def statement(self, sql: Any, send: Callable[[Any], object], parameters: object = None) -> Flow[Any]:
         """See `Observer`."""
-        checked = yield from self.check(sql)
+        checked = yield from self.check(sql, parameters)
         try:
             result = yield send(checked.sql)
         except Exception as error:
@@ -507,7 +535,7 @@ class Guard:
             self.record(parts)
         return functools.partial(self.savepoints.executed, parts)
 
-    def check(self, sql: Any) -> Flow[Checked]:
+    def check(self, sql: Any, parameters: object) -> Flow[Checked]:
         """Check a text of SQL, and return what to send in its place. Raises ConfigurationError."""
         found = control.readings(self.dialect, sql)
         parts = next(iter(found.values()))
@@ -515,11 +543,11 @@ class Guard:
             return Checked(sql, parts)
         if len(found) > 1:
             with self._own_statements():
-                answer = yield self.execute(Statement(control.BACKSLASH_ESCAPES[self.dialect]))
+                answer = yield (self._hooks.execute or self.execute)(Statement(control.BACKSLASH_ESCAPES[self.dialect]))
             parts = found[bool(number(answer.rows[0][0]))]
         self._admit(parts)
         if self._effects is not None:
-            yield from self._note_effects(self._effects, parts)
+            yield from self._note_effects(self._effects, parts, parameters)
         if self.only_watches or not control.ending_in(parts):
             self.record(parts)
             return Checked(sql, parts)
@@ -563,6 +591,8 @@ class Guard:
                 self.has_ended |= part.kind is Kind.ROLLBACK
             elif part.name:
                 self.note_savepoint(part.name)
+                if self._effects is not None:
+                    self._effects.settings.savepoints.executed([part])
 
     def _admit(self, parts: list[Part]) -> None:
         self.is_idle = False
@@ -576,14 +606,16 @@ class Guard:
             self.is_broken = True
             raise self._ended()
 
-    def _note_effects(self, effects: CommitEffects, parts: list[Part]) -> Flow[None]:
+    def _note_effects(self, effects: CommitEffects, parts: list[Part], parameters: object) -> Flow[None]:
         with self._own_statements():
-            for part in parts:
-                # A statement that changes a setting is allowed, because it overwrites a local value that the last
-                # commit could not end.
-                is_setting = yield from effects.note(part)
-                if effects.unknown and not is_setting and not part.name:
-                    raise self.refuse_imitation(next(iter(effects.unknown.values())))
+            only_sets = yield from effects.note(parts, parameters)
+        if only_sets:
+            return
+        if effects.unknown:
+            raise self.refuse_imitation(next(iter(effects.unknown.values())))
+        if effects.settings.outlasts_commit:
+            self.require_single("A commit that ends a local setting")
+            call_site().log_once(logging.WARNING, _SETTING_STAYS)
 
     def _instead_of_commits(self, parts: list[Part]) -> Checked:
         """Put a savepoint in the place of each COMMIT, and of each BEGIN that commits."""

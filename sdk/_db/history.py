@@ -2,8 +2,7 @@
 
 The application's commits and rollbacks divide its work into units. A message is said to *report* the change that it
 tells its consumers about, and the two must commit together. Which change that is can only be guessed from the order of
-statements. So these judgements only ever make a transaction fail or run again. They never decide which messages are
-sent.
+statements, so a rollback that may separate the two only logs a warning.
 """
 
 from __future__ import annotations
@@ -15,7 +14,19 @@ from dataclasses import dataclass
 from tallymq._base.call_sites import CallSite, call_site
 from tallymq._db import errors
 from tallymq._db.checkpoints import Checkpoints
-from tallymq._db.control import Kind, Part
+from tallymq._db.control import WRITES, Kind, Part
+
+_WITHDRAWS_REPORT = (
+    "%s:%d rolls back messages, but the changes from before the last commit stay. If one of the messages reports those "
+    "changes, publish it before that commit"
+)
+_UNDOES_REPORTED = (
+    "%s:%d rolls back changes, but the messages from before the last commit are sent. If one of them reports those "
+    "changes, publish it after them"
+)
+_UNDOES_CALL = (
+    "%s:%d rolls back a query that calls a function, or a COPY. If that was meant to change data, commit first"
+)
 
 
 @dataclass(slots=True)
@@ -23,6 +34,7 @@ class _Unit:
     """What the application has done since its last commit or rollback."""
 
     has_writes: bool = False
+    may_have_writes: bool = False
     has_messages: bool = False
     begins_with_message: bool = False
     error: BaseException | None = None
@@ -36,8 +48,6 @@ class History:
         self._unit = _Unit()
         self._writes_first: bool | None = None
         """Whether a change came before the first message. None until there is a change or a message."""
-        self._has_announcement = False
-        """Whether a message was committed before any change that it could report. Its change may still follow."""
         self._has_kept_work = self._has_kept_messages = self._has_unreported_work = False
         self.has_lost_work = self._has_met_conflict = self._has_recent_changes = False
         self.has_committed = self.has_rolled_back = False
@@ -46,24 +56,35 @@ class History:
         self.rollback_site: CallSite | None = None
 
     @property
-    def _has_changes(self) -> bool:
+    def _has_certain_changes(self) -> bool:
         return self._unit.has_writes or self._checkpoints.has_unflushed
 
     @property
-    def has_uncommitted_work(self) -> bool:
-        """Whether changes or messages have followed the last commit or rollback."""
-        return self._has_changes or self._unit.has_messages
+    def has_certain_work(self) -> bool:
+        """Whether changes or messages have certainly followed the last commit or rollback."""
+        return self._has_certain_changes or self._unit.has_messages
 
     @property
-    def is_committed(self) -> bool:
-        """Whether the application has committed all that it has done."""
-        return self.has_committed and not self.has_uncommitted_work
+    def has_uncommitted_work(self) -> bool:
+        """Whether changes or messages may have followed the last commit or rollback."""
+        return self._unit.may_have_writes or self.has_certain_work
+
+    @property
+    def are_changes_committed(self) -> bool:
+        """Whether the application has committed, and is not known to have changed anything since."""
+        return self.has_committed and not self._has_certain_changes
+
+    @property
+    def has_error(self) -> bool:
+        """Whether a statement has failed since the last commit or rollback."""
+        return self._unit.error is not None
 
     def ran(self, part: Part) -> None:
         """Record a statement, before its outcome is known."""
-        if part.kind not in {Kind.WRITE, Kind.PROCEDURE}:
+        if part.kind not in WRITES:
             return
-        self._unit.has_writes = self._has_recent_changes = True
+        self._unit.has_writes |= part.kind is not Kind.MAY_WRITE
+        self._unit.may_have_writes = self._has_recent_changes = True
         if self._writes_first is None:
             self._writes_first = True
 
@@ -86,45 +107,37 @@ class History:
     def committed(self) -> None:
         """Record a commit."""
         unit = self._unit
-        self._has_announcement |= unit.begins_with_message and not self._has_unreported_work
         if self.has_uncommitted_work:
             self._has_kept_work, self._has_unreported_work = True, not unit.has_messages
             self._has_kept_messages |= unit.has_messages
         self.has_committed, self._unit = True, _Unit()
 
     def rolls_back(self) -> bool:
-        """Record a rollback, before it runs. Return whether it may separate a message from its change."""
+        """Record a rollback, before it runs. Return whether it undoes work, and does not merely end a read."""
         causes = [each for each in (sys.exception(), self._unit.error) if each is not None]
-        if not self._has_met_conflict and (causes or self._has_changes):
+        if not self._has_met_conflict and (causes or self._has_certain_changes):
             transient = [each for each in causes if errors.is_transient(each)]
-            self.cause, self.rollback_site = next(iter(transient + causes), None), call_site()
-            self.has_lost_work, self._has_met_conflict = True, bool(transient)
-        separates = self._withdraws_report(is_forced=bool(causes)) if self._unit.has_messages else self._undoes_report()
-        self.has_rolled_back, self._unit = True, _Unit()
-        return separates
+            self.cause = next(iter(transient + causes), None)
+            self.rollback_site = call_site()
+            self.has_lost_work = True
+            self._has_met_conflict = bool(transient)
+        if warning := self._warning(is_forced=bool(causes)):
+            call_site().log_once(logging.WARNING, warning)
+        undoes_work = self.has_uncommitted_work if causes else self.has_certain_work
+        self.has_rolled_back = True
+        self._unit = _Unit()
+        return undoes_work
 
-    def _withdraws_report(self, *, is_forced: bool) -> bool:
-        """Return whether the rollback withdraws messages that may report a change which stays.
-
-        An example is "debit, commit, publish, roll back".
-        """
-        follows_change = self._unit.begins_with_message and self._has_kept_work and bool(self._writes_first)
-        return follows_change or (is_forced and self._has_unreported_work)
-
-    def _undoes_report(self) -> bool:
-        """Return whether the rollback undoes changes that may be reported by a message which stays.
-
-        An example is "publish, commit, debit, roll back".
-
-        A message that followed a change is taken to report that change, which is likely but not certain.
-        """
-        if self._has_changes and self._has_kept_messages and not self._has_announcement:
-            call_site().log_once(
-                logging.WARNING,
-                "%s:%d rolls back changes, but the messages from before the last commit are sent. If one of them "
-                "reports those changes, publish it after them",
-            )
-        return self._has_changes and self._has_announcement
+    def _warning(self, *, is_forced: bool) -> str:
+        """Return what a rollback may undo by mistake, or ""."""
+        if self._unit.has_messages:
+            # An example is "debit, commit, publish, roll back".
+            follows_change = self._unit.begins_with_message and self._has_kept_work and self._writes_first
+            return _WITHDRAWS_REPORT if follows_change or (is_forced and self._has_unreported_work) else ""
+        if self._has_certain_changes:
+            # An example is "publish, commit, debit, roll back".
+            return _UNDOES_REPORTED if self._has_kept_messages else ""
+        return _UNDOES_CALL if self._unit.may_have_writes else ""
 
     @property
     def has_no_effect(self) -> bool:

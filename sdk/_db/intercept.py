@@ -1,31 +1,33 @@
 """Overrides methods of one connection for the length of a transaction. The program keeps its own connection object.
 
 A connection of a Python class gets a subclass for that time. Python allows no such change to the connections of sqlite3
-and psycopg2, which are written in C, and nothing lists the cursors that a connection already has. So `route` changes
-those classes once, for the whole process: their methods look for an override, and otherwise run as before.
+and psycopg2, which are written in C. Nor does a subclass reach the cursors that a connection already has, or a method
+that the program has stored. So `route` changes such methods once, for the whole process: they look for an override, and
+otherwise run as before.
 """
 
 from __future__ import annotations
 
-import ctypes
 import functools
-import gc
 import inspect
 import threading
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from tallymq._db import cpython
 from tallymq._db.savepoints import Stop
 
 Overrides = Mapping[str, Callable[..., Any]]
 """By method name. Each is called with the original, bound method, and then the caller's arguments."""
 
-_IMMUTABLE_TYPE = 1 << 8
-"""CPython's flag of a class whose attributes cannot be assigned."""
+_ENDINGS = frozenset({"begin", "commit", "rollback", "close", "ensure_closed"})
+"""The methods of a Python class that are routed too, since programs store them. A call may then pass the same override
+twice, once in the subclass and once beneath it.
+"""
 
 _overrides: dict[int, Overrides] = {}
 """The active overrides, by the id() of their connection, because not every connection can be hashed."""
-_routed: set[type] = set()
+_routed: dict[type, frozenset[str]] = {}
 _routing = threading.Lock()
 
 
@@ -43,12 +45,15 @@ def intercept(connection: object, overrides: Overrides, base: type | None = None
         # The connection has overrides already: this is a block on a session that has joined a guarded connection. The
         # outer overrides stay.
         return lambda: None
-    if base not in _routed:
+    has_subclass = base is None or not cpython.is_immutable(base)
+    if base is not None:
+        route(base, *(_ENDINGS.intersection(overrides) if has_subclass else overrides))
+    if has_subclass:
         target.__class__ = _subclass(original, base or original, tuple(overrides))
     _overrides[id(target)] = overrides
 
     def stop() -> None:
-        if base not in _routed:
+        if has_subclass:
             target.__class__ = original
         del _overrides[id(target)]
 
@@ -65,19 +70,24 @@ def unwrapped(connection: Any) -> Any:
 
 
 def route(kind: type, *names: str, connection_of: Callable[[Any], object] | None = None) -> None:
-    """Make methods and properties of a class look for overrides from now on. Further calls change nothing.
+    """Make methods and properties of a class look for overrides from now on. Names that it lacks are ignored.
 
     `connection_of` is for a class of cursors. Their overrides are those of their connection, named "cursor.NAME".
     The override of a property gets a function that reads or assigns it.
     """
-    if kind in _routed:
+    if _routed.get(kind, frozenset()).issuperset(names):
         return
     with _routing:
-        if kind not in _routed:
-            for name in filter(vars(kind).__contains__, names):
-                key = name if connection_of is None else f"cursor.{name}"
-                _assign(kind, name, _routing_to(key, vars(kind)[name], connection_of))
-            _routed.add(kind)
+        routed = _routed.get(kind, frozenset())
+        prefix = "" if connection_of is None else "cursor."
+        replacements = {
+            name: _routing_to(prefix + name, inspect.getattr_static(kind, name), connection_of)
+            for name in names
+            if name not in routed and hasattr(kind, name)
+        }
+        if replacements:
+            cpython.replace(kind, replacements)
+        _routed[kind] = routed.union(names)
 
 
 def _routing_to(key: str, plain: Any, connection_of: Callable[[Any], object] | None) -> object:
@@ -97,16 +107,6 @@ def _routing_to(key: str, plain: Any, connection_of: Callable[[Any], object] | N
         return await call(self, *arguments, **named)
 
     return functools.wraps(plain)(call_async if inspect.iscoroutinefunction(plain) else call)
-
-
-def _assign(kind: type, name: str, value: object) -> None:
-    if not kind.__flags__ & _IMMUTABLE_TYPE:
-        setattr(kind, name, value)
-        return
-    # Change the dictionary behind the class's read-only view. The C API requires PyType_Modified afterwards.
-    (attributes,) = gc.get_referents(vars(kind))
-    attributes[name] = value
-    ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyType_Modified", ctypes.pythonapi))(kind)
 
 
 @functools.lru_cache(maxsize=256)

@@ -38,6 +38,7 @@ _NEEDS = {
         (3, 0),
         [
             "sqlalchemy.engine:Connection._handle_dbapi_exception",
+            "sqlalchemy.orm:Session.dispatch._event_names",
             "sqlalchemy.orm:SessionTransaction._current_fn",
         ],
     ),
@@ -132,6 +133,11 @@ def sqlalchemy_listeners(session: Any, **listeners: Callable[[Any], None]) -> It
     finally:
         for name, listener in others.items():
             setattr(session.dispatch, name, listener)
+
+
+def sqlalchemy_all_listeners(target: Any) -> list[object]:
+    """Return the listeners of all the events of a session or a connection."""
+    return [each for name in type(target).dispatch._event_names for each in getattr(target.dispatch, name)]
 
 
 def patch_sqlalchemy_errors(connection_class: Any, note: Callable[[Any, BaseException, Any], None]) -> None:

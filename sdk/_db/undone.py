@@ -95,16 +95,6 @@ def explain_open_transaction(error: BaseException) -> None:
         error.add_note(f"Inside a block or a handler, a commit does not end the transaction. {_WITHOUT_GUARD}")
 
 
-def separated() -> ConfigurationError:
-    """Return the error for a rollback that may have kept a message without its change, or the reverse."""
-    return ConfigurationError(
-        "The program committed, and then rolled back. That may separate a message from the change that it reports, so "
-        "nothing commits, and no message was sent.",
-        hint="Publish between a change and its commit, and put what may fail by itself into a savepoint. "
-        + _WITHOUT_GUARD,
-    )
-
-
 def ended_unseen() -> ConfigurationError:
     """Return the error for a transaction that has ended in a way that the client could not see."""
     error = ConfigurationError(

@@ -226,6 +226,7 @@ class Inbox:
             with (
                 nullcontext() if self._sender is None else self._sender.collect(adapter, connection, guard) as published
             ):
+                listeners = guard.listeners() if len(calls) > 1 else None
                 for number, call in enumerate(calls):
                     if number:
                         yield from guard.flush(is_last=False)
@@ -237,6 +238,11 @@ class Inbox:
                     self._cause.end_call()
                     if guard.is_rolled_back or guard.is_broken or guard.has_given_up:
                         break
+                    if listeners is not None and listeners != guard.listeners():
+                        # A listener that the handler has added to its `db` would also see the other messages' work.
+                        raise EndedByHandler
+                else:
+                    yield from guard.finish()
         except Exception as error:
             guard.explain(error)
             if isinstance(error, Undone) or guard.cannot_share:

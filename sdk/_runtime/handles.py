@@ -8,6 +8,7 @@ from typing import Unpack
 from tallymq._base.flows import Flow
 from tallymq._base.records import outgoing
 from tallymq._base.settings import Settings
+from tallymq._db.guard import Guard
 from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -88,6 +89,22 @@ class BaseTransaction(Forkable):
         self._transactions.add(self._work)
 
     def _end(self, error: BaseException | None) -> Flow[None]:
+        assert self._work.guard is not None
+        has_committed = self._work.guard.history.has_committed
+        return self._finish(self._work.guard) if error is None and has_committed else self._stop(error)
+
+    def _finish(self, guard: Guard) -> Flow[None]:
+        try:
+            # An ORM's listeners may publish, as they could at the application's own commit.
+            self._open = True
+            yield from guard.finish()
+        except BaseException as error:
+            yield from self._stop(error)
+            raise
+        yield from self._stop(None)
+
+    def _stop(self, error: BaseException | None) -> Flow[None]:
+        self._open = False
         self._transactions.remove(self._work)
         assert self._work.guard is not None
         self._work.guard.stop()

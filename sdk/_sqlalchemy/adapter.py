@@ -146,7 +146,7 @@ class SqlAlchemyAdapter(Adapter):
     def hook(self, connection: Any, guard: Guard) -> Hooks:
         """Guard a connection or a session, blocking or async."""
         opened = self._opened or connection.connection()
-        return Guarded(connection, _blocking(connection), opened, guard, self.begin).hooks()
+        return Guarded(connection, _blocking(connection), opened, guard, self).hooks()
 
     def expire(self, connection: Any) -> None:
         """See `Adapter`."""

@@ -165,7 +165,7 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
     if is_unbegun and [each.kind for each in _parts(connection, statement)] == [Kind.BEGIN]:
         return statement, parameters
     if reporting := _guards.get(connection):
-        reporting.running = checked = reporting.run(reporting.guard.check(statement))
+        reporting.running = checked = reporting.run(reporting.guard.check(statement, parameters))
         statement, parts = checked.sql, checked.parts
     elif (ending := ending_in(parts := _parts(connection, statement))) and _has_waiting(connection):
         _undone.update(filter(None, [connection.get_transaction()]))

@@ -6,8 +6,6 @@ classes are overridden.
 
 from __future__ import annotations
 
-import contextlib
-import logging
 from collections.abc import Callable
 from typing import Any, Self
 
@@ -17,21 +15,17 @@ from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from tallymq._base import flows
-from tallymq._base.call_sites import call_site
 from tallymq._base.flows import Flow
 from tallymq._db import patches
+from tallymq._db.adapter import Adapter
 from tallymq._db.beneath import watch_beneath
 from tallymq._db.checkpoints import Checkpoints
 from tallymq._db.guard import Guard, Hooks, Run
 from tallymq._db.intercept import intercept
 from tallymq._db.savepoints import Stop
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
-from tallymq._sqlalchemy.events import follow, is_undone, note_last_check, on_end, release_quietly, report_to
-
-_LISTENERS_OUT_OF_STEP = (
-    "%s:%d commits a session again inside one transaction, so its before_commit listeners run twice, and after_commit "
-    "once. If they pass objects on, they must add to what they have, or the client needs guard=False"
-)
+from tallymq._sqlalchemy.events import follow, is_undone, note_last_check, release_quietly, report_to
+from tallymq._sqlalchemy.listeners import CommitListeners, of_application
 
 
 class Guarded:
@@ -43,9 +37,9 @@ class Guarded:
         target: Connection | Session,
         connection: Connection,
         guard: Guard,
-        begin: Callable[[Any], None],
+        blocking: Adapter,
     ) -> None:
-        self._begin_again = begin
+        self._blocking = blocking
         self._target = target
         self._guard = guard
         self._is_async = db is not target
@@ -68,7 +62,18 @@ class Guarded:
 
     def hooks(self) -> Hooks:
         """Return what the guard needs."""
-        return Hooks(self._stop, lambda: not is_undone(self._connection), self._checkpoints)
+        return Hooks(
+            stop=self._stop,
+            is_open=lambda: not is_undone(self._connection),
+            checkpoints=self._checkpoints,
+            # A session refuses to give out its connection while its `after_begin` listeners run.
+            execute=lambda statement: self.call(self._blocking.execute, self._connection, statement),
+            listeners=self._listeners,
+        )
+
+    def _listeners(self) -> list[object]:
+        targets = dict.fromkeys((self._target, self._connection))
+        return of_application(each for target in targets for each in patches.sqlalchemy_all_listeners(target))
 
     def _override(self, db: object, target: Connection | Session) -> None:
         overrides = {**self._overrides, "begin": self._begin, "close": self._close}
@@ -116,8 +121,11 @@ class Guarded:
     def restart(self, session: Session) -> None:
         """Roll a session back, and guard its next transaction."""
         _stop_all(self._connection_stops)
-        Session.rollback(session)
-        self._begin_again(session)
+        if (transaction := session.get_transaction()) is not None:
+            while (nested := session.get_nested_transaction()) is not None:
+                nested.rollback()
+            transaction.rollback()
+        self._blocking.begin(session)
         connection = session.connection()
         if not self._connection_stops:
             # get_bind() has chosen another engine.
@@ -143,8 +151,6 @@ class Guarded:
 
     def _stop(self) -> None:
         note_last_check(self._connection)
-        if self._checkpoints is not None and self._guard.history.is_committed:
-            self._checkpoints.skip_next_flush()
         _stop_all(self._connection_stops)
         _stop_all(self._stops)
 
@@ -152,10 +158,6 @@ class Guarded:
 def _stop_all(stops: list[Stop]) -> None:
     while stops:
         stops.pop()()
-
-
-def _of_application(listeners: Any) -> list[Any]:
-    return [each for each in listeners if not str(getattr(each, "__module__", "")).startswith("tallymq.")]
 
 
 def _ignore(*_arguments: object) -> None:
@@ -210,7 +212,7 @@ class _SessionCheckpoints(Checkpoints):
         self._guard = guard
         self._guarded = guarded
         self._nested: SessionTransaction | None = None
-        self._has_flushed = self._is_skipping = False
+        self._listeners = CommitListeners(session)
         self._is_outermost = not session.in_nested_transaction()
 
     @property
@@ -236,45 +238,18 @@ class _SessionCheckpoints(Checkpoints):
         self._nested = None
         super().adopt(name)
 
-    def flush(self) -> Flow[None]:
-        yield self._guarded.call(self._flush)
-
-    def _flush(self) -> None:
-        """Call the application's `before_commit` listeners while the objects are unflushed, as a commit does."""
-        if self._is_skipping:
-            # The real commit will no longer call the application's listeners, so only flush.
-            self._session.flush()
+    def flush(self, *, is_repeat: bool = False) -> Flow[None]:
+        if is_repeat and not self._is_outermost:
+            # The end of the task's savepoint calls the listeners.
             return
-        listeners = _of_application(self._session.dispatch.before_commit)
-        if listeners and _of_application(self._session.dispatch.after_commit):
-            # Such a pair of listeners often passes the session's new objects from one to the other, in a place that the
-            # next commit overwrites.
-            if self._guarded.is_active:
-                self._guard.require_single("A commit of a session with after_commit listeners")
-            if self._has_flushed:
-                call_site().log_once(logging.WARNING, _LISTENERS_OUT_OF_STEP)
-        for listener in listeners:
-            listener(self._session)
-        self._has_flushed = True
-        self._session.flush()
+        if self._guarded.is_active and self._listeners.are_paired:
+            self._guard.require_single("A commit of a session with after_commit listeners")
+        yield self._guarded.call(lambda: self._listeners.run(is_repeat=is_repeat))
 
-    def skip_next_flush(self) -> None:
-        """Keep the real commit from calling the application's `before_commit` listeners again.
-
-        A listener that ran again might overwrite what it has collected for `after_commit`.
-        """
-        session = self._session
+    def prepare_real_commit(self) -> None:
         # The end of a task's savepoint in its caller's transaction is not the real commit.
-        if self._has_flushed and self._is_outermost and (skipped := _of_application(session.dispatch.before_commit)):
-            self._has_flushed, self._is_skipping, undo = False, True, contextlib.ExitStack()
-            others = [each for each in session.dispatch.before_commit if each not in skipped]
-
-            def before_commit(_session: Session) -> None:
-                for listener in others:
-                    listener(session)
-
-            undo.enter_context(patches.sqlalchemy_listeners(session, before_commit=before_commit))
-            on_end(session.get_transaction(), undo.close)
+        if self._is_outermost:
+            self._listeners.prepare_real_commit()
 
     def set(self) -> Flow[None]:
         yield from self.release()
@@ -318,12 +293,13 @@ class _SessionCheckpoints(Checkpoints):
         collected for it. So they are not called if no work is lost, and otherwise the transaction is refused.
         """
         dispatch = self._session.dispatch
-        has_listeners = _of_application(dispatch.after_commit) and _of_application(
+        has_listeners = of_application(dispatch.after_commit) and of_application(
             [*dispatch.after_rollback, *dispatch.after_soft_rollback]
         )
-        if not (self._has_flushed and has_listeners):
+        if not (self._listeners.have_run and has_listeners):
             nested.rollback()
         elif self._guard.history.has_lost_work:
+            nested.rollback()
             raise self._guard.refuse_imitation(
                 "A session with after_commit and rollback listeners commits and rolls back"
             )

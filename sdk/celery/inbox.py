@@ -142,6 +142,8 @@ class InboxTask(Task):  # type: ignore[misc]
         guard = Guard(adapter, db, [], intercepts=database.client().settings.guard, expects_rollbacks=expects_rollbacks)
         try:
             outcome = flows.run(guard.call(partial(_outcome_of, call)))
+            if not guard.is_rolled_back:
+                flows.run(guard.finish())
         finally:
             guard.stop()
         if guard.needs_repeat(duplicates):

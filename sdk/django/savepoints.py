@@ -8,7 +8,7 @@ from typing import Any
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from tallymq._db.control import Kind, ending_in, parts_of
-from tallymq._db.guard import checking, guard_of
+from tallymq._db.guard import guard_of
 from tallymq._db.savepoints import Savepoints
 from tallymq._db.undone import early_end
 from tallymq.databases.schema import DIALECTS
@@ -89,7 +89,7 @@ class Watcher:
     def __call__(self, execute: Callable[..., object], sql: str, *others: object) -> object:
         """Run a statement."""
         if (guard := guard_of(self._connection)) is not None:
-            return checking(guard)(self._follow, sql, execute, *others)
+            return guard.run(guard.statement(sql, lambda text: self._follow(text, execute, *others), others[0]))
         if self.is_in_block and (ending := ending_in(parts := parts_of(self._connection.vendor, sql))):
             if is_guarded():
                 self.ending = ending

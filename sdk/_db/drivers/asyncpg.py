@@ -9,15 +9,15 @@ import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import Kind, parts_of
+from tallymq._db.control import UNKNOWN_WRITE, Kind, parts_of
 from tallymq._db.guard import Hooks, Observer, checking, noting
-from tallymq._db.intercept import intercept
+from tallymq._db.intercept import intercept, route
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("asyncpg")
 
 _QUERIES = ("fetch", "fetchmany", "fetchrow", "fetchval")
-_WRITES = ("copy_to_table", "copy_records_to_table", "copy_from_query")
+_WRITES = ("copy_to_table", "copy_records_to_table")
 
 
 class AsyncpgAdapter(Adapter):
@@ -85,12 +85,15 @@ class AsyncpgAdapter(Adapter):
         def execute_many(plain: Any, command: str, *arguments: object, **named: object) -> object:
             return checking(guard)(plain, command, *arguments, **named)
 
+        # A stored execute() sends savepoints and COMMIT too, so it is routed like the method of a cursor.
+        route(asyncpg.Connection, "execute", connection_of=lambda each: each)
         overrides = {
             **{name: each for name, each in guard.overrides().items() if name == "close"},
             **dict.fromkeys(_QUERIES, checking(guard)),
-            **dict.fromkeys(_WRITES, noting(guard)),
+            **dict.fromkeys(_WRITES, noting(guard, UNKNOWN_WRITE)),
+            "copy_from_query": noting(guard),
             **patches.asyncpg_prepared_calls(asyncpg.prepared_stmt.PreparedStatement, run_prepared),
-            "execute": execute,
+            "cursor.execute": execute,
             "executemany": execute_many,
             "cursor": cursor,
         }

@@ -14,7 +14,7 @@ from psycopg.pq import TransactionStatus
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import UNKNOWN_WRITE
+from tallymq._db.control import UNKNOWN_CALL
 from tallymq._db.guard import Guard, Hooks, Observer
 from tallymq._db.intercept import intercept, route, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
@@ -75,10 +75,13 @@ class PsycopgAdapter(Adapter):
         def send(plain: Any, query: object, *others: object, **named: object) -> Generator[object, Any, object]:
             nonlocal checked_calls
             text = _text(plain.__self__, query)
+            parameters = others[0] if others else named.get("params")
             checked_calls += 1
             try:
                 return (
-                    yield from guard.statement(text, lambda sql: plain(query if sql is text else sql, *others, **named))
+                    yield from guard.statement(
+                        text, lambda sql: plain(query if sql is text else sql, *others, **named), parameters
+                    )
                 )
             finally:
                 checked_calls -= 1
@@ -94,7 +97,7 @@ class PsycopgAdapter(Adapter):
         def start(plain: Any, query: object = None) -> object:
             if not checked_calls:
                 # executemany(), stream() or a server's cursor; copy() passes no query.
-                guard.note(UNKNOWN_WRITE if query is None else _text(plain.__self__, query))
+                guard.note(UNKNOWN_CALL if query is None else _text(plain.__self__, query))
             return plain(query)
 
         base, cursor = (

@@ -13,6 +13,7 @@ from psycopg2.sql import Composable
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
+from tallymq._db.control import UNKNOWN_CALL, UNKNOWN_WRITE
 from tallymq._db.guard import Hooks, Observer, noting
 from tallymq._db.intercept import intercept, route, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
@@ -22,7 +23,12 @@ from tallymq.exceptions import ConfigurationError
 patches.require("psycopg2")
 
 _NOT_OPEN = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN)
-_WRITES = ("executemany", "callproc", "copy_from", "copy_expert")
+_WITHOUT_SQL = {
+    "executemany": UNKNOWN_WRITE,
+    "copy_from": UNKNOWN_WRITE,
+    "copy_expert": UNKNOWN_CALL,
+    "callproc": UNKNOWN_CALL,
+}
 
 
 class Psycopg2Adapter(Adapter):
@@ -86,12 +92,16 @@ class Psycopg2Adapter(Adapter):
 
         def execute(plain: Any, query: object, *others: object, **named: object) -> object:
             text = query.as_string(plain.__self__) if isinstance(query, Composable) else query
-            return guard.run(guard.statement(text, lambda sql: plain(sql, *others, **named)))
+            parameters = others[0] if others else named.get("vars")
+            return guard.run(guard.statement(text, lambda sql: plain(sql, *others, **named), parameters))
 
-        route(Connection, "commit", "rollback", "close", "__enter__", "__exit__", "lobject")
-        route(extensions.cursor, "execute", *_WRITES, connection_of=lambda cursor: cursor.connection)
-        writes = dict.fromkeys(("lobject", *(f"cursor.{name}" for name in _WRITES)), noting(guard))
-        stop = intercept(connection, {**guard.overrides(), **writes, "cursor.execute": execute}, Connection)
+        overrides = {**guard.overrides(), "cursor.execute": execute}
+        writes = _WITHOUT_SQL if "commit" in overrides else {}
+        if writes:
+            overrides |= {f"cursor.{name}": noting(guard, sql) for name, sql in writes.items()}
+            overrides["lobject"] = noting(guard)
+        route(extensions.cursor, "execute", *writes, connection_of=lambda cursor: cursor.connection)
+        stop = intercept(connection, overrides, Connection)
         return Hooks(stop, lambda: connection.info.transaction_status != extensions.TRANSACTION_STATUS_IDLE)
 
     def commit(self, connection: Connection) -> None:

@@ -13,7 +13,6 @@ from tallymq._db.guard import Hooks, Observer, checking, noting
 from tallymq._db.intercept import intercept, route, unwrapped
 from tallymq._db.steps import Rows, Statement
 
-_ENDINGS = ("commit", "rollback", "close", "__enter__", "__exit__")
 _QUERIES = ("execute", "executemany")
 _SETTINGS = ("isolation_level", "autocommit")
 
@@ -112,13 +111,13 @@ class SqliteAdapter(Adapter):
             # The connection's own shortcuts would bypass the cursor's methods.
             return lambda _plain, *arguments: getattr(sqlite3.Connection.cursor(inner), name)(*arguments)
 
-        route(sqlite3.Connection, *_ENDINGS, *_QUERIES, *_SETTINGS, "blobopen")
-        route(sqlite3.Cursor, *_QUERIES, "executescript", connection_of=lambda cursor: cursor.connection)
-        overrides = {**endings, "blobopen": noting(guard)}
+        route(sqlite3.Cursor, *_QUERIES, connection_of=lambda cursor: cursor.connection)
+        overrides = dict(endings)
         for name in _QUERIES:
             overrides |= {name: on_new_cursor(name), f"cursor.{name}": checking(guard)}
         if "commit" in endings:
-            overrides["cursor.executescript"] = execute_script
+            route(sqlite3.Cursor, "executescript", connection_of=lambda cursor: cursor.connection)
+            overrides |= {"cursor.executescript": execute_script, "blobopen": noting(guard)}
         if "close" in endings:
             # Settings are not postponed beneath an ORM, whose commit would not apply them.
             overrides |= {name: postponing(name) for name in _SETTINGS}

@@ -75,5 +75,3 @@ class Runner:
         seen["messages"] += database.sent()
         seen |= {f"connection's {name}": value for name, value in seen.pop("state").items()}
         return seen | {f"table {name}": rows for name, rows in database.rows().items()}
-
-

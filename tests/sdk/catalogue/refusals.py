@@ -1,5 +1,6 @@
-"""The programs that the client refuses, because a savepoint cannot stand in for their commit."""
+"""Where the client may differ from the bare driver. These lists only shrink."""
 
+import re
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
@@ -18,7 +19,6 @@ GUARDED = "block handler group"
 POSTGRESQL = "*psycopg* *asyncpg"
 ENDS_EARLY = "would end the database transaction"
 UNDONE = "ended before its block"
-SEPARATES = "may separate a message from the change"
 REFUSALS = (
     # What would really commit.
     Refusal("ddl", "*mysql*", f"{GUARDED} bound atomic", ENDS_EARLY),
@@ -36,11 +36,8 @@ REFUSALS = (
     Refusal("caught_error_without_rollback", POSTGRESQL, "handler group", "can only roll back"),
     Refusal("listener_swallows_an_error", POSTGRESQL, f"{GUARDED} bound", "transaction is aborted"),
     Refusal("set_rollback", "django*", GUARDED, "An error occurred in the current transaction"),
-    Refusal("publish_before_failed_step", "*", GUARDED, SEPARATES),
-    Refusal("*_then_failed_statistics", "*", GUARDED, SEPARATES),
     # What needs the transaction to be over.
     Refusal("after_commit_sends_mail", "session*", GUARDED, "cannot stand in"),
-    Refusal("tenant_set_once", POSTGRESQL, GUARDED, "cannot stand in"),
     Refusal("staging_table_that_a_function_creates", POSTGRESQL, GUARDED, "cannot stand in"),
     Refusal("staging_table_in_a_script", POSTGRESQL, GUARDED, "cannot stand in"),
     Refusal("cursor_name_reused_after_commit", POSTGRESQL, GUARDED, "already exists"),
@@ -84,3 +81,12 @@ def allowed_errors(program):
         # test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message
         allowed.append(UNDONE)
     return allowed
+
+
+def overwrites_index(program):
+    """Return whether a second `before_commit` overwrites what the first has collected for `after_commit`.
+
+    Only real commits run `after_commit` in between, so the client logs a warning that names `guard=False`.
+    """
+    pattern = r"add.* commit .*(commit|write|add|durable|savepoint|swallow|event|mail)"
+    return "index" in program.listeners and bool(re.search(pattern, program.steps))

@@ -20,7 +20,6 @@ pytestmark = pytest.mark.long
 VERSIONS = "import importlib.metadata as m, json, sys; print(json.dumps([*map(m.version, sys.argv[1:])]))"
 
 
-
 class Comparison:
     """Compares a client's runs with those on the bare driver."""
 

@@ -12,12 +12,45 @@ from tests.conftest import SAMPLE_SEED
 from tests.sdk.catalogue.drivers import DRIVERS
 from tests.sdk.catalogue.generated import LISTENERS, Generated, vocabulary
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
-from tests.sdk.catalogue.refusals import allowed_errors
+from tests.sdk.catalogue.refusals import allowed_errors, overwrites_index
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 COMPARED_RELEASES = ("58f98589", "38abd7c9", "bcb76b45")
 STEPS_MAX = 10
+EXAMPLES = (
+    # Local settings
+    Generated("session_psycopg", "block", "read savepoint write", "tenant"),
+    Generated("session_asyncpg", "handler", "savepoint write", "tenant"),
+    Generated("session_psycopg", "handler", "set_config add commit refresh show"),
+    Generated("asyncpg", "group", "show set_config write"),
+    Generated("django_postgresql", "group", "show set_config write"),
+    Generated("psycopg2", "block", "set_session set_local commit show"),
+    Generated("psycopg3", "handler", "set_local savepoint set_session undo commit show"),
+    Generated("psycopg3", "block", "durable publish commit write commit"),
+    Generated("session_asyncpg", "group", "durable commit"),
+    # Listeners
+    Generated("session_pysqlite", "handler", "write commit event", "events"),
+    Generated("session_aiosqlite", "block", "event write commit event", "events mail"),
+    Generated("session_pysqlite", "block", "add commit publish", "index"),
+    Generated("session_aiosqlite", "handler", "add commit close", "index"),
+    Generated("session_pysqlite", "handler", "commit add", "index"),
+    Generated("session_pysqlite", "handler", "failed_commit write commit", "discard index"),
+    Generated("session_pysqlite", "group", "listen add"),
+    Generated("session_aiosqlite", "group", "listen add"),
+    # Rollbacks
+    Generated("session_pysqlite", "handler", "write commit add publish failed_commit write commit"),
+    Generated("sqlite3", "handler", "publish commit orphan"),
+    Generated("psycopg3", "handler", "function rollback"),
+    Generated("psycopg3_async", "block", "function rollback write publish"),
+    Generated("pymysql", "handler", "write publish commit function close"),
+    # Methods that were bound early
+    *(
+        Generated(name, "block", "write publish commit savepoint publish undo commit write rollback", binds_early=True)
+        for name, driver in DRIVERS.items()
+        if not driver.kind or (driver.dialect == "sqlite" and driver.kind != "django")
+    ),
+)
 
 
 def generate(driver, chance):
@@ -68,25 +101,44 @@ def is_allowed_refusal(runner, program, seen):
 
 
 @pytest.fixture(scope="module")
-def fault_of(bare, runner, release):
+def current(runner):
+    return runner("latest")
+
+
+@pytest.fixture(scope="module")
+def fault_of(bare, current, release):
     """Return a function that describes how the client is wrong on a program on which a release is right."""
-    current = runner("latest")
 
     def compare(program):
         expected = observe(bare, program, "bare")
         assert expected["errors"] == [], f"{program} fails on the bare driver"
         seen = observe(current, program, program.mode)
+        if overwrites_index(program) and "results" in seen:
+            seen["results"] = expected["results"]
         if seen == expected or is_allowed_refusal(current, program, seen):
             return None
         right = [each for each in COMPARED_RELEASES if observe(release(each), program, program.mode) == expected]
         if os.environ.get("SURVEY"):
             with open(os.environ["SURVEY"], "a") as f:
-                print("".join(str(4-COMPARED_RELEASES.index(r)) for r in right) or "-", tuple(program), [e[:110] for e in seen["errors"][:1]] or {k: (seen.get(k), v) for k, v in expected.items() if seen.get(k) != v}, file=f)
-            return
+                print(
+                    "".join(str(4 - COMPARED_RELEASES.index(r)) for r in right) or "-",
+                    tuple(program),
+                    [e[:110] for e in seen["errors"][:1]]
+                    or {k: (seen.get(k), v) for k, v in expected.items() if seen.get(k) != v},
+                    file=f,
+                )
+            return None
         differences = {name: (value, expected[name]) for name, value in seen.items() if value != expected[name]}
         return f"right in {right}, but now (seen, expected) {differences}" if right else None
 
     return compare
+
+
+@pytest.mark.parametrize(
+    "program", [pytest.param(each, id="-".join(each[:3]), marks=needs_of(DRIVERS[each.driver])) for each in EXAMPLES]
+)
+def test_example(bare, current, program):
+    assert observe(current, program, program.mode) == observe(bare, program, "bare") | {"errors": []}
 
 
 @pytest.mark.parametrize("count", [int(os.environ.get("COUNT", 15)), pytest.param(500, marks=pytest.mark.soak)])

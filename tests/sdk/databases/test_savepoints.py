@@ -65,18 +65,18 @@ def test_statements_that_end_a_transaction_are_told_from_others(dialect, sql, ki
 
 
 @pytest.mark.parametrize(
-    ("sql", "is_read"),
+    ("sql", "kind"),
     [
-        ("/* report */ SELECT count(*), max (n) FROM t WHERE id IN (1) FOR UPDATE", True),
-        ("SELECT debit(1)", False),
-        ('SELECT * FROM "Debit"(1)', False),
-        ("WITH gone AS (DELETE FROM t RETURNING id) SELECT * FROM gone", False),
-        ("SELECT * INTO copy FROM t", False),
-        ("EXPLAIN ANALYZE UPDATE t SET n = 1", False),
+        ("/* report */ SELECT count(*), max (n) FROM t WHERE id IN (1) FOR UPDATE", "READ"),
+        ("SELECT debit(1)", "MAY_WRITE"),
+        ('SELECT * FROM "Debit"(1)', "MAY_WRITE"),
+        ("WITH gone AS (DELETE FROM t RETURNING id) SELECT * FROM gone", "WRITE"),
+        ("SELECT * INTO copy FROM t", "MAY_WRITE"),
+        ("EXPLAIN ANALYZE UPDATE t SET n = 1", "MAY_WRITE"),
     ],
 )
-def test_only_a_certain_read_is_no_write(sql, is_read):
-    assert [each.kind.name for each in parts_of("postgresql", sql)] == ["READ" if is_read else "WRITE"]
+def test_only_a_certain_read_is_no_write(sql, kind):
+    assert [each.kind.name for each in parts_of("postgresql", sql)] == [kind]
 
 
 def test_only_short_statements_are_cached():

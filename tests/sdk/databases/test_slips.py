@@ -219,22 +219,91 @@ async def test_a_program_that_catches_the_refusal_of_its_script_cannot_repeat_it
     "script",
     [
         "debit publish ROLLBACK",
-        "debit commit publish debit rollback",
         "debit commit publish close",
         "publish commit debit close",
-        "publish debit commit credit rollback",
     ],
 )
 async def test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message(kit, place, script):
     async with Running(client(kit, place), kit) as tally, kit.open() as db:
         steps = {"debit": lambda: kit.run(db, ADD + "1"), "publish": lambda: tally.publish(db, "out", 1)}
-        steps["credit"] = lambda: kit.run(db, "DELETE FROM account")
         steps["ROLLBACK"] = lambda: kit.run(db, "ROLLBACK")
         with pytest.raises(ConfigurationError, match=r"[Nn]o message was sent"):  # noqa: PT012
             async with tally.transaction(db):
                 for step in script.split():
                     await (steps.get(step) or getattr(db, step))()
         assert await books(kit, place) == (0, 0)
+
+
+@only("aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
+@pytest.mark.parametrize(
+    ("script", "expected", "warning"),
+    [
+        ("debit commit publish rollback", (1, 0), "rolls back messages"),
+        ("publish commit debit rollback", (0, 1), "rolls back changes"),
+    ],
+)
+async def test_a_rollback_that_may_part_a_debit_from_its_message_warns(
+    kit, place, caplog, monkeypatch, script, expected, warning
+):
+    monkeypatch.setattr("tallymq._base.call_sites._logged", set())
+    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+        steps = {"debit": lambda: kit.run(db, ADD + "1"), "publish": lambda: tally.publish(db, "out", 1)}
+        async with tally.transaction(db):
+            for step in script.split():
+                await (steps.get(step) or getattr(db, step))()
+        assert await books(kit, place) == expected
+    assert warning in caplog.text
+
+
+@only("psycopg")
+async def test_a_setting_that_a_commit_cannot_end_warns_and_never_reaches_the_next_message(kit, place, caplog):
+    seen = set()
+
+    async def handle(db, credit):
+        seen.add(db.execute("SELECT concat(current_setting('app.tenant', true))").fetchone())
+        db.execute("SELECT set_config('app.' || 'tenant', 'acme', true)")
+        db.commit()
+        await credit(1)
+
+    assert await consume(kit, place, handle, 3, group_commit=10) == (3, 3)
+    assert seen == {("",)}
+    assert "could not end" in caplog.text
+
+
+@only("psycopg")
+@pytest.mark.parametrize(("last_statement", "expected"), [("SELECT 1", "off"), (ADD + "1", "on")])
+async def test_a_commit_is_asynchronous_only_if_all_its_work_allows_that(kit, place, last_statement, expected):
+    with client(kit, place) as tally, kit.connect() as db:
+        db.execute("SET synchronous_commit = on; COMMIT")
+        with tally.transaction(db):
+            db.execute(f"SET LOCAL synchronous_commit = off; {ADD}1")
+            # The real COMMIT runs this query.
+            db.execute("DECLARE probe CURSOR WITH HOLD FOR SELECT current_setting('synchronous_commit')")
+            db.commit()
+            db.execute(last_statement)
+        assert db.execute("FETCH probe").fetchone() == (expected,)
+
+
+@only("sqlalchemy-session-pysqlite")
+@pytest.mark.parametrize("place_of_events", ["object", "closure"])
+async def test_a_listener_publishes_the_events_that_follow_the_last_commit(kit, place, place_of_events):
+    events = []
+
+    def publish_events(_session):
+        while events:
+            tx.publish("out", events.pop())
+
+    sqlalchemy.event.listen(kit.sessions, "before_commit", publish_events)
+    with client(kit, place) as tally, kit.sessions() as db:
+        with tally.transaction(db) as tx:
+            account = db.get_one(Account, "it")
+            if place_of_events == "object":
+                account.events = events
+                sqlalchemy.event.listen(db, "after_commit", lambda _session: account.balance)
+            account.balance += 1
+            db.commit()
+            events.append(1)
+        assert await books(kit, place) == (1, 1)
 
 
 @only("sqlite3", "sqlalchemy-asyncsession-aiosqlite")
