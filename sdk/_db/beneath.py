@@ -96,7 +96,8 @@ class _Beneath:
             if Kind.ROLLBACK in kinds and len(parts) == 1:
                 # If the ROLLBACK came through the ORM, the guard knows of it, and has replaced it by ROLLBACK AND
                 # CHAIN, which begins the next transaction.
-                self._has_ended = "AND CHAIN" not in parts[0].text or not guard.is_rolled_back
+                has_work = guard.is_in_call or guard.history.has_committed or guard.history.has_uncommitted_work
+                self._has_ended = "AND CHAIN" not in parts[0].text or (has_work and not guard.is_rolled_back)
             elif kinds != {Kind.BEGIN} or guard.dialect != "sqlite":
                 # The ORMs send BEGIN to SQLite themselves, where it commits nothing.
                 guard.record(parts)

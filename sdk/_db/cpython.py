@@ -9,6 +9,8 @@ from __future__ import annotations
 import ctypes
 import gc
 import inspect
+import itertools
+import operator
 from collections.abc import Mapping
 from ctypes import c_char, c_char_p, c_int, c_void_p
 from types import BuiltinMethodType, MethodType
@@ -46,13 +48,20 @@ def replace(kind: type, replacements: Mapping[str, Any]) -> None:
     originals = {name: inspect.getattr_static(kind, name) for name in replacements}
     for name, value in replacements.items():
         _assign(kind, name, value)
-    methods = [each for each in gc.get_objects() if type(each) is MethodType or type(each) is BuiltinMethodType]
-    for method in methods:
+    for method in _bound_methods():
         owner = method.__self__
         if kind in type(owner).__mro__:
             for name, original in originals.items():
-                if callable(original) and method == original.__get__(owner, kind):
+                if callable(original) and hasattr(original, "__get__") and method == original.__get__(owner, kind):
                     _rebind(method, replacements[name])
+
+
+def _bound_methods() -> list[Any]:
+    # No bytecode, and so no other thread, may run while the list of all objects exists. The list refers to tuples that
+    # other threads are still building, and CPython refuses to resize such a tuple.
+    objects = itertools.chain.from_iterable(map(operator.call, [gc.get_objects]))
+    callables = list(filter(callable, objects))
+    return [each for each in callables if type(each) is MethodType or type(each) is BuiltinMethodType]
 
 
 def _assign(kind: type, name: str, value: object) -> None:

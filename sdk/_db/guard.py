@@ -444,10 +444,7 @@ class Guard:
 
         If that fails, the error is raised later, so that it does not hide an error of the application.
         """
-        # A handler's transaction begins with its inbox rows, so a real rollback always loses something. A block's
-        # transaction may have only read so far.
-        undoes_work = self._note_own_rollback()
-        loses_work = undoes_work or self.is_in_call or self.history.has_committed
+        loses_work = self._note_own_rollback()
         try:
             with self._own_statements():
                 if self._checkpoints.is_set:
@@ -465,10 +462,12 @@ class Guard:
                 raise
 
     def _note_own_rollback(self) -> bool:
+        """Record the application's rollback. Return whether a rollback of the whole transaction would lose work."""
         self.is_idle = self.history.has_committed
         if self._effects is not None:
             self._effects.settings.forget()
-        return self.history.rolls_back()
+        # A handler's transaction begins with its inbox rows. A block's transaction may have only read so far.
+        return self.history.rolls_back() or self.is_in_call or self.history.has_committed
 
     def _close(self) -> Flow[None]:
         """Imitate close(): undo what followed the last commit. If that loses any work, nothing may commit."""
@@ -641,11 +640,13 @@ class Guard:
         return Checked("".join(each.text for each in sent), sent, tuple(from_commit))
 
     def _instead_of_rollback(self) -> Checked:
-        self._note_own_rollback()
+        loses_work = self._note_own_rollback()
         if self._checkpoints.name:
             sql = f"ROLLBACK TO SAVEPOINT {self._checkpoints.name}"
         else:
-            self.note_rollback()
+            # The other databases also lose the block's mark.
+            if loses_work or self.dialect != "postgresql":
+                self.note_rollback()
             self._lacked_checkpoint = True
             self.is_broken |= self._has_messages_elsewhere or self.dialect == "sqlite"
             sql = "ROLLBACK" if self.dialect == "sqlite" else "ROLLBACK AND CHAIN"

@@ -51,6 +51,7 @@ class History:
         self._has_kept_work = self._has_kept_messages = self._has_unreported_work = False
         self.has_lost_work = self._has_met_conflict = self._has_recent_changes = False
         self.has_committed = self.has_rolled_back = False
+        self.message_count = 0
         self.cause: BaseException | None = None
         """The error that led to the last rollback."""
         self.rollback_site: CallSite | None = None
@@ -71,8 +72,8 @@ class History:
 
     @property
     def are_changes_committed(self) -> bool:
-        """Whether the application has committed, and is not known to have changed anything since."""
-        return self.has_committed and not self._has_certain_changes
+        """Whether the application has committed, and has changed nothing since."""
+        return self.has_committed and not (self._unit.may_have_writes or self._checkpoints.has_unflushed)
 
     @property
     def has_error(self) -> bool:
@@ -103,6 +104,7 @@ class History:
             self._writes_first = bool(self._writes_first)
             self._unit.begins_with_message = True
         self._unit.has_messages = True
+        self.message_count += 1
 
     def committed(self) -> None:
         """Record a commit."""
@@ -123,7 +125,7 @@ class History:
             self._has_met_conflict = bool(transient)
         if warning := self._warning(is_forced=bool(causes)):
             call_site().log_once(logging.WARNING, warning)
-        undoes_work = self.has_uncommitted_work if causes else self.has_certain_work
+        undoes_work = self.has_uncommitted_work if self.has_error else self.has_certain_work
         self.has_rolled_back = True
         self._unit = _Unit()
         return undoes_work

@@ -12,6 +12,7 @@ import functools
 import inspect
 import threading
 from collections.abc import Callable, Mapping
+from types import FunctionType, MethodDescriptorType
 from typing import Any
 
 from tallymq._db import cpython
@@ -20,7 +21,7 @@ from tallymq._db.savepoints import Stop
 Overrides = Mapping[str, Callable[..., Any]]
 """By method name. Each is called with the original, bound method, and then the caller's arguments."""
 
-_ENDINGS = frozenset({"begin", "commit", "rollback", "close", "ensure_closed"})
+_STORED = ("begin", "commit", "rollback", "close", "ensure_closed", "execute")
 """The methods of a Python class that are routed too, since programs store them. A call may then pass the same override
 twice, once in the subclass and once beneath it.
 """
@@ -47,7 +48,7 @@ def intercept(connection: object, overrides: Overrides, base: type | None = None
         return lambda: None
     has_subclass = base is None or not cpython.is_immutable(base)
     if base is not None:
-        route(base, *(_ENDINGS.intersection(overrides) if has_subclass else overrides))
+        route(base, *(_storable(base, overrides) if has_subclass else overrides))
     if has_subclass:
         target.__class__ = _subclass(original, base or original, tuple(overrides))
     _overrides[id(target)] = overrides
@@ -58,6 +59,16 @@ def intercept(connection: object, overrides: Overrides, base: type | None = None
         del _overrides[id(target)]
 
     return stop
+
+
+def _storable(base: type, overrides: Overrides) -> list[str]:
+    """Return the methods of a Python class to route. Mocks and instrumentation are left alone, to stay removable."""
+    methods = {name: getattr(base, name, None) for name in _STORED if name in overrides}
+    return [
+        name
+        for name, method in methods.items()
+        if type(method) in {FunctionType, MethodDescriptorType} and not hasattr(method, "mock")
+    ]
 
 
 def unwrapped(connection: Any) -> Any:

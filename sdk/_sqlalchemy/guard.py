@@ -212,7 +212,7 @@ class _SessionCheckpoints(Checkpoints):
         self._guard = guard
         self._guarded = guarded
         self._nested: SessionTransaction | None = None
-        self._listeners = CommitListeners(session)
+        self._listeners = CommitListeners(session, lambda: guard.history.message_count)
         self._is_outermost = not session.in_nested_transaction()
 
     @property

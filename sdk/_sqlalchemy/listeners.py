@@ -8,27 +8,23 @@ from __future__ import annotations
 import contextlib
 import logging
 import weakref
-from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Callable
 from typing import Any
 
 from sqlalchemy.orm import InstanceState, Session
 
-from tallymq._base.call_sites import call_site
+from tallymq._base.call_sites import CallSite, call_site
 from tallymq._db import patches
 from tallymq._sqlalchemy.events import on_end
-
-NOTES_DEPTH_MAX = 3
-"""How many levels of containers and objects are searched for what the application has noted for its listeners."""
+from tallymq._sqlalchemy.listener_inputs import ListenerInputs
 
 _OUT_OF_STEP = (
-    "%s:%d commits a session again inside one transaction, so its before_commit listeners run twice, and after_commit "
+    "%s:%d: a session commits again inside one transaction, so its before_commit listeners run twice, and after_commit "
     "once. If they pass objects on, they must add to what they have, or the client needs guard=False"
 )
 _NOT_REPEATED = (
-    "%s:%d ends a transaction whose session has not changed since its own commit(). Its before_commit listeners do not "
-    "run again, since they might overwrite what they have collected for after_commit. If they have more to do, end "
-    "with another commit()"
+    "%s:%d: nothing new was found since the session's own commit(), so its before_commit listeners do not run again at "
+    "the end of the transaction. If they have more to do, end with another commit()"
 )
 
 
@@ -40,11 +36,12 @@ def of_application(listeners: Any) -> list[Any]:
 class CommitListeners:
     """The listeners of a session's commits, during one guarded transaction."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, count_messages: Callable[[], int]) -> None:
         self._session = session
+        self._count_messages = count_messages
         self.have_run = False
-        self._notes: list[object] = []
-        """The result of `_notes_of` when the listeners had last run."""
+        self._inputs: ListenerInputs | None = None
+        """Set if a needless further run might publish a message again, or overwrite what `after_commit` needs."""
         self._loaded: weakref.WeakKeyDictionary[InstanceState[Any], dict[str, object]] = weakref.WeakKeyDictionary()
         """The attributes that each object had loaded at the application's commits."""
 
@@ -63,17 +60,19 @@ class CommitListeners:
         `is_repeat` is for the client's commit, if the application has written nothing since its own last commit.
         """
         session = self._session
+        listeners = of_application(session.dispatch.before_commit)
+        if listeners and is_repeat and self._inputs is not None and not self._inputs.have_grown():
+            _site_of(listeners[0]).log_once(logging.WARNING, _NOT_REPEATED)
+            return
         if self.have_run and self.are_paired:
-            if is_repeat and Counter(map(id, _notes_of(session))) <= Counter(map(id, self._notes)):
-                call_site().log_once(logging.WARNING, _NOT_REPEATED)
-                return
-            call_site().log_once(logging.WARNING, _OUT_OF_STEP)
-        for listener in of_application(session.dispatch.before_commit):
+            _site_of(listeners[0]).log_once(logging.WARNING, _OUT_OF_STEP)
+        messages = self._count_messages()
+        for listener in listeners:
             listener(session)
+        has_published = self._count_messages() > messages
         session.flush()
         self.have_run = True
-        if self.are_paired:
-            self._notes = _notes_of(session)
+        self._inputs = ListenerInputs(session, listeners) if has_published or self.are_paired else None
         if of_application(session.dispatch.after_commit):
             for state in session.identity_map.all_states():
                 loaded = {name: value for name, value in state.dict.items() if name in state.manager}
@@ -102,22 +101,6 @@ class CommitListeners:
         on_end(session.get_transaction(), undo.close)
 
 
-def _notes_of(session: Session) -> list[object]:
-    """Return the values that the application keeps on a session, and in the unmapped attributes of its objects."""
-    holders = [value for key, value in session.info.items() if "tallymq" not in str(key)]
-    holders += [value for name, value in vars(session).items() if name != "info" and isinstance(value, list | deque)]
-    for state in session.identity_map.all_states():
-        holders += [value for name, value in state.dict.items() if name not in state.manager and value is not state]
-    return [note for holder in holders for note in _contents(holder, NOTES_DEPTH_MAX)]
-
-
-def _contents(value: object, depth: int) -> Iterator[object]:
-    if depth and isinstance(value, dict | list | set | deque):
-        inner = list(value.values() if isinstance(value, dict) else value)
-    else:
-        yield value
-        # The attributes of SQLAlchemy's own objects, and of mapped ones, change with each commit.
-        is_of_orm = type(value).__module__.startswith(("sqlalchemy", "tallymq")) or hasattr(type(value), "__mapper__")
-        inner = list(getattr(value, "__dict__", {}).values()) if depth and not is_of_orm else []
-    for each in inner:
-        yield from _contents(each, depth - 1)
+def _site_of(listener: object) -> CallSite:
+    code = getattr(listener, "__code__", None)
+    return CallSite(code.co_filename, code.co_firstlineno) if code else call_site()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from contextvars import ContextVar
 from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
@@ -11,13 +12,15 @@ from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.control import UNKNOWN_WRITE, Kind, parts_of
 from tallymq._db.guard import Hooks, Observer, checking, noting
-from tallymq._db.intercept import intercept, route
+from tallymq._db.intercept import intercept
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("asyncpg")
 
 _QUERIES = ("fetch", "fetchmany", "fetchrow", "fetchval")
 _WRITES = ("copy_to_table", "copy_records_to_table")
+
+_is_checked = ContextVar("tallymq has checked this call of execute()", default=False)
 
 
 class AsyncpgAdapter(Adapter):
@@ -78,22 +81,22 @@ class AsyncpgAdapter(Adapter):
             return plain(query, *arguments, **named)
 
         async def execute(plain: Any, query: str, *arguments: object, **named: object) -> object:
-            status = await checking(guard)(plain, query, *arguments, **named)
+            if _is_checked.get():
+                return await plain(query, *arguments, **named)
+            status = await checking(guard)(functools.partial(_send_checked, plain), query, *arguments, **named)
             is_replaced = status == "SAVEPOINT" and parts_of(self.dialect, query)[-1].kind is Kind.COMMIT
             return "COMMIT" if is_replaced else status
 
         def execute_many(plain: Any, command: str, *arguments: object, **named: object) -> object:
             return checking(guard)(plain, command, *arguments, **named)
 
-        # A stored execute() sends savepoints and COMMIT too, so it is routed like the method of a cursor.
-        route(asyncpg.Connection, "execute", connection_of=lambda each: each)
         overrides = {
             **{name: each for name, each in guard.overrides().items() if name == "close"},
             **dict.fromkeys(_QUERIES, checking(guard)),
             **dict.fromkeys(_WRITES, noting(guard, UNKNOWN_WRITE)),
             "copy_from_query": noting(guard),
             **patches.asyncpg_prepared_calls(asyncpg.prepared_stmt.PreparedStatement, run_prepared),
-            "cursor.execute": execute,
+            "execute": execute,
             "executemany": execute_many,
             "cursor": cursor,
         }
@@ -126,6 +129,15 @@ class AsyncpgAdapter(Adapter):
     def is_ambiguous(self, error: BaseException) -> bool:
         """Decide by SQLSTATE. A lost connection is always ambiguous."""
         return not isinstance(error, asyncpg.PostgresError) or super().is_ambiguous(error)
+
+
+async def _send_checked(execute: Any, /, *arguments: object, **named: object) -> object:
+    """Call execute() past its second override, which is there for a method that the program has stored."""
+    token = _is_checked.set(True)
+    try:
+        return await execute(*arguments, **named)
+    finally:
+        _is_checked.reset(token)
 
 
 _ADAPTER = AsyncpgAdapter()

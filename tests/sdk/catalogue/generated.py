@@ -255,6 +255,7 @@ class Steps:
         self._db.info.setdefault("events", []).append(f"event {self._number}")
 
     def mail(self):
+        self.write()
         self._db.info.setdefault("mail", []).append(self._number)
 
     def listen(self):

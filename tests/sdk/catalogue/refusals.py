@@ -62,13 +62,15 @@ def allowed_errors(program):
     Each comment names the test or the program that loses an effect without the refusal.
     """
     failures = {"duplicate", "orphan", "failed_commit"}
-    work = {"write", "add", "publish", "durable", "swallow", "savepoint"} | failures
+    work = {"write", "add", "publish", "durable", "swallow", "savepoint", "mail"} | failures
     drops_work = set()
-    has_work = False
+    has_work = has_committed = drops_first_work = False
     for step in program.steps.split():
         has_work |= step in work
         if has_work and step in {"rollback", "close"} | failures:
             drops_work.add(step)
+            drops_first_work |= not has_committed
+        has_committed |= step == "commit"
         has_work &= step not in {"commit", "rollback"}
     allowed = []
     if drops_work and program.mode != "block":
@@ -77,7 +79,7 @@ def allowed_errors(program):
     if drops_work and "discard" in program.listeners:
         # after_commit_sends_mail
         allowed.append("after_commit and rollback listeners")
-    if "close" in drops_work:
+    if "close" in drops_work or (drops_first_work and program.mode == "block"):
         # test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message
         allowed.append(UNDONE)
     return allowed
@@ -88,5 +90,5 @@ def overwrites_index(program):
 
     Only real commits run `after_commit` in between, so the client logs a warning that names `guard=False`.
     """
-    pattern = r"add.* commit .*(commit|write|add|durable|savepoint|swallow|event|mail)"
+    pattern = r"add.* commit .*(commit|function|write|add|durable|savepoint|swallow|event|mail)"
     return "index" in program.listeners and bool(re.search(pattern, program.steps))

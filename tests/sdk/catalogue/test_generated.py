@@ -44,6 +44,7 @@ EXAMPLES = (
     Generated("psycopg3", "handler", "function rollback"),
     Generated("psycopg3_async", "block", "function rollback write publish"),
     Generated("pymysql", "handler", "write publish commit function close"),
+    Generated("asyncpg", "block", "read rollback write publish"),
     # Methods that were bound early
     *(
         Generated(name, "block", "write publish commit savepoint publish undo commit write rollback", binds_early=True)

@@ -3,10 +3,12 @@
 import gc
 import sqlite3
 import weakref
+from unittest import mock
 
 import pytest
 
 from tallymq._db import cpython
+from tallymq._db.intercept import intercept
 from tests.compatibility.releases import run_python
 
 PROGRAM = """
@@ -46,6 +48,23 @@ except ConfigurationError as error:
 def test_only_needed_methods_change_and_a_commit_that_bypasses_them_is_not_called_undone(tmp_path):
     lines = run_python({}, "-c", PROGRAM, tmp_path / "shop.db").splitlines()
     assert lines == ["", "execute executemany", "definite False"]
+
+
+@pytest.mark.parametrize("autospec", [None, True])
+def test_a_mock_during_the_first_transaction_does_not_unguard_stored_methods(autospec):
+    class Connection:
+        def commit(self):
+            return "real"
+
+    db = Connection()
+    stored = db.commit
+    overrides = {"commit": lambda _plain: "guarded"}
+    with mock.patch.object(Connection, "commit", autospec=autospec):
+        intercept(db, overrides, Connection)()
+    stop = intercept(db, overrides, Connection)
+    during = stored()
+    stop()
+    assert (during, stored()) == ("guarded", "real")
 
 
 @pytest.mark.parametrize("name", ["commit", "execute", "in_python"])

@@ -287,23 +287,32 @@ async def test_a_commit_is_asynchronous_only_if_all_its_work_allows_that(kit, pl
 @only("sqlalchemy-session-pysqlite")
 @pytest.mark.parametrize("place_of_events", ["object", "closure"])
 async def test_a_listener_publishes_the_events_that_follow_the_last_commit(kit, place, place_of_events):
-    events = []
-
     def publish_events(_session):
-        while events:
-            tx.publish("out", events.pop())
+        for events in (account.events, queue):
+            while events:
+                tx.publish("out", events.pop())
 
+    queue = [1]
     sqlalchemy.event.listen(kit.sessions, "before_commit", publish_events)
     with client(kit, place) as tally, kit.sessions() as db:
         with tally.transaction(db) as tx:
             account = db.get_one(Account, "it")
-            if place_of_events == "object":
-                account.events = events
-                sqlalchemy.event.listen(db, "after_commit", lambda _session: account.balance)
-            account.balance += 1
+            account.events = []
+            account.balance += 3
             db.commit()
-            events.append(1)
+            (account.events if place_of_events == "object" else queue).append(2)
+        assert await books(kit, place) == (3, 3)
+
+
+@only("sqlalchemy-session-pysqlite")
+async def test_the_real_commit_does_not_repeat_a_listeners_message(kit, place, caplog):
+    with client(kit, place) as tally, kit.sessions() as db:
+        with tally.transaction(db) as tx:
+            sqlalchemy.event.listen(db, "before_commit", lambda _session: tx.publish("out", 1))
+            kit.run(db, ADD + "1")
+            db.commit()
         assert await books(kit, place) == (1, 1)
+    assert "do not run again" in caplog.text
 
 
 @only("sqlite3", "sqlalchemy-asyncsession-aiosqlite")
