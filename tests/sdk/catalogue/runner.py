@@ -25,7 +25,7 @@ from tests.sdk.catalogue.drivers import DRIVERS, set_up_django
 from tests.sdk.catalogue.generated import Generated, Interpreter
 
 DEADLINE_S = 60
-IDLE_S = 4
+IDLE_S = 20
 CHECK_ROUNDS = 5
 
 

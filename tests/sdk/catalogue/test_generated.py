@@ -1,14 +1,14 @@
 """A generated program that any release ran like the bare driver still runs like the bare driver."""
 
 import functools
-import os
 import random
 
 import pytest
 from hypothesis import find, settings
 from hypothesis import strategies as st
 
-from tests.conftest import SAMPLE_SEED
+from tests.compatibility.releases import VERSION_0_2
+from tests.conftest import RELEASES, SAMPLE_SEED
 from tests.sdk.catalogue.drivers import DRIVERS
 from tests.sdk.catalogue.generated import LISTENERS, Generated, vocabulary
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
@@ -16,7 +16,8 @@ from tests.sdk.catalogue.refusals import allowed_errors, overwrites_index
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
-COMPARED_RELEASES = ("58f98589", "38abd7c9", "bcb76b45")
+COMPARED_RELEASES = RELEASES[RELEASES.index(VERSION_0_2) :]
+"""The handlers of earlier releases cannot publish."""
 STEPS_MAX = 10
 EXAMPLES = (
     # Local settings
@@ -119,16 +120,6 @@ def fault_of(bare, current, release):
         if seen == expected or is_allowed_refusal(current, program, seen):
             return None
         right = [each for each in COMPARED_RELEASES if observe(release(each), program, program.mode) == expected]
-        if os.environ.get("SURVEY"):
-            with open(os.environ["SURVEY"], "a") as f:
-                print(
-                    "".join(str(4 - COMPARED_RELEASES.index(r)) for r in right) or "-",
-                    tuple(program),
-                    [e[:110] for e in seen["errors"][:1]]
-                    or {k: (seen.get(k), v) for k, v in expected.items() if seen.get(k) != v},
-                    file=f,
-                )
-            return None
         differences = {name: (value, expected[name]) for name, value in seen.items() if value != expected[name]}
         return f"right in {right}, but now (seen, expected) {differences}" if right else None
 
@@ -142,7 +133,7 @@ def test_example(bare, current, program):
     assert observe(current, program, program.mode) == observe(bare, program, "bare") | {"errors": []}
 
 
-@pytest.mark.parametrize("count", [int(os.environ.get("COUNT", 15)), pytest.param(500, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [15, pytest.param(500, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("driver", [pytest.param(name, marks=needs_of(each)) for name, each in DRIVERS.items()])
 def test_generated(fault_of, driver, count):
     chance = random.Random(f"{SAMPLE_SEED} {driver} {count}")
