@@ -21,6 +21,7 @@ from tallymq._db.savepoints import Stop
 Overrides = Mapping[str, Callable[..., Any]]
 """By method name. Each is called with the original, bound method, and then the caller's arguments."""
 
+_FUNCTIONS = (FunctionType, MethodDescriptorType)
 _STORED = ("begin", "commit", "rollback", "close", "ensure_closed", "execute")
 """The methods of a Python class that are routed too, since programs store them. A call may then pass the same override
 twice, once in the subclass and once beneath it.
@@ -64,11 +65,7 @@ def intercept(connection: object, overrides: Overrides, base: type | None = None
 def _storable(base: type, overrides: Overrides) -> list[str]:
     """Return the methods of a Python class to route. Mocks and instrumentation are left alone, to stay removable."""
     methods = {name: getattr(base, name, None) for name in _STORED if name in overrides}
-    return [
-        name
-        for name, method in methods.items()
-        if type(method) in {FunctionType, MethodDescriptorType} and not hasattr(method, "mock")
-    ]
+    return [name for name, method in methods.items() if type(method) in _FUNCTIONS and not hasattr(method, "mock")]
 
 
 def unwrapped(connection: Any) -> Any:
@@ -111,7 +108,10 @@ def _routing_to(key: str, plain: Any, connection_of: Callable[[Any], object] | N
     def call(self: object, /, *arguments: object, **named: object) -> Any:
         overrides = _overrides.get(id(self if connection_of is None else connection_of(self)))
         if overrides is None or key not in overrides:
-            return plain(self, *arguments, **named)
+            # Binding a function here would expose it to `cpython.replace`, which may still run in another thread.
+            if type(plain) in _FUNCTIONS:
+                return plain(self, *arguments, **named)
+            return plain.__get__(self, type(self))(*arguments, **named)
         return overrides[key](plain.__get__(self, type(self)), *arguments, **named)
 
     async def call_async(self: object, /, *arguments: object, **named: object) -> object:

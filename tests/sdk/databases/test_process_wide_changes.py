@@ -1,5 +1,6 @@
 """What the first transaction of a process does to a driver's classes, and to the methods that are bound already."""
 
+import functools
 import gc
 import sqlite3
 import weakref
@@ -8,7 +9,7 @@ from unittest import mock
 import pytest
 
 from tallymq._db import cpython
-from tallymq._db.intercept import intercept
+from tallymq._db.intercept import intercept, route
 from tests.compatibility.releases import run_python
 
 PROGRAM = """
@@ -65,6 +66,14 @@ def test_a_mock_during_the_first_transaction_does_not_unguard_stored_methods(aut
     during = stored()
     stop()
     assert (during, stored()) == ("guarded", "real")
+
+
+def test_a_method_that_is_another_descriptor_still_works_once_it_is_routed():
+    class Cursor:
+        execute = functools.partialmethod(lambda _self, *words: words, "first")
+
+    route(Cursor, "execute")
+    assert Cursor().execute("second") == ("first", "second")
 
 
 @pytest.mark.parametrize("name", ["commit", "execute", "in_python"])
