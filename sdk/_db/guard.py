@@ -208,6 +208,8 @@ class Guard:
         """
         self.has_ended = False
         """Whether the transaction was seen to be over."""
+        self.refusal_until_rollback: Callable[[], Exception] | None = None
+        """Set while the application must roll back before it commits or returns from its call."""
         self._refusal: Callable[[], Exception] | None = None
         self._warnings: list[tuple[int, object, str]] = []
         self._duplicate_site: CallSite | None = None
@@ -262,6 +264,7 @@ class Guard:
                 yield from self._checkpoints.release()
         self.history, self.is_in_call, self.is_idle = History(self._checkpoints), True, False
         result = yield function()
+        self._require_no_rollback_due()
         # Keep this call's failed publishes now, so that a message of the next call does not excuse them.
         self._failures += [copy.copy(each) for each in last_failures(self.messages)]
         if self.history.has_no_effect:
@@ -417,7 +420,12 @@ class Guard:
             yield from self._checkpoints.set()
         self._committed()
 
+    def _require_no_rollback_due(self) -> None:
+        if self.refusal_until_rollback is not None:
+            raise self.refuse_with(self.refusal_until_rollback)
+
     def _committed(self) -> None:
+        self._require_no_rollback_due()
         if not self._intercepts:
             self.require_single("A commit")
         self.history.committed()
@@ -463,6 +471,7 @@ class Guard:
 
     def _note_own_rollback(self) -> bool:
         """Record the application's rollback. Return whether a rollback of the whole transaction would lose work."""
+        self.refusal_until_rollback = None
         self.is_idle = self.history.has_committed
         if self._effects is not None:
             self._effects.settings.forget()
@@ -480,11 +489,11 @@ class Guard:
 
         A program that catches the error may repeat its work, which would then be applied twice.
         """
-        return self._break(functools.partial(early_end, what))
+        return self.refuse_with(functools.partial(early_end, what))
 
     def refuse_imitation(self, what: str) -> Exception:
         """Return the error for a commit that a checkpoint cannot stand in for. Nothing may commit."""
-        return self._break(functools.partial(cannot_imitate, what))
+        return self.refuse_with(functools.partial(cannot_imitate, what))
 
     def require_single(self, what: str) -> None:
         """Raise if several messages share the transaction. The inbox then runs each in a transaction of its own."""
@@ -492,7 +501,8 @@ class Guard:
             self.cannot_share = True
             raise self.refuse(what)
 
-    def _break(self, refusal: Callable[[], Exception]) -> Exception:
+    def refuse_with(self, refusal: Callable[[], Exception]) -> Exception:
+        """Return the error that `refusal` creates. Nothing may commit, even if the application catches it."""
         self.is_broken, self._refusal = True, self._refusal or refusal
         return refusal()
 

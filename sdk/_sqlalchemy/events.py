@@ -290,10 +290,10 @@ def is_undone(connection: Connection) -> bool:
     return connection.get_transaction() in _undone
 
 
-def release_quietly(nested: SessionTransaction) -> None:
+def release_quietly(session: Session, commit: Callable[[], object]) -> None:
     """Release a savepoint without calling the application's `after_commit` listeners: nothing has committed yet."""
-    with patches.sqlalchemy_listeners(nested.session, after_commit=_committed):
-        nested.commit()
+    with patches.sqlalchemy_listeners(session, after_commit=_committed):
+        commit()
 
 
 def on_end(transaction: SessionTransaction | None, action: Callable[[], object]) -> None:

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from flask import Flask, current_app, has_app_context
+from flask.globals import app_ctx
 from sqlalchemy.engine import Engine
 
 from tallymq._sqlalchemy.scoped import PinningRegistry
@@ -57,12 +58,12 @@ class Application:
         app = self._app()
         # All contexts end after the transaction, so that teardown functions cannot close it or roll it back.
         with ExitStack() as contexts:
-            contexts.enter_context(app.app_context())
+            contexts.enter_context(_context_of(app))
             with self._registry.pinned(covers_inner_scopes=True) as pin:
                 pin.session.get_bind = partial(self._get_bind, pin.session, self._engines[app].get(None))
 
                 def begin_next_call() -> None:
-                    contexts.enter_context(app.app_context())
+                    contexts.enter_context(_context_of(app))
                     pin.scope = self._registry.scope()
 
                 try:
@@ -79,3 +80,14 @@ class Application:
         if own is None or bind is own or bind is not self._extension.engines.get(None):
             return bind
         return own if bind.engine.url == own.engine.url else bind
+
+
+@contextmanager
+def _context_of(app: Flask) -> Iterator[None]:
+    """Enter an application context. At its end, pop those that were left on top of it, as job modules often do."""
+    with app.app_context() as context:
+        try:
+            yield
+        finally:
+            while has_app_context() and app_ctx != context:
+                app_ctx.pop()

@@ -7,6 +7,7 @@ classes are overridden.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Self
 
 from sqlalchemy import event
@@ -21,11 +22,12 @@ from tallymq._db.adapter import Adapter
 from tallymq._db.beneath import watch_beneath
 from tallymq._db.checkpoints import Checkpoints
 from tallymq._db.guard import Guard, Hooks, Run
-from tallymq._db.intercept import intercept
+from tallymq._db.intercept import Overrides, intercept
 from tallymq._db.savepoints import Stop
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq._sqlalchemy.events import follow, is_undone, note_last_check, release_quietly, report_to
 from tallymq._sqlalchemy.listeners import CommitListeners, of_application
+from tallymq._sqlalchemy.scoped import pinned_sessions
 
 
 class Guarded:
@@ -83,6 +85,10 @@ class Guarded:
         if self._is_async:
             of_async = {name: each for name, each in self._guard.overrides().items() if name.startswith("__a")}
             self._stops.append(intercept(db, of_async, AsyncConnection if checkpoints is None else AsyncSession))
+
+    def override(self, savepoint: SessionTransaction, overrides: Overrides) -> None:
+        """Override methods of a savepoint until the guard stops."""
+        self._stops.append(intercept(savepoint, overrides))
 
     def _watch(self, connection: Connection) -> None:
         guard, self._connection = self._guard, connection
@@ -144,7 +150,12 @@ class Guarded:
         return _Begun(self._target)
 
     def _close(self, plain: Callable[[], object]) -> object:
-        if self._guard.is_in_call and not self._guard.history.has_committed:
+        history = self._guard.history
+        if self._guard.is_in_call and not history.has_committed:
+            has_only_read = not (history.has_uncommitted_work or history.has_error)
+            if has_only_read and isinstance(self._target, Session) and self._target in pinned_sessions:
+                self._target.expunge_all()
+                return None
             # After scoped_session.remove(), the handler would commit in a new session, on every attempt.
             raise self._guard.refuse("close() or remove()")
         return self._overrides["close"](plain)
@@ -212,6 +223,8 @@ class _SessionCheckpoints(Checkpoints):
         self._guard = guard
         self._guarded = guarded
         self._nested: SessionTransaction | None = None
+        self._unreleased: set[SessionTransaction] = set()
+        """Checkpoints that await their release. A savepoint of the application keeps the earlier ones open."""
         self._listeners = CommitListeners(session, lambda: guard.history.message_count)
         self._is_outermost = not session.in_nested_transaction()
 
@@ -258,19 +271,32 @@ class _SessionCheckpoints(Checkpoints):
             self._session.expire_all()
 
     def _begin_nested(self) -> None:
+        enclosing = self._session.get_nested_transaction()
+        while enclosing is not None and enclosing.nested:
+            self._guarded.override(enclosing, {"commit": self._release_enclosing})
+            enclosing = enclosing.parent
         self._nested = self._session.begin_nested()
         # This sends SAVEPOINT, which must precede what the application runs on the connection itself.
         self._session.connection()
 
     def release(self) -> Flow[None]:
-        if self._nested is not None and self._nested is self._session.get_nested_transaction():
-            yield self._guarded.call(self._release, self._nested)
+        if self._nested is not None:
+            self._unreleased.add(self._nested)
+        while (nested := self._session.get_nested_transaction()) is not None and nested in self._unreleased:
+            self._unreleased.remove(nested)
+            yield self._guarded.call(self._release, nested.commit)
         self.forget()
 
-    def _release(self, nested: SessionTransaction) -> None:
+    def _release_enclosing(self, plain: Callable[..., object], **named: object) -> None:
+        """Release a savepoint in which the application has committed. Its listeners have seen that commit already."""
+        if self.has_unflushed:
+            self._listeners.run(is_repeat=False)
+        self._release(partial(plain, **named))
+
+    def _release(self, commit: Callable[[], object]) -> None:
         """Release the savepoint without calling the `before_commit` listeners, which `flush` calls."""
         with patches.sqlalchemy_listeners(self._session, before_commit=_ignore):
-            release_quietly(nested)
+            release_quietly(self._session, commit)
 
     def forget(self) -> None:
         super().forget()

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -17,9 +19,14 @@ from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, scoped_session
 
 from tallymq._base.call_sites import call_site
-from tallymq._db.guard import current_guards, guard_of
+from tallymq._db import patches
+from tallymq._db.guard import Guard, current_guards, guard_of
 from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session
+from tallymq._sqlalchemy.listeners import of_application
 from tallymq.exceptions import ConfigurationError
+
+pinned_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
+"""The sessions that `remove()` cannot replace at present."""
 
 _NO_SCOPE = object()
 _USED_AT = "tallymq used in a handler"
@@ -68,8 +75,11 @@ class PinningRegistry:
     def __call__(self) -> Any:
         if (pin := self.current_pin()) is None:
             return _watched(self._plain())
-        if (scope := self.scope()) != pin.scope:
-            pin.inner_scopes.setdefault(scope, sys.exception())
+        if (scope := self.scope()) != pin.scope and scope not in pin.inner_scopes:
+            pin.inner_scopes[scope] = sys.exception()
+            # The inner scope's commit or rollback would also decide the work of the outer scope.
+            if (guard := guard_of(pin.session)) is not None and _has_unfinished_work(guard):
+                raise guard.refuse_with(_unfinished)
         return pin.session
 
     def has(self) -> bool:
@@ -82,8 +92,8 @@ class PinningRegistry:
         pin = self.current_pin()
         if pin is None or self._is_scope_private():
             self._plain.clear()
-        elif (scope := self.scope()) in pin.inner_scopes and sys.exception() not in (pin.inner_scopes.pop(scope), None):
-            _require_rollback(pin.session)
+        elif (scope := self.scope()) in pin.inner_scopes:
+            _end_inner_scope(pin.session, has_failed=sys.exception() not in (pin.inner_scopes.pop(scope), None))
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._plain, name)
@@ -114,16 +124,24 @@ class PinningRegistry:
         If there is no scope outside of requests, handlers must enter one of their own, so those scopes are covered too.
         """
         scope = self.scope()
+        is_reused = self._is_scope_private()
         pin = Pin(
-            session=self._plain() if self._is_scope_private() else self._factory(),
+            session=self._plain() if is_reused else self._factory(),
             scope=scope,
             thread=threading.get_ident() if covers_inner_scopes or scope is _NO_SCOPE else None,
         )
+        session = _blocking(pin.session)
+        listeners = _stateful_listeners(session)
+        pinned_sessions.add(session)
         self._pin.set(pin)
         try:
             yield pin
         finally:
             pin.has_ended = True
+            pinned_sessions.discard(session)
+            if is_reused and _stateful_listeners(session) != listeners:
+                # The handler has added a listener, which would repeat this message's effect with each later message.
+                self._plain.clear()
 
     @contextmanager
     def around_transaction(self) -> Iterator[Callable[[], None]]:
@@ -144,21 +162,43 @@ def is_scoped(value: object) -> bool:
     return isinstance(value, scoped_session | async_scoped_session)
 
 
-def _require_rollback(session: Any) -> None:
-    """Keep the unfinished work of a failed inner scope from committing. A session of its own would discard it."""
-    guard = guard_of(session)
-    if guard is not None and (not guard.is_idle or session.new or session.dirty or session.deleted):
+def _stateful_listeners(session: Session) -> list[object]:
+    """Return the listeners that may refer to a message. A module's function cannot, and SQLAlchemy adds it once."""
+    listeners = of_application(patches.sqlalchemy_all_listeners(session))
+    return [each for each in listeners if not inspect.isfunction(each) or "<locals>" in each.__code__.co_qualname]
+
+
+def _has_unfinished_work(guard: Guard) -> bool:
+    # A guard that only watches does not record commits.
+    return not guard.only_watches and guard.history.has_certain_work
+
+
+def _end_inner_scope(session: Any, *, has_failed: bool) -> None:
+    """Keep the unfinished work of an inner scope from committing. A session of its own would discard it."""
+    if (guard := guard_of(session)) is None:
+        return
+    if not has_failed:
+        if _has_unfinished_work(guard):
+            guard.refuse_with(_unfinished)
+    elif guard.only_watches:
         session.info[_HAS_FAILED] = True
         event.listen(_blocking(session), "before_commit", _refuse_after_failure)
         event.listen(_blocking(session), "after_rollback", _forget_failure)
+    elif guard.history.has_uncommitted_work or guard.history.has_error:
+        guard.refusal_until_rollback = _unfinished
+
+
+def _unfinished() -> ConfigurationError:
+    return ConfigurationError(
+        "An application context or a session scope began or ended inside the handler while their shared session was "
+        "neither committed nor rolled back. The unfinished work cannot commit.",
+        hint="Commit or roll back before the context begins, and before it ends or where you catch its error.",
+    )
 
 
 def _refuse_after_failure(session: Session) -> None:
     if _HAS_FAILED in session.info:
-        raise ConfigurationError(
-            "An application context or a session scope failed inside the handler. Its unfinished work cannot commit.",
-            hint="Let the error propagate, or roll the session back where you catch the error.",
-        )
+        raise _unfinished()
 
 
 def _forget_failure(session: Session) -> None:

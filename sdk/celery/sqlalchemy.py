@@ -422,7 +422,7 @@ def _savepoint(session: Session) -> Iterator[None]:
     nested = session.begin_nested()
     try:
         yield
-        release_quietly(nested)
+        release_quietly(nested.session, nested.commit)
     except BaseException:
         with suppress(ResourceClosedError):
             nested.rollback()

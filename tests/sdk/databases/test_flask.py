@@ -1,6 +1,6 @@
 """Flask-SQLAlchemy's `db.session` as the client's database."""
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 import pytest
 from flask import Flask, current_app, g
@@ -132,7 +132,9 @@ def test_each_message_of_a_group_commit_has_its_own_context(shop, tally, place):
     assert len(sessions) < 6
 
 
-@pytest.mark.parametrize("rolls_back", [False, True])
+@pytest.mark.parametrize(
+    ("tally", "rolls_back"), [({}, False), ({}, True), ({"guard": False}, False)], indirect=["tally"]
+)
 def test_the_work_of_a_failed_inner_context_never_commits(shop, tally, place, caplog, rolls_back):
     @tally.consumer("transfers", retry=Retry(1), start_at="earliest")
     def credit(_message, session):
@@ -177,3 +179,101 @@ def test_the_client_does_not_guess_its_application(place, tmp_path):
         tally = Tally(place.url, service="shop", database=shop.db.session)
     tally.migrate()
     assert [each.name for each in tmp_path.glob("*.db")] == ["first.db"]
+
+
+def dry_run(shop):
+    with current_app.app_context():
+        shop.add("discarded")
+
+
+def remove_inside(shop):
+    with current_app.app_context():
+        shop.add("discarded")
+        shop.db.session.remove()
+        shop.db.session.commit()
+
+
+def roll_back_inside(shop):
+    shop.add("kept")
+    with suppress(ConfigurationError), current_app.app_context():
+        shop.db.session.rollback()
+
+
+def commit_inside(shop):
+    shop.add("discarded")
+    with current_app.app_context():
+        shop.db.session.commit()
+    shop.db.session.rollback()
+
+
+@pytest.mark.parametrize("work", [dry_run, remove_inside, roll_back_inside, commit_inside])
+def test_uncommitted_work_cannot_pass_between_contexts(shop, tally, place, caplog, work):
+    @tally.consumer("transfers", retry=Retry(1), start_at="earliest")
+    def credit(_message, _session):
+        work(shop)
+        shop.add("credit")
+
+    deliver(tally, place, "a")
+    assert shop.notes() == []
+    assert "unfinished work cannot commit" in caplog.text
+
+
+@pytest.mark.parametrize("options", [{}, {"group_commit": 10}], ids=["single", "group"])
+def test_a_context_that_the_handler_never_pops_ends_with_the_transaction(shop, tally, place, caplog, options):
+    ended = []
+    shop.apps[0].teardown_appcontext(lambda _error: ended.extend(g.get("notes", [])))
+
+    @tally.consumer("transfers", retry=Retry(1), concurrency=1, start_at="earliest", **options)
+    def credit(message, _session):
+        current_app.app_context().push()
+        g.notes = [message.text()]
+        shop.add(message.text())
+
+    deliver(tally, place, *"abc")
+    assert shop.notes() == sorted(ended) == list("abc")
+    assert "failed" not in caplog.text
+
+
+@pytest.mark.parametrize("commits_first", [False, True])
+def test_a_commit_in_a_handlers_block_calls_after_commit_once(shop, tally, place, commits_first):
+    indexed = []
+
+    @event.listens_for(shop.db.session, "before_commit")
+    def collect(session):
+        session.info["new"] = [each.note for each in session.new]
+
+    event.listen(shop.db.session, "after_commit", lambda session: indexed.append(session.info.get("new")))
+
+    @tally.consumer("transfers", retry=Retry(2, "1s"), start_at="earliest")
+    def credit(message, session):
+        if commits_first:
+            session.commit()
+        with tally.transaction(shop.db.session) as tx:
+            shop.add("credit")
+            session.commit()
+            tx.publish("receipts", 1)
+        assert message.attempt == 2
+
+    deliver(tally, place, "a")
+    assert shop.notes() == ["credit"]
+    assert list(filter(None, indexed)) == [["credit"]]
+    assert len(place.messages("receipts")) == 1
+
+
+def test_a_failed_contexts_work_is_not_excused_by_a_later_rollback(shop, tally, place):
+    @tally.consumer("transfers", retry=Retry(1), group_commit=10, concurrency=1, start_at="earliest")
+    def credit(message, session):
+        with suppress(KeyError), current_app.app_context():
+            shop.add("unfinished")
+            raise KeyError
+        if message.text() == "a":
+            session.commit()
+            session.rollback()
+        elif message.text() == "b":
+            session.begin_nested().rollback()
+        elif message.text() == "d":
+            session.rollback()
+        shop.add(message.text())
+
+    deliver(tally, place, *"abcd")
+    assert shop.notes() == ["d"]

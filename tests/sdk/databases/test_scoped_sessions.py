@@ -5,7 +5,7 @@ import threading
 from contextvars import ContextVar
 
 import pytest
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine, event, text
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import scoped_session, sessionmaker
 
@@ -101,3 +101,64 @@ def test_a_block_takes_a_scoped_session(place, path, engine):
         tally.publish(scoped, "receipts", 1)
     assert balance(path) == 1_001
     assert len(place.messages("receipts")) == 1
+
+
+@pytest.mark.parametrize("options", [{}, {"group_commit": 10}], ids=["single", "group"])
+def test_a_listener_that_a_handler_adds_ends_with_its_attempt(place, path, engine, options):
+    with Tally(place.url, service="bank", database=scoped_session(sessionmaker(engine))) as tally:
+
+        @tally.consumer("transfers", retry=RETRY, concurrency=1, start_at="earliest", **options)
+        def credit(message, db):
+            event.listen(db, "before_commit", lambda session: session.execute(CREDIT))
+            assert message.attempt > 1
+
+        for number in range(3):
+            tally.publish("transfers", number)
+        tally.start()
+        place.wait_until_idle(DEADLINE_S)
+        place.advance(1)
+        place.wait_until_idle(DEADLINE_S)
+    assert balance(path) == 1_003
+
+
+@pytest.mark.parametrize(
+    ("first", "is_set_by_hand", "expected"),
+    [(text("SELECT 1"), False, 1_001), (CREDIT, False, 1_000), (text("SELECT 1"), True, 1_000)],
+    ids=["read", "write", "set by hand"],
+)
+def test_remove_neither_drops_work_nor_replaces_the_session(place, path, engine, first, is_set_by_hand, expected):
+    scoped = scoped_session(sessionmaker(engine))
+    with Tally(place.url, service="bank", database=scoped.session_factory if is_set_by_hand else scoped) as tally:
+
+        @tally.consumer("transfers", retry=Retry(1))
+        def credit(_message, db):
+            if is_set_by_hand:
+                scoped.registry.set(db)
+            scoped.execute(first)
+            scoped.remove()
+            scoped.execute(CREDIT)
+            scoped.commit()
+
+        tally.start()
+        tally.publish("transfers", 1)
+        place.wait_until_idle(DEADLINE_S)
+    assert balance(path) == expected
+
+
+def credit_at_commit(session):
+    session.execute(CREDIT)
+
+
+def test_a_function_that_is_added_once_keeps_listening(place, path, engine):
+    with Tally(place.url, service="bank", database=scoped_session(sessionmaker(engine))) as tally:
+
+        @tally.consumer("transfers", concurrency=1)
+        def credit(message, db):
+            if message.json() == 0:
+                event.listen(db, "before_commit", credit_at_commit)
+
+        tally.start()
+        for number in range(3):
+            tally.publish("transfers", number)
+            place.wait_until_idle(DEADLINE_S)
+    assert balance(path) == 1_003

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 import sqlalchemy
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from tallymq import ConfigurationError, Decline, Retry, Step, Tally
 from tallymq._db import patches
@@ -359,18 +359,6 @@ async def test_manual_transactions_of_sqlite3_commit_nothing_by_themselves(kit, 
         await credit(2)
 
     assert await consume(kit, place, handle) == (2, 2)
-
-
-@only("sqlalchemy-session-pysqlite")
-async def test_a_handler_cannot_replace_its_scoped_session(kit, place):
-    kit.sessions = scoped_session(kit.sessions)
-
-    async def handle(_db, _credit):
-        kit.sessions.remove()
-        kit.run(kit.sessions, ADD + "1")
-        kit.sessions.commit()
-
-    assert await consume(kit, place, handle) == (0, 0)
 
 
 @only("sqlite3")
