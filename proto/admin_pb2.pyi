@@ -248,23 +248,25 @@ class TopicSettings(_message.Message):
     def __init__(self, retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., order: _Optional[_Union[TopicOrder, str]] = ..., priority: bool = ..., dedup_window_ms: _Optional[int] = ..., topic_class: _Optional[_Union[TopicClass, str]] = ..., max_rate: _Optional[int] = ..., paused: bool = ...) -> None: ...
 
 class Topic(_message.Message):
-    __slots__ = ("name", "id", "queue_shards", "settings", "state", "queues")
+    __slots__ = ("name", "id", "queue_shards", "settings", "state", "queues", "size_bytes")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     QUEUE_SHARDS_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     queue_shards: _containers.RepeatedScalarFieldContainer[int]
     settings: TopicSettings
     state: TopicState
     queues: _containers.RepeatedCompositeFieldContainer[Queue]
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., queue_shards: _Optional[_Iterable[int]] = ..., settings: _Optional[_Union[TopicSettings, _Mapping]] = ..., state: _Optional[_Union[TopicState, str]] = ..., queues: _Optional[_Iterable[_Union[Queue, _Mapping]]] = ...) -> None: ...
+    size_bytes: int
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., queue_shards: _Optional[_Iterable[int]] = ..., settings: _Optional[_Union[TopicSettings, _Mapping]] = ..., state: _Optional[_Union[TopicState, str]] = ..., queues: _Optional[_Iterable[_Union[Queue, _Mapping]]] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class Queue(_message.Message):
-    __slots__ = ("queue", "shard", "leader", "first_offset", "next_offset", "in_doubt", "delayed", "record_bytes", "held")
+    __slots__ = ("queue", "shard", "leader", "first_offset", "next_offset", "in_doubt", "delayed", "record_bytes", "held", "delayed_bytes")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
@@ -274,6 +276,7 @@ class Queue(_message.Message):
     DELAYED_FIELD_NUMBER: _ClassVar[int]
     RECORD_BYTES_FIELD_NUMBER: _ClassVar[int]
     HELD_FIELD_NUMBER: _ClassVar[int]
+    DELAYED_BYTES_FIELD_NUMBER: _ClassVar[int]
     queue: int
     shard: int
     leader: str
@@ -283,7 +286,8 @@ class Queue(_message.Message):
     delayed: int
     record_bytes: int
     held: int
-    def __init__(self, queue: _Optional[int] = ..., shard: _Optional[int] = ..., leader: _Optional[str] = ..., first_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., in_doubt: _Optional[int] = ..., delayed: _Optional[int] = ..., record_bytes: _Optional[int] = ..., held: _Optional[int] = ...) -> None: ...
+    delayed_bytes: int
+    def __init__(self, queue: _Optional[int] = ..., shard: _Optional[int] = ..., leader: _Optional[str] = ..., first_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., in_doubt: _Optional[int] = ..., delayed: _Optional[int] = ..., record_bytes: _Optional[int] = ..., held: _Optional[int] = ..., delayed_bytes: _Optional[int] = ...) -> None: ...
 
 class CreateTopicRequest(_message.Message):
     __slots__ = ("name", "queue_count", "settings", "spread")
@@ -344,12 +348,14 @@ class DeleteTopicReply(_message.Message):
     def __init__(self) -> None: ...
 
 class ListTopicsRequest(_message.Message):
-    __slots__ = ("after", "limit")
+    __slots__ = ("after", "limit", "with_sizes")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    WITH_SIZES_FIELD_NUMBER: _ClassVar[int]
     after: str
     limit: int
-    def __init__(self, after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+    with_sizes: bool
+    def __init__(self, after: _Optional[str] = ..., limit: _Optional[int] = ..., with_sizes: bool = ...) -> None: ...
 
 class ListTopicsReply(_message.Message):
     __slots__ = ("topics",)
@@ -372,6 +378,48 @@ class GetTopicReply(_message.Message):
     missing_shards: _containers.RepeatedScalarFieldContainer[int]
     retention_holders: _containers.RepeatedCompositeFieldContainer[RetentionHolder]
     def __init__(self, topic: _Optional[_Union[Topic, _Mapping]] = ..., missing_shards: _Optional[_Iterable[int]] = ..., retention_holders: _Optional[_Iterable[_Union[RetentionHolder, _Mapping]]] = ...) -> None: ...
+
+class PurgeTopicRequest(_message.Message):
+    __slots__ = ("topic", "queue", "delayed", "since_time_ms", "before_time_ms", "dry_run", "after")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    DELAYED_FIELD_NUMBER: _ClassVar[int]
+    SINCE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    queue: int
+    delayed: bool
+    since_time_ms: int
+    before_time_ms: int
+    dry_run: bool
+    after: bytes
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., delayed: bool = ..., since_time_ms: _Optional[int] = ..., before_time_ms: _Optional[int] = ..., dry_run: bool = ..., after: _Optional[bytes] = ...) -> None: ...
+
+class PurgeTopicReply(_message.Message):
+    __slots__ = ("messages", "groups", "has_hidden", "undated", "start", "next")
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    HAS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    UNDATED_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    messages: int
+    groups: _containers.RepeatedCompositeFieldContainer[PurgeLoss]
+    has_hidden: bool
+    undated: int
+    start: bytes
+    next: bytes
+    def __init__(self, messages: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[PurgeLoss, _Mapping]]] = ..., has_hidden: bool = ..., undated: _Optional[int] = ..., start: _Optional[bytes] = ..., next: _Optional[bytes] = ...) -> None: ...
+
+class PurgeLoss(_message.Message):
+    __slots__ = ("group", "messages")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    messages: int
+    def __init__(self, group: _Optional[str] = ..., messages: _Optional[int] = ...) -> None: ...
 
 class RetentionHolder(_message.Message):
     __slots__ = ("group", "messages", "age_ms")
@@ -396,7 +444,7 @@ class GroupSettings(_message.Message):
     def __init__(self, attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ...) -> None: ...
 
 class Group(_message.Message):
-    __slots__ = ("name", "settings", "queues", "consumers", "topic_settings", "default_settings", "options", "topic_options", "resets", "lags", "handler_conflicts")
+    __slots__ = ("name", "settings", "queues", "consumers", "topic_settings", "default_settings", "options", "topic_options", "resets", "lags", "handler_conflicts", "held_topics")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
@@ -408,6 +456,7 @@ class Group(_message.Message):
     RESETS_FIELD_NUMBER: _ClassVar[int]
     LAGS_FIELD_NUMBER: _ClassVar[int]
     HANDLER_CONFLICTS_FIELD_NUMBER: _ClassVar[int]
+    HELD_TOPICS_FIELD_NUMBER: _ClassVar[int]
     name: str
     settings: GroupSettings
     queues: _containers.RepeatedCompositeFieldContainer[GroupQueue]
@@ -419,7 +468,8 @@ class Group(_message.Message):
     resets: _containers.RepeatedCompositeFieldContainer[GroupReset]
     lags: _containers.RepeatedCompositeFieldContainer[GroupLag]
     handler_conflicts: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.HandlerConflict]
-    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ..., topic_settings: _Optional[_Iterable[_Union[GroupTopicSettings, _Mapping]]] = ..., default_settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., options: _Optional[_Union[GroupOptions, _Mapping]] = ..., topic_options: _Optional[_Iterable[_Union[GroupTopicOptions, _Mapping]]] = ..., resets: _Optional[_Iterable[_Union[GroupReset, _Mapping]]] = ..., lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ...) -> None: ...
+    held_topics: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ..., topic_settings: _Optional[_Iterable[_Union[GroupTopicSettings, _Mapping]]] = ..., default_settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., options: _Optional[_Union[GroupOptions, _Mapping]] = ..., topic_options: _Optional[_Iterable[_Union[GroupTopicOptions, _Mapping]]] = ..., resets: _Optional[_Iterable[_Union[GroupReset, _Mapping]]] = ..., lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., held_topics: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GroupTopicSettings(_message.Message):
     __slots__ = ("topic", "settings")
@@ -570,7 +620,7 @@ class GroupReset(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., to: _Optional[str] = ..., by: _Optional[str] = ..., time_ms: _Optional[int] = ..., reapply: bool = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., finished: bool = ...) -> None: ...
 
 class QueueReset(_message.Message):
-    __slots__ = ("queue", "first_offset", "end_offset", "floor_offset", "next_offset", "target_offset", "replayed", "skipped")
+    __slots__ = ("queue", "first_offset", "end_offset", "floor_offset", "next_offset", "target_offset", "replayed", "skipped", "is_trimmed")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
     END_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -579,6 +629,7 @@ class QueueReset(_message.Message):
     TARGET_OFFSET_FIELD_NUMBER: _ClassVar[int]
     REPLAYED_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    IS_TRIMMED_FIELD_NUMBER: _ClassVar[int]
     queue: int
     first_offset: int
     end_offset: int
@@ -587,7 +638,8 @@ class QueueReset(_message.Message):
     target_offset: int
     replayed: int
     skipped: int
-    def __init__(self, queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., target_offset: _Optional[int] = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ...) -> None: ...
+    is_trimmed: bool
+    def __init__(self, queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., target_offset: _Optional[int] = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., is_trimmed: bool = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
     __slots__ = ("after", "limit")
@@ -758,7 +810,7 @@ class ScanGroupRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., since_time_ms: _Optional[int] = ..., with_keys: bool = ..., with_outbox_ids: bool = ...) -> None: ...
 
 class ScanGroupReply(_message.Message):
-    __slots__ = ("topic_id", "first_offset", "start_offset", "next_offset", "stop_offset", "end_offset", "floor_offset", "floor_time_ms", "time_ms", "redriven_until_offset", "messages", "holds_repairs")
+    __slots__ = ("topic_id", "first_offset", "start_offset", "next_offset", "stop_offset", "end_offset", "floor_offset", "floor_time_ms", "time_ms", "redriven_until_offset", "messages", "holds_repairs", "purged_offset", "purged_delayed", "purged_until_time_ms")
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
     START_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -771,6 +823,9 @@ class ScanGroupReply(_message.Message):
     REDRIVEN_UNTIL_OFFSET_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     HOLDS_REPAIRS_FIELD_NUMBER: _ClassVar[int]
+    PURGED_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    PURGED_DELAYED_FIELD_NUMBER: _ClassVar[int]
+    PURGED_UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     topic_id: int
     first_offset: int
     start_offset: int
@@ -783,7 +838,10 @@ class ScanGroupReply(_message.Message):
     redriven_until_offset: int
     messages: _containers.RepeatedCompositeFieldContainer[ScannedMessage]
     holds_repairs: bool
-    def __init__(self, topic_id: _Optional[int] = ..., first_offset: _Optional[int] = ..., start_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., stop_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., floor_time_ms: _Optional[int] = ..., time_ms: _Optional[int] = ..., redriven_until_offset: _Optional[int] = ..., messages: _Optional[_Iterable[_Union[ScannedMessage, _Mapping]]] = ..., holds_repairs: bool = ...) -> None: ...
+    purged_offset: int
+    purged_delayed: int
+    purged_until_time_ms: int
+    def __init__(self, topic_id: _Optional[int] = ..., first_offset: _Optional[int] = ..., start_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., stop_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., floor_time_ms: _Optional[int] = ..., time_ms: _Optional[int] = ..., redriven_until_offset: _Optional[int] = ..., messages: _Optional[_Iterable[_Union[ScannedMessage, _Mapping]]] = ..., holds_repairs: bool = ..., purged_offset: _Optional[int] = ..., purged_delayed: _Optional[int] = ..., purged_until_time_ms: _Optional[int] = ...) -> None: ...
 
 class TraceTransactionsRequest(_message.Message):
     __slots__ = ("topic", "shard", "key", "since_time_ms", "until_time_ms", "pending_only", "id_only", "after")
@@ -828,18 +886,20 @@ class TraceQueueRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., key: _Optional[str] = ..., since_time_ms: _Optional[int] = ..., until_time_ms: _Optional[int] = ..., pending_only: bool = ..., id_only: bool = ..., after: _Optional[bytes] = ..., group: _Optional[str] = ...) -> None: ...
 
 class TraceReply(_message.Message):
-    __slots__ = ("messages", "next", "scanned_count", "has_hidden", "is_trimmed")
+    __slots__ = ("messages", "next", "scanned_count", "has_hidden", "is_trimmed", "purge_time_ms")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     SCANNED_COUNT_FIELD_NUMBER: _ClassVar[int]
     HAS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     IS_TRIMMED_FIELD_NUMBER: _ClassVar[int]
+    PURGE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     messages: _containers.RepeatedCompositeFieldContainer[TracedMessage]
     next: bytes
     scanned_count: int
     has_hidden: bool
     is_trimmed: bool
-    def __init__(self, messages: _Optional[_Iterable[_Union[TracedMessage, _Mapping]]] = ..., next: _Optional[bytes] = ..., scanned_count: _Optional[int] = ..., has_hidden: bool = ..., is_trimmed: bool = ...) -> None: ...
+    purge_time_ms: int
+    def __init__(self, messages: _Optional[_Iterable[_Union[TracedMessage, _Mapping]]] = ..., next: _Optional[bytes] = ..., scanned_count: _Optional[int] = ..., has_hidden: bool = ..., is_trimmed: bool = ..., purge_time_ms: _Optional[int] = ...) -> None: ...
 
 class TracedMessage(_message.Message):
     __slots__ = ("message_id", "state", "topic", "queue", "offset", "time_ms", "key", "outbox_id", "producer_group", "transaction_id", "redriven", "may_be_redriven", "groups")
@@ -1648,7 +1708,7 @@ class MirrorFinished(_message.Message):
     def __init__(self, group: _Optional[str] = ..., site: _Optional[str] = ..., before_time_ms: _Optional[int] = ..., checkpoints: _Optional[_Iterable[_Union[MirrorCheckpoint, _Mapping]]] = ...) -> None: ...
 
 class MirrorPage(_message.Message):
-    __slots__ = ("topic", "checkpoints", "batches", "finished", "missed", "lag_messages", "lag_ms")
+    __slots__ = ("topic", "checkpoints", "batches", "finished", "missed", "lag_messages", "lag_ms", "purged_until_time_ms")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     BATCHES_FIELD_NUMBER: _ClassVar[int]
@@ -1656,6 +1716,7 @@ class MirrorPage(_message.Message):
     MISSED_FIELD_NUMBER: _ClassVar[int]
     LAG_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     LAG_MS_FIELD_NUMBER: _ClassVar[int]
+    PURGED_UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     topic: MirrorSource
     checkpoints: _containers.RepeatedCompositeFieldContainer[MirrorCheckpoint]
     batches: _containers.RepeatedCompositeFieldContainer[MirrorBatch]
@@ -1663,7 +1724,8 @@ class MirrorPage(_message.Message):
     missed: int
     lag_messages: int
     lag_ms: int
-    def __init__(self, topic: _Optional[_Union[MirrorSource, _Mapping]] = ..., checkpoints: _Optional[_Iterable[_Union[MirrorCheckpoint, _Mapping]]] = ..., batches: _Optional[_Iterable[_Union[MirrorBatch, _Mapping]]] = ..., finished: _Optional[_Iterable[_Union[MirrorFinished, _Mapping]]] = ..., missed: _Optional[int] = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ...) -> None: ...
+    purged_until_time_ms: int
+    def __init__(self, topic: _Optional[_Union[MirrorSource, _Mapping]] = ..., checkpoints: _Optional[_Iterable[_Union[MirrorCheckpoint, _Mapping]]] = ..., batches: _Optional[_Iterable[_Union[MirrorBatch, _Mapping]]] = ..., finished: _Optional[_Iterable[_Union[MirrorFinished, _Mapping]]] = ..., missed: _Optional[int] = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ..., purged_until_time_ms: _Optional[int] = ...) -> None: ...
 
 class Webhook(_message.Message):
     __slots__ = ("name", "checks", "topic", "url", "owner", "concurrency", "timeout_ms", "overlap_end_time_ms", "state", "server", "succeeded", "failed", "last_error", "last_error_time_ms", "secret_unencrypted")
@@ -1984,7 +2046,7 @@ class GetNodeReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[_Union[NodeStatus, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "stalled_replicas", "blocked_keys", "handler_conflicts")
+    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -2012,6 +2074,7 @@ class NodeReport(_message.Message):
     STALLED_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_KEYS_FIELD_NUMBER: _ClassVar[int]
     HANDLER_CONFLICTS_FIELD_NUMBER: _ClassVar[int]
+    UNPROTECTED_GROUPS_FIELD_NUMBER: _ClassVar[int]
     version: str
     time_ms: int
     uptime_ms: int
@@ -2039,7 +2102,8 @@ class NodeReport(_message.Message):
     stalled_replicas: _containers.RepeatedCompositeFieldContainer[StalledReplica]
     blocked_keys: _containers.RepeatedCompositeFieldContainer[BlockedKey]
     handler_conflicts: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.HandlerConflict]
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ...) -> None: ...
+    unprotected_groups: _containers.RepeatedCompositeFieldContainer[UnprotectedGroup]
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ...) -> None: ...
 
 class DiskStatus(_message.Message):
     __slots__ = ("sync_ms", "pending_sync_ms", "syncs")
@@ -2078,6 +2142,14 @@ class StalledGroup(_message.Message):
     group: str
     duration_ms: int
     def __init__(self, group: _Optional[str] = ..., duration_ms: _Optional[int] = ...) -> None: ...
+
+class UnprotectedGroup(_message.Message):
+    __slots__ = ("group", "topic")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    topic: str
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ...) -> None: ...
 
 class GetHistoryRequest(_message.Message):
     __slots__ = ("limit",)

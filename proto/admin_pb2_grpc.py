@@ -44,6 +44,11 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteTopicRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteTopicReply.FromString,
                 )
+        self.PurgeTopic = channel.unary_unary(
+                '/tallymq.v1.Admin/PurgeTopic',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.PurgeTopicRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.PurgeTopicReply.FromString,
+                )
         self.ListTopics = channel.unary_unary(
                 '/tallymq.v1.Admin/ListTopics',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.ListTopicsRequest.SerializeToString,
@@ -535,6 +540,13 @@ class AdminServicer(object):
 
     def DeleteTopic(self, request, context):
         """Deletes a topic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PurgeTopic(self, request, context):
+        """Purges a part of one queue. Nodes other than the leader of the queue's shard return NOT_LEADER with its address.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1195,6 +1207,11 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteTopicRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteTopicReply.SerializeToString,
             ),
+            'PurgeTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.PurgeTopic,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.PurgeTopicRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.PurgeTopicReply.SerializeToString,
+            ),
             'ListTopics': grpc.unary_unary_rpc_method_handler(
                     servicer.ListTopics,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.ListTopicsRequest.FromString,
@@ -1723,6 +1740,23 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/DeleteTopic',
             tallymq_dot_proto_dot_admin__pb2.DeleteTopicRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.DeleteTopicReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PurgeTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/PurgeTopic',
+            tallymq_dot_proto_dot_admin__pb2.PurgeTopicRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.PurgeTopicReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -54,6 +54,8 @@ class AdminStub:
     """Changes a topic."""
     DeleteTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteTopicRequest, _admin_pb2.DeleteTopicReply]
     """Deletes a topic."""
+    PurgeTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PurgeTopicRequest, _admin_pb2.PurgeTopicReply]
+    """Purges a part of one queue. Nodes other than the leader of the queue's shard return NOT_LEADER with its address."""
     ListTopics: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTopicsRequest, _admin_pb2.ListTopicsReply]
     """Lists topics."""
     GetTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetTopicRequest, _admin_pb2.GetTopicReply]
@@ -263,6 +265,8 @@ class AdminAsyncStub(AdminStub):
     """Changes a topic."""
     DeleteTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteTopicRequest, _admin_pb2.DeleteTopicReply]  # type: ignore[assignment]
     """Deletes a topic."""
+    PurgeTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.PurgeTopicRequest, _admin_pb2.PurgeTopicReply]  # type: ignore[assignment]
+    """Purges a part of one queue. Nodes other than the leader of the queue's shard return NOT_LEADER with its address."""
     ListTopics: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTopicsRequest, _admin_pb2.ListTopicsReply]  # type: ignore[assignment]
     """Lists topics."""
     GetTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetTopicRequest, _admin_pb2.GetTopicReply]  # type: ignore[assignment]
@@ -487,6 +491,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DeleteTopicReply, _abc.Awaitable[_admin_pb2.DeleteTopicReply]]:
         """Deletes a topic."""
+
+    @_abc_1.abstractmethod
+    def PurgeTopic(
+        self,
+        request: _admin_pb2.PurgeTopicRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.PurgeTopicReply, _abc.Awaitable[_admin_pb2.PurgeTopicReply]]:
+        """Purges a part of one queue. Nodes other than the leader of the queue's shard return NOT_LEADER with its address."""
 
     @_abc_1.abstractmethod
     def ListTopics(

@@ -24,6 +24,7 @@ const (
 	Admin_CreateTopic_FullMethodName            = "/tallymq.v1.Admin/CreateTopic"
 	Admin_UpdateTopic_FullMethodName            = "/tallymq.v1.Admin/UpdateTopic"
 	Admin_DeleteTopic_FullMethodName            = "/tallymq.v1.Admin/DeleteTopic"
+	Admin_PurgeTopic_FullMethodName             = "/tallymq.v1.Admin/PurgeTopic"
 	Admin_ListTopics_FullMethodName             = "/tallymq.v1.Admin/ListTopics"
 	Admin_GetTopic_FullMethodName               = "/tallymq.v1.Admin/GetTopic"
 	Admin_PutGroup_FullMethodName               = "/tallymq.v1.Admin/PutGroup"
@@ -143,6 +144,8 @@ type AdminClient interface {
 	UpdateTopic(ctx context.Context, in *UpdateTopicRequest, opts ...grpc.CallOption) (*UpdateTopicReply, error)
 	// Deletes a topic.
 	DeleteTopic(ctx context.Context, in *DeleteTopicRequest, opts ...grpc.CallOption) (*DeleteTopicReply, error)
+	// Purges a part of one queue. Nodes other than the leader of the queue's shard return NOT_LEADER with its address.
+	PurgeTopic(ctx context.Context, in *PurgeTopicRequest, opts ...grpc.CallOption) (*PurgeTopicReply, error)
 	// Lists topics.
 	ListTopics(ctx context.Context, in *ListTopicsRequest, opts ...grpc.CallOption) (*ListTopicsReply, error)
 	// Returns a topic and its queues.
@@ -359,6 +362,16 @@ func (c *adminClient) DeleteTopic(ctx context.Context, in *DeleteTopicRequest, o
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteTopicReply)
 	err := c.cc.Invoke(ctx, Admin_DeleteTopic_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) PurgeTopic(ctx context.Context, in *PurgeTopicRequest, opts ...grpc.CallOption) (*PurgeTopicReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PurgeTopicReply)
+	err := c.cc.Invoke(ctx, Admin_PurgeTopic_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1301,6 +1314,8 @@ type AdminServer interface {
 	UpdateTopic(context.Context, *UpdateTopicRequest) (*UpdateTopicReply, error)
 	// Deletes a topic.
 	DeleteTopic(context.Context, *DeleteTopicRequest) (*DeleteTopicReply, error)
+	// Purges a part of one queue. Nodes other than the leader of the queue's shard return NOT_LEADER with its address.
+	PurgeTopic(context.Context, *PurgeTopicRequest) (*PurgeTopicReply, error)
 	// Lists topics.
 	ListTopics(context.Context, *ListTopicsRequest) (*ListTopicsReply, error)
 	// Returns a topic and its queues.
@@ -1501,6 +1516,9 @@ func (UnimplementedAdminServer) UpdateTopic(context.Context, *UpdateTopicRequest
 }
 func (UnimplementedAdminServer) DeleteTopic(context.Context, *DeleteTopicRequest) (*DeleteTopicReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteTopic not implemented")
+}
+func (UnimplementedAdminServer) PurgeTopic(context.Context, *PurgeTopicRequest) (*PurgeTopicReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method PurgeTopic not implemented")
 }
 func (UnimplementedAdminServer) ListTopics(context.Context, *ListTopicsRequest) (*ListTopicsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListTopics not implemented")
@@ -1846,6 +1864,24 @@ func _Admin_DeleteTopic_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).DeleteTopic(ctx, req.(*DeleteTopicRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_PurgeTopic_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PurgeTopicRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).PurgeTopic(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_PurgeTopic_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).PurgeTopic(ctx, req.(*PurgeTopicRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -3506,6 +3542,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DeleteTopic",
 			Handler:    _Admin_DeleteTopic_Handler,
+		},
+		{
+			MethodName: "PurgeTopic",
+			Handler:    _Admin_PurgeTopic_Handler,
 		},
 		{
 			MethodName: "ListTopics",
