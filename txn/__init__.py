@@ -35,6 +35,8 @@ The invariants, each explained in the module that maintains it:
   cannot bring the group back.
 - `maintenance.timer`: timers fire through a replicated command, once, in order of due time.
 - `maintenance.trimming`: retention never removes a message that a group has not finished with.
+- `maintenance.purging`: a purge moves every group past a message before it removes the message.
+- `consumption.provisional`: a group that was created for a topic has a cursor on each of its queues.
 - `metadata.topic`, `maintenance.ownership`: a topic id is never reused, and a queue with a transaction in doubt is
   never dropped. A deletion can be undone until it is confirmed, and removes nothing before then.
 - `metadata.node`, `metadata.operation`: a join token admits one key, once, before it expires. One node operation runs

@@ -18,7 +18,7 @@ from tallymq.txn.consumption import (
     reset,
     reset_log,
 )
-from tallymq.txn.maintenance import counting, ownership, time_steps, timer, trimming
+from tallymq.txn.maintenance import counting, ownership, purging, time_steps, timer, trimming
 from tallymq.txn.messages import (
     cancellation,
     check_schedule,
@@ -92,6 +92,8 @@ from tallymq.txn.model.commands import (
     Publish,
     PublishEach,
     PublishOnce,
+    PurgeDelayed,
+    PurgeQueue,
     PutDefaultQuotas,
     PutGroup,
     PutLayout,
@@ -188,6 +190,8 @@ _COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     DiscardDeadLetters: redrive.discard,
     CancelDelayed: cancellation.cancel,
     TrimQueue: trimming.trim,
+    PurgeQueue: purging.purge_queue,
+    PurgeDelayed: purging.purge_delayed,
     CountUsage: counting.count,
 }
 

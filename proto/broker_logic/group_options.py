@@ -1,8 +1,7 @@
-"""A group's options: their validation and protobuf encoding. A new option needs only its check here."""
+"""A group's options: their validation and protobuf encoding."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 from msgspec.structs import asdict
@@ -12,6 +11,7 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import Filter, filter_of
 from tallymq.proto.broker_logic.limits import RATE_MAX
 from tallymq.proto.broker_logic.validation import check_name, check_optional_name, check_range
+from tallymq.txn.consumption.provisional import held_topics
 from tallymq.txn.model.commands import UpdateGroup
 from tallymq.txn.model.types import GroupOptions
 
@@ -26,6 +26,11 @@ def update_of(request: pb.UpdateGroupRequest) -> UpdateGroup:
     stated = filter_of(given.get("tags", ""), given.get("where", "")) or Filter()
     given |= {name: text for name, text in asdict(stated).items() if name in given}
     return UpdateGroup(request.name, GroupOptions(request.topic, **given), tuple(given))
+
+
+def hold_command(group: str, topic: str) -> UpdateGroup:
+    """Return the command that makes a group hold a topic's messages for its first consumer."""
+    return UpdateGroup(group, GroupOptions(topic, holds_messages=True), ("holds_messages",))
 
 
 def check_update(update: UpdateGroup) -> None:
@@ -45,14 +50,15 @@ def check_update(update: UpdateGroup) -> None:
     filter_of(options.tags, options.where)
 
 
-def options_fields(options: Sequence[GroupOptions]) -> dict[str, Any]:
+def options_fields(options: tuple[GroupOptions, ...]) -> dict[str, Any]:
     """Return the fields of a `Group` message that hold its options."""
-    messages = {each.topic: _message(each) for each in options}
+    messages = {each.topic: _message(each) for each in options if each != GroupOptions(each.topic, holds_messages=True)}
     return {
+        "held_topics": held_topics(options),
         "options": messages.pop("", None),
         "topic_options": [pb.GroupTopicOptions(topic=topic, options=each) for topic, each in messages.items()],
     }
 
 
 def _message(options: GroupOptions) -> pb.GroupOptions:
-    return pb.GroupOptions(**{name: value for name, value in asdict(options).items() if name != "topic"})
+    return pb.GroupOptions(**{name: getattr(options, name) for name in pb.GroupOptions.DESCRIPTOR.fields_by_name})

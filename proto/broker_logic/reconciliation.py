@@ -18,7 +18,7 @@ from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.txn.model import bits
 from tallymq.txn.model.commands import Redeliver
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.state import QueueEntry
+from tallymq.txn.model.state import NO_PURGES, QueueEntry
 from tallymq.txn.model.types import Reference, View
 from tallymq.txn.queries import lookup, resets
 from tallymq.txn.queries.progress import Fates, Progress, progress
@@ -86,6 +86,9 @@ class Scanned:
     redriven_until_offset: int = 0
     messages: list[ScannedMessage] = field(default_factory=list)
     holds_repairs: bool = False
+    purged_offset: int = 0
+    purged_delayed: int = 0
+    purged_until_time_ms: int = 0
 
 
 def scan_of(request: pb.ScanGroupRequest) -> Scan:
@@ -138,6 +141,7 @@ class Scanner:
         queue, since_ms = now.queue, request.since_time_ms
         since = resets.offset_at(self._view(), request.topic, request.queue, since_ms) if since_ms else 0
         start = min(max(request.offset, queue.first_offset, since), queue.next_offset)
+        purges = queue.purges or NO_PURGES
         scanned = self.scanned = Scanned(
             topic_id=topic_id,
             first_offset=queue.first_offset,
@@ -149,6 +153,9 @@ class Scanner:
             floor_time_ms=lookup.earliest_visible_ms(self._view(), topic_id, request.queue, now.watermark) or time_ms,
             time_ms=time_ms,
             redriven_until_offset=queue.redriven_until,
+            purged_offset=purges.end_offset,
+            purged_delayed=purges.delayed,
+            purged_until_time_ms=max(purges.visible_ms, purges.published_ms),
         )
         until = min(scanned.stop_offset, start + OFFSETS_MAX)
         while scanned.next_offset < until and self._read_bytes < READ_BYTES_MAX and self._key_bytes < KEY_BYTES_MAX:

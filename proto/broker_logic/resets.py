@@ -74,8 +74,12 @@ def check_reset(request: ResetRequest, now_ms: int) -> None:
         raise Refused(Error.OUT_OF_RANGE, "a reset to a time and time_ms go together")
     if request.offset and request.to != pb.RESET_TO_OFFSET:
         raise Refused(Error.OUT_OF_RANGE, "offset is only for a reset to an offset")
-    if request.time_ms > now_ms + CLOCK_SKEW_MS:
-        hint = "Check the time zone. To skip all stored messages, reset to `latest`."
+    check_past(request.time_ms, now_ms, "Check the time zone. To skip all stored messages, reset to `latest`.")
+
+
+def check_past(time_ms: int, now_ms: int, hint: str) -> None:
+    """Reject a time that is further ahead than clocks may differ."""
+    if time_ms > now_ms + CLOCK_SKEW_MS:
         raise Refused(
             Error.OUT_OF_RANGE, f"it is now {_time_text(now_ms)}", message="The time is in the future.", hint=hint
         )

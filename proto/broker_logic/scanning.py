@@ -105,7 +105,7 @@ class GroupScan:
         if queue is None or queue.topic_id != self._topic_id:
             self._size = self._skipped = 0
             return
-        if position is None:
+        if position is None or not lookup.has_position(view, plain.group, queue.topic_id, plain.queue):
             self._move_to(start_offset(view, queue, plain.start_at_latest, plain.start_at_ms))
         else:
             self._move_to(max(position.next_offset, queue.first_offset))

@@ -147,7 +147,12 @@ def check_topic(name: str, queue_count: int, retention_ms: int, retention_bytes:
     check_range(retention_bytes, 0, 1 << 62, "retention_bytes")
 
 
-def topic_message(info: TopicInfo, queues: Iterable[QueueStatus] = ()) -> pb.Topic:
+def size_of(queues: Iterable[QueueInfo]) -> int:
+    """Return the size of the visible and delayed messages of these queues."""
+    return sum(queue.record_bytes + queue.delayed_bytes for queue in queues)
+
+
+def topic_message(info: TopicInfo, queues: Iterable[QueueStatus] = (), size_bytes: int | None = None) -> pb.Topic:
     """Encode a topic."""
     return pb.Topic(
         name=info.name,
@@ -165,6 +170,7 @@ def topic_message(info: TopicInfo, queues: Iterable[QueueStatus] = ()) -> pb.Top
         ),
         state=pb.TOPIC_STATE_DELETING if info.deleting else pb.TOPIC_STATE_READY,
         queues=map(_queue, queues),
+        size_bytes=size_bytes,
     )
 
 
@@ -177,4 +183,5 @@ def _queue(status: QueueStatus) -> pb.Queue:
         reply.delayed = info.delayed
         reply.record_bytes = info.record_bytes
         reply.held = info.held
+        reply.delayed_bytes = info.delayed_bytes
     return reply

@@ -31,7 +31,7 @@ from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import QueueEntry
 from tallymq.txn.model.types import DeliveryStage, Reference, View
-from tallymq.txn.queries import cross_shard, lookup, resets, stored
+from tallymq.txn.queries import cross_shard, lookup, purges, resets, stored
 from tallymq.txn.queries.group_delivery import Position
 from tallymq.txn.queries.stored import Stored
 
@@ -118,6 +118,9 @@ class Tracer:
     def queue(self, topic_id: int) -> Iterator[None]:
         """Search a queue's messages."""
         self._topic_id = topic_id
+        purged = purges.of_queue(self._view(), self._trace.topic, self._trace.queue)
+        if not self._trace.pending_only and (purged.delayed or self._trace.since_time_ms <= purged.visible_ms):
+            self.reply.purge_time_ms = purged.time_ms
         sections: list[_Section] = [
             (partial(self._page, stored.delayed), partial(self._add_pending, pb.MESSAGE_STATE_DELAYED)),
             (partial(self._page, stored.held), partial(self._add_pending, pb.MESSAGE_STATE_HELD)),

@@ -109,6 +109,7 @@ def examine(cluster_view: Survey, dead_letters: Mapping[str, int] | None, now_ms
     health.findings.extend(_dead_letters(dead_letters, cluster_view))
     health.findings.extend(_groups(cluster_view))
     health.findings.extend(_idle_consumers(cluster_view))
+    health.findings.extend(_unprotected_groups(cluster_view))
     health.findings.extend(_handler_conflicts(cluster_view))
     health.findings.extend(_load(cluster_view))
     health.findings.extend(_clocks(cluster_view))
@@ -422,6 +423,16 @@ def _idle_consumers(cluster_view: Survey) -> Iterator[Finding]:
         message = f"Group {group} has unfinished messages, and has had no consumer for {duration}.{others}"
         action = f"Start a consumer, or delete the group if it is unused: `tallymq group delete {group}`."
         yield Finding("groups", NOTICE, group, message, action)
+
+
+def _unprotected_groups(cluster_view: Survey) -> Iterator[Finding]:
+    leader = cluster_view.leader(0)
+    if found := leader[0].report.unprotected_groups if leader else ():
+        names = ", ".join(f"{each.group} (on {each.topic})" if each.topic else each.group for each in found)
+        message = f"Retention does not wait for these groups, which have no position yet: {names}."
+        command = f"tallymq group create {found[0].group} --topic {found[0].topic or 'TOPIC'}"
+        action = f"To hold messages for a group's first consumer, run `{command}`. Delete unused groups."
+        yield Finding("groups", NOTICE, found[0].group, message, action)
 
 
 def _handler_conflicts(cluster_view: Survey) -> Iterator[Finding]:

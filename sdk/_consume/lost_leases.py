@@ -31,7 +31,7 @@ UNREACHABLE = (
 )
 ENDED = (
     "The client was not late, so the service ended the lease: an earlier message of the key was given back, the topic "
-    "was deleted, the service's clock jumped, or an operator reset the group or restored the cluster."
+    "was deleted or purged, the service's clock jumped, or an operator reset the group or restored the cluster."
 )
 
 

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
+from tallymq._base.formats import time_text
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
 
@@ -164,8 +165,12 @@ class Search:
                 self._merge(message)
             if reply.has_hidden:
                 self.note(place, "Some groups are left out: you may not describe them, or there are too many.")
+            if reply.purge_time_ms:
+                purged_at = time_text(reply.purge_time_ms)
+                self.note(place, f"Messages were purged, most recently at {purged_at}.", is_stored=False)
             if reply.is_trimmed:
-                self.note(place, "Retention has removed older messages.", is_stored=False)
+                cause = "Retention or a purge" if reply.purge_time_ms else "Retention"
+                self.note(place, f"{cause} has removed older messages.", is_stored=False)
             self.scanned += reply.scanned_count
             if not reply.next:
                 break

@@ -43,6 +43,7 @@ from tallymq.admin.messages import (
 from tallymq.admin.mirrors import Mirror, MirrorBacklog, MirroredTopic, MirrorSource
 from tallymq.admin.mqtt import MqttSession, RetainedMessage
 from tallymq.admin.operations import Admin, AsyncAdmin
+from tallymq.admin.purges import TopicPurge
 from tallymq.admin.results import (
     Group,
     GroupLag,
@@ -139,6 +140,7 @@ __all__ = [
     "StoredMessage",
     "TenantStatus",
     "Topic",
+    "TopicPurge",
     "TopicStatus",
     "MessageTrace",
     "TraceAdvice",

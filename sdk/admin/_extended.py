@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from functools import partial
 from typing import Any
@@ -17,6 +17,7 @@ from tallymq.admin._publishing import STORED_ONCE_S, Publisher
 from tallymq.admin._reading import read
 from tallymq.admin.cluster import HistorySample
 from tallymq.admin.operations import Admin
+from tallymq.admin.purges import PurgePlan, TopicPurge
 from tallymq.admin.results import GroupStatus, group_status_of
 from tallymq.admin.traces import TracedMessage
 from tallymq.exceptions import TallyError
@@ -42,6 +43,18 @@ class ExtendedAdmin(Admin):
         return await self._histories(cluster, 0, None)
 
     @operation
+    async def plan_purge(
+        self, topic: str, before: datetime | None, since: datetime | None, *, delayed: bool
+    ) -> PurgePlan:
+        """The first half of `purge_topic`, which only counts."""
+        return await self._plan_purge(topic, before, since, None, delayed=delayed)
+
+    @operation
+    async def carry_out_purge(self, plan: PurgePlan, progress: Callable[[int], object]) -> TopicPurge:
+        """The second half of `purge_topic`."""
+        return await self._purge(plan, progress, None)
+
+    @operation
     async def change_group(self, name: str, changes: Mapping[str, Any], *, create: bool) -> GroupStatus:
         """Set single fields of GroupSettings and GroupOptions, perhaps on one `topic`. None keeps a field."""
         request = pb.UpdateGroupRequest(name=name, topic=changes.get("topic"), create=create)
@@ -49,7 +62,7 @@ class ExtendedAdmin(Admin):
             for field in part.DESCRIPTOR.fields:
                 if changes.get(field.name) is not None:
                     setattr(part, field.name, changes[field.name])
-        reply = await self._call(request, pb.UpdateGroupReply, None)
+        reply = await self._change_group(request, None)
         return group_status_of(reply.group, reply.missing_shards)
 
     @operation

@@ -65,13 +65,14 @@ class UncheckedRange:
         reason: "retention" has removed them, or they are before `since`. Or they have no row, but the inbox was
             "pruned" there, or the group may have "skipped" them: by its start, a reset, an earlier filter, or the
             deletion of a dead letter. "no_inbox" is for Celery tasks that are not known to be an `InboxTask`.
+            "purged" covers all offsets up to the end of the last purge. "purged_delayed" messages had no offsets.
     """
 
     queue: int
     first_offset: int
     end_offset: int
     messages: int
-    reason: Literal["retention", "since", "pruned", "skipped", "no_inbox"]
+    reason: Literal["retention", "since", "pruned", "skipped", "no_inbox", "purged", "purged_delayed"]
 
 
 @result
@@ -284,6 +285,7 @@ async def _report(
         if tell is not None:
             tell(difference)
     ranges: list[Any] = [(queue, first, end, end - first, reason) for queue, first, end, reason in comparison.unread]
+    ranges += [(queue, 0, 0, count, "purged_delayed") for queue, count in comparison.purged_delayed.items()]
     ranges += [row async for rows in found.pages(UNPROVEN) for row in rows]
     return Reconciliation(
         checked=comparison.checked,

@@ -5,6 +5,7 @@ Each is a coroutine on the engine's loop, which `@operation` offers to both clie
 
 from __future__ import annotations
 
+import logging
 import secrets
 from dataclasses import replace
 from typing import Literal
@@ -32,6 +33,7 @@ from tallymq.admin.membership import MembershipOperations
 from tallymq.admin.messages import MessageOperations
 from tallymq.admin.mirrors import MirrorOperations
 from tallymq.admin.mqtt import MqttOperations
+from tallymq.admin.purges import PurgeOperations
 from tallymq.admin.results import Group, GroupReset, GroupStatus, Topic, TopicClass, TopicStatus
 from tallymq.admin.tenants import TenantOperations
 from tallymq.admin.traces import TraceOperations
@@ -50,6 +52,8 @@ FOREVER_MS = 36_500 * 86_400_000
 EXPIRES_AFTER_MS_MIN = 60_000
 UnknownGroup = REFUSAL_CLASSES[Error.UNKNOWN_GROUP]
 
+log = logging.getLogger("tallymq")
+
 
 class Operations(
     MessageOperations,
@@ -63,6 +67,7 @@ class Operations(
     MembershipOperations,
     MirrorOperations,
     MqttOperations,
+    PurgeOperations,
     TenantOperations,
     TraceOperations,
     TransactionOperations,
@@ -199,10 +204,11 @@ class Operations(
         return results.topic_of(reply.topic)
 
     @operation
-    async def list_topics(self, *, timeout_s: float | None = None) -> list[Topic]:
+    async def list_topics(self, *, sizes: bool = False, timeout_s: float | None = None) -> list[Topic]:
         """List all topics.
 
         Args:
+            sizes: Also ask the shards for each topic's `size_bytes`.
             timeout_s: Overrides the client's timeout, for each 1,000 topics.
 
         Returns:
@@ -211,7 +217,8 @@ class Operations(
         Example:
             names = [topic.name for topic in tally.admin.list_topics()]
         """
-        found = await self._all_by_name(pb.ListTopicsRequest(limit=PAGE), pb.ListTopicsReply, "topics", timeout_s)
+        request = pb.ListTopicsRequest(limit=PAGE, with_sizes=bool(sizes))
+        found = await self._all_by_name(request, pb.ListTopicsReply, "topics", timeout_s)
         return [*map(results.topic_of, found)]
 
     @operation
@@ -270,6 +277,7 @@ class Operations(
         self,
         name: str,
         *,
+        topic: str | None = None,
         retry: Retry | None = None,
         lease: Duration | None = None,
         paused: bool | None = None,
@@ -282,6 +290,7 @@ class Operations(
 
         Args:
             name: The group.
+            topic: Hold this topic's messages from now on, for the first consumer. The settings then apply to it only.
             retry: The retry policy on topics that have none of their own.
             lease: The lease of consumers that ask for none, 1 s to 12 h.
             paused: True stops new deliveries, and False resumes them. Consumers stay connected and can acknowledge.
@@ -299,8 +308,10 @@ class Operations(
         check_name(name, "Consumer group")
         changes = _group_settings(retry, lease)
         options = _group_options(paused, expire_after, keep_dead_letters, max_rate)
-        if options.ListFields():
-            request = pb.UpdateGroupRequest(name=name, create=True, settings=changes, options=options)
+        if topic is not None:
+            check_name(topic, "Topic")
+        if topic or options.ListFields():
+            request = pb.UpdateGroupRequest(name=name, topic=topic, create=True, settings=changes, options=options)
             return await self._update_group(request, timeout_s)
         try:
             group = (await self._get_group(name, timeout_s)).group
@@ -476,6 +487,14 @@ class Operations(
             if not dry_run:
                 forbid_repeat(error, ACTS_AGAIN)
             raise
+        if any(each.is_trimmed for each in reply.queues):
+            log.warning(
+                "Topic %s no longer reaches back to %s: retention or a purge has removed messages. Group %s gets only "
+                "those that are left.",
+                topic,
+                reply.reset.to,
+                name,
+            )
         return results.group_reset_of(reply.reset, reply.queues)
 
     @operation
@@ -524,7 +543,18 @@ class Operations(
 
     async def _update_group(self, request: pb.UpdateGroupRequest, timeout_s: float | None) -> Group:
         """Change options. Settings alone go through PutGroup, which the first release has too."""
-        return results.group_of((await self._call(request, pb.UpdateGroupReply, timeout_s)).group)
+        return results.group_of((await self._change_group(request, timeout_s)).group)
+
+    async def _change_group(self, request: pb.UpdateGroupRequest, timeout_s: float | None) -> pb.UpdateGroupReply:
+        reply = await self._call(request, pb.UpdateGroupReply, timeout_s)
+        if request.create and request.topic and request.topic not in reply.group.held_topics:
+            log.warning(
+                "Group %s holds no messages of %s before its first consumer starts: a server runs a version before "
+                "0.5.0, or the group has options for 256 topics. Create the group again once that has changed.",
+                request.name,
+                request.topic,
+            )
+        return reply
 
     async def _put_group(
         self, group: pb.Group, topic: str, changes: pb.GroupSettings, timeout_s: float | None

@@ -38,6 +38,7 @@ class Topic:
         priority: Whether messages with a higher priority are delivered first.
         id: Its number, which changes if the topic is created again.
         queue_shards: The shard of each queue.
+        size_bytes: The size of its visible and delayed messages; None if it was not measured.
     """
 
     name: str
@@ -53,6 +54,7 @@ class Topic:
     priority: bool = False
     id: int = field(default=0, compare=False)
     queue_shards: tuple[int, ...] = field(default=(), compare=False)
+    size_bytes: int | None = field(default=None, compare=False)
 
 
 @result
@@ -69,6 +71,7 @@ class Queue:
         in_doubt: Transactions that are not decided yet.
         delayed: Messages that wait for their delivery time.
         held: Decided messages that wait behind an undecided one of their key.
+        delayed_bytes: The size of the delayed messages.
     """
 
     queue: int
@@ -80,6 +83,7 @@ class Queue:
     in_doubt: int
     delayed: int
     held: int
+    delayed_bytes: int = field(default=0, compare=False)
 
 
 @result
@@ -167,6 +171,7 @@ class Group:
         topic_settings: The topics that have their own settings, for example from a consumer's `retry=`.
         options: The options for the whole group.
         topic_options: The topics that have additional options, such as a pause.
+        held_topics: The topics that it was created for, whose messages it holds even before its first consumer.
     """
 
     name: str
@@ -174,6 +179,7 @@ class Group:
     topic_settings: dict[str, GroupSettings]
     options: GroupOptions
     topic_options: dict[str, GroupOptions]
+    held_topics: tuple[str, ...] = field(default=(), compare=False)
 
 
 @result
@@ -226,6 +232,7 @@ class QueueReset:
         target_offset: Where the group continues.
         replayed: Messages that the group had passed and gets again.
         skipped: At most this many unfinished messages are skipped.
+        is_trimmed: For a reset to a time: whether messages that may be from that time or later are gone.
     """
 
     queue: int
@@ -236,6 +243,7 @@ class QueueReset:
     target_offset: int
     replayed: int
     skipped: int
+    is_trimmed: bool = field(default=False, compare=False)
 
 
 @result
@@ -353,6 +361,7 @@ def topic_of(topic: pb.Topic) -> Topic:
         priority=topic.settings.priority,
         id=topic.id,
         queue_shards=tuple(topic.queue_shards),
+        size_bytes=topic.size_bytes if topic.HasField("size_bytes") else None,
     )
 
 
@@ -369,6 +378,7 @@ def group_of(group: pb.Group) -> Group:
         topic_settings={each.topic: read(GroupSettings, each.settings) for each in group.topic_settings},
         options=_group_options_of(group.options),
         topic_options={each.topic: _group_options_of(each.options) for each in group.topic_options},
+        held_topics=tuple(group.held_topics),
     )
 
 

@@ -77,14 +77,20 @@ group = Group("group", help="Consumer groups: their settings, positions and dead
 group.add_command(reset)
 
 
-@group.command(examples=("tallymq group create reports --attempts 5 --expire-after 7d",))
+@group.command(
+    examples=(
+        "tallymq group create bank-b --topic transfers",
+        "tallymq group create reports --attempts 5 --expire-after 7d",
+    )
+)
 @click.argument("name", type=valid_text)
 @group_flags
 @pass_run
 def create(run: Run, /, name: str, **flags: Any) -> None:  # noqa: ANN401 - from click
     """Create the group NAME. If it exists, change what is given.
 
-    A consumer also creates its group on first use. The group gets its position on a topic from its first consumer.
+    With --topic, the group holds that topic's messages from now on, even beyond the retention. Its first consumer still
+    chooses where to start. A consumer also creates its group on first use.
     """
     _update(run, name, flags, create=True)
 
@@ -136,7 +142,11 @@ def _update(run: Run, name: str, flags: Item, *, create: bool = False) -> None:
 
 
 def _options_items(found: GroupStatus) -> Item:
-    return {**options_item(found.group.options), "topic_options": _topic_options(found)}
+    return {
+        **options_item(found.group.options),
+        "topic_options": _topic_options(found),
+        "held_topics": [*found.group.held_topics],
+    }
 
 
 def _topic_options(found: GroupStatus) -> list[Item]:

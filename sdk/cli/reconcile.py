@@ -25,6 +25,8 @@ _LINE = "{:<10}  {:<32}  {:>5}  {:>10}  {:<24}  {}"
 _FIELDS = ("kind", "message_id", "queue", "offset", "time", "key")
 _REASONS = {
     "retention": "removed by retention",
+    "purged": "purged, or removed by retention before that",
+    "purged_delayed": "purged while they were delayed",
     "since": "before --since",
     "pruned": "the inbox was pruned",
     "no_inbox": "Celery tasks that are not known to use the inbox",

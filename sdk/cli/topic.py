@@ -1,4 +1,4 @@
-"""`tallymq topic`: create, update, list, show, delete."""
+"""`tallymq topic`: create, update, list, show, purge, delete."""
 
 from __future__ import annotations
 
@@ -12,14 +12,15 @@ import click
 from tallymq._base.formats import show_rate, size_text
 from tallymq._base.records import PRIORITY_MAX
 from tallymq._base.topics import RETENTION_BYTES_MAX
-from tallymq.admin import Topic
+from tallymq.admin import Queue, Topic
 from tallymq.admin.operations import IGNORED
 from tallymq.admin.results import TOPIC_CLASSES, TopicClass
 from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here, required
 from tallymq.cli.printer import Column, Item, item_of, renamed
-from tallymq.cli.values import duration, duration_between, length, rate, show_duration, size, valid_text
+from tallymq.cli.topic_purge import purge
+from tallymq.cli.values import duration, duration_between, length, rate, show_duration, show_size, size, valid_text
 from tallymq.proto.refusals import Error
 
 QUEUES_DEFAULT = 4
@@ -30,10 +31,16 @@ _CLASS_HELP = "An overloaded node sheds bulk topics first, normal ones only to p
 
 
 def topic_item(topic: Topic) -> Item:
-    """Return a topic as `-o json` prints it, without its queues."""
+    """Return a topic as `-o json` prints it, without its queues and size."""
     item = renamed(item_of(topic, order=topic.order or "none"), topic_class="class")
+    del item["size_bytes"]
     state = "deleting" if item.pop("deleting") else "ready"
     return item | {"state": state, "dedup_window_ms": item["dedup_window_ms"] or None}
+
+
+def _queue_item(queue: Queue) -> dict[str, Any]:
+    item = renamed(item_of(queue, leader=queue.leader or None), size_bytes="record_bytes")
+    return item | {"size_bytes": queue.size_bytes + queue.delayed_bytes}
 
 
 def _show_size(value: object) -> str:
@@ -61,6 +68,7 @@ TOPIC_COLUMNS = (
     Column("KEPT PER QUEUE", "retention_bytes", _show_size, right=True),
 )
 LIMIT_COLUMNS = (Column("CLASS", "class"), Column("MAX RATE", "max_rate", show_rate), Column("PAUSED", "paused"))
+SIZE_COLUMN = Column("SIZE", "size_bytes", show_size, right=True)
 QUEUE_COLUMNS = (
     Column("QUEUE", "queue", right=True),
     Column("SHARD", "shard", right=True),
@@ -70,7 +78,7 @@ QUEUE_COLUMNS = (
     Column("IN DOUBT", "in_doubt", right=True),
     Column("DELAYED", "delayed", right=True),
     Column("HELD", "held", right=True),
-    Column("SIZE", "record_bytes", _show_size, right=True),
+    SIZE_COLUMN,
 )
 HOLDER_COLUMNS = (
     Column("GROUP", "group"),
@@ -79,6 +87,7 @@ HOLDER_COLUMNS = (
 )
 
 topic = Group("topic", help="Topics: what messages are published to, spread over queues.")
+topic.add_command(purge)
 
 
 @topic.command(
@@ -259,9 +268,10 @@ def _warning(old: Topic, new: Topic) -> str:
 @topic.command("list", examples=("tallymq topic list", "tallymq topic list -o json"))
 @pass_run
 def list_(run: Run) -> None:
-    """List all topics."""
-    topics = run.reader.list_topics()
-    run.printer.list([topic_item(found) for found in topics], _columns(*topics), "No topics.")
+    """List all topics, with the size of their visible and delayed messages."""
+    topics = run.reader.list_topics(sizes=True)
+    items = [{**topic_item(found), "size_bytes": found.size_bytes} for found in topics]
+    run.printer.list(items, (*_columns(*topics), SIZE_COLUMN), "No topics.")
 
 
 @topic.command(examples=("tallymq topic show transfers",))
@@ -275,7 +285,7 @@ def show(run: Run, name: str) -> None:
     found = reply.topic
     item = topic_item(found)
     places = sorted(reply.queues, key=lambda each: each.queue)
-    queues = [renamed(item_of(each, leader=each.leader or None), size_bytes="record_bytes") for each in places]
+    queues = [*map(_queue_item, places)]
     columns: tuple[Column, ...] = QUEUE_COLUMNS
     if found.priority:
         columns = (columns[0], Column("PRIORITY", "priority", right=True), *columns[1:])

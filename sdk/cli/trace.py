@@ -24,7 +24,7 @@ _STATES = {
     "delayed": "delayed until {time}",
     "held": "held behind an earlier message of its key",
     "visible": "visible since {time}",
-    "expired": "removed by retention, except as a dead letter",
+    "expired": "removed by retention or a purge, except as a dead letter",
 }
 _TIMES = {"in_flight": "leased until", "retrying": "due", "dead": "since"}
 _OVERTAKEN = {"yes": "overtaken", "unknown": "may be overtaken"}

@@ -20,9 +20,9 @@ from tallymq.memory.state import State
 from tallymq.memory.transactions import Transactions
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import frames_pb2
-from tallymq.proto.broker_logic import dead_letters, delayed, reconciliation, resets, search, trace
+from tallymq.proto.broker_logic import dead_letters, delayed, purges, reconciliation, resets, search, trace
 from tallymq.proto.broker_logic.errors import Error, Refused
-from tallymq.proto.broker_logic.group_options import check_update, update_of
+from tallymq.proto.broker_logic.group_options import check_update, hold_command, update_of
 from tallymq.proto.broker_logic.groups import (
     GroupSettings,
     group_message,
@@ -46,6 +46,7 @@ from tallymq.proto.broker_logic.topics import (
     holder_message,
     holders_of,
     options_of,
+    size_of,
     topic_message,
     update_command,
 )
@@ -66,7 +67,7 @@ from tallymq.txn.model.outcomes import (
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, TopicPolicy
 from tallymq.txn.queries import lookup, retention
 from tallymq.txn.queries import resets as reset_queries
-from tallymq.txn.queries.delayed import delayed_messages
+from tallymq.txn.queries.delayed import delayed_messages, with_size
 
 NEEDS_A_NODE = "It has only topics, groups, messages and transactions. Use a real node."
 REMOVED_AT_ONCE = 1_000
@@ -140,7 +141,21 @@ class Admin:
     def list_topics(self, request: pb.ListTopicsRequest) -> pb.ListTopicsReply:
         """Return a page of topics."""
         topics = lookup.topics(self._view, request.after, request.limit or LIMIT_MAX)
-        return pb.ListTopicsReply(topics=map(topic_message, topics))
+        sizes = {topic.name: size_of(self._queues(topic)) for topic in topics if request.with_sizes}
+        return pb.ListTopicsReply(topics=[topic_message(topic, size_bytes=sizes.get(topic.name)) for topic in topics])
+
+    def purge_topic(self, request: pb.PurgeTopicRequest) -> pb.PurgeTopicReply:
+        """Purge or count a part of a queue."""
+        purge = purges.purge_of(request)
+        purges.check_purge(purge, self._state.now_ms)
+        topic = self._topic_with_queue(purge.topic, purge.queue)
+        purger = purges.Purger(self._view, self._state.shard.index, topic.topic_id, purge)
+        if purge.dry_run:
+            list(purger.preview(lambda _: True))
+        else:
+            for command in purger.commands():
+                purger.applied(self._state.require(command))
+        return purger.reply
 
     def get_topic(self, request: pb.GetTopicRequest) -> pb.GetTopicReply:
         """Return a topic with its queues."""
@@ -166,11 +181,18 @@ class Admin:
 
     def _queues(self, topic: TopicInfo) -> list[QueueInfo]:
         found = (lookup.queue(self._view, topic.name, queue) for queue in range(len(topic.queue_shards)))
-        return [info for info in found if info is not None]
+        return [with_size(self._view, info) for info in found if info is not None]
 
     def _ensure_queues(self, topic: TopicInfo) -> None:
         queues = range(len(topic.queue_shards))
-        groups = sorted({name for queue in queues for name in lookup.group_watermarks(self._view, topic.name, queue)})
+        groups = sorted(
+            {
+                name
+                for queue in queues
+                for name in lookup.group_watermarks(self._view, topic.name, queue)
+                if lookup.has_position(self._view, name, topic.topic_id, queue)
+            }
+        )
         # A queue can be split only once the queues that it splits into exist.
         for queue in reversed(queues):
             self._state.apply(ensure_command(topic, queue, self._state.shard.index, groups))
@@ -208,6 +230,8 @@ class Admin:
         filters.check_free(self._state, self._consumers.live(topic), name, topic, stated)
         self._state.ensure_group(name)
         self._state.require(update)
+        if request.create and topic:
+            self._state.apply(hold_command(name, topic))
         self._expiring[name] = False
         if request.settings.ListFields():
             self.put_group(pb.PutGroupRequest(name=name, topic=topic, settings=settings))

@@ -20,6 +20,7 @@ from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
+from tallymq.service.core.admin.topics.purge import PurgeAdmin
 from tallymq.service.core.admin.topics.trace import TraceAdmin
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin
 from tallymq.service.core.cluster import Cluster
@@ -58,6 +59,7 @@ class Administration:
         self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority))
         add(self.groups.filter_claims)
         add(TopicAdmin(cluster, authorizer, draining, spread_queues=settings.spread_queues))
+        add(PurgeAdmin(cluster, authorizer))
         add(ReplayAdmin(cluster, pools))
         add(ReconciliationAdmin(cluster, pools))
         add(DeadLetterAdmin(cluster))

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from typing import Any, NamedTuple
 
 from tallymq.proto.broker_logic.lag import unfinished_on
+from tallymq.proto.broker_logic.topics import size_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices
@@ -24,6 +25,7 @@ from tallymq.txn.model.draft import reading
 from tallymq.txn.model.keys import queue_id_of
 from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.queries import lookup, resets, retention
+from tallymq.txn.queries.delayed import with_size
 
 PAGE = 1_000
 POSITIONS_AT_ONCE = 256
@@ -188,7 +190,17 @@ def deletion_progress(shard: Shard, topic: TopicInfo) -> DeletionProgress:
 def topic_queues(shard: Shard, topic: TopicInfo) -> list[QueueInfo]:
     """Return the queues of a topic that a shard owns."""
     found = [_queue(shard, topic, queue) for queue in _queues_on(shard, topic)]
-    return [info for info in found if info is not None]
+    return [with_size(shard.view, info) for info in found if info is not None]
+
+
+async def topic_sizes(shard: Shard, topics: list[TopicInfo]) -> dict[str, int]:
+    """Return the size of the visible and delayed messages that a shard has of each topic."""
+    found = {}
+    slices = TimeSlices(SLICE_S)
+    for topic in topics:
+        found[topic.name] = size_of(topic_queues(shard, topic))
+        await slices.pause()
+    return found
 
 
 def group_record(shard: Shard, name: str) -> GroupRecord | None:
@@ -286,8 +298,10 @@ async def topic_groups(shard: Shard, topic: TopicInfo) -> list[str]:
     found: set[str] = set()
     slices = TimeSlices(SLICE_S)
     for queue in _queues_on(shard, topic):
-        if has_queue(shard, topic, queue):
-            found.update(await group_watermarks(shard, topic.name, queue))
+        for _, cursor in trimming.cursors(reading(shard.view), queue_id_of(topic.topic_id, queue)):
+            if not cursor.is_provisional:
+                found.add(cursor.group)
+            await slices.pause()
         await slices.pause()
     return sorted(found)
 
@@ -332,6 +346,7 @@ QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("are_made", has_all_queues),
     ("standing", deletion_progress),
     ("topic_queues", topic_queues),
+    ("topic_sizes", topic_sizes),
     ("group_copy", group_record),
     ("group_page", group_page),
     ("group_queues", group_queues),

@@ -78,6 +78,7 @@ REPEATS: Mapping[str, tuple[Repeat, Callable[[Fields], bool]]] = {
     "Admin.CloseConnections": (Repeat.ACTS_AGAIN, _never),
     "Admin.ResetGroup": (Repeat.ACTS_AGAIN, lambda fields: _has_request_id(fields) or _is_dry_run(fields)),
     "Admin.DeleteDeadLetters": (Repeat.ACTS_AGAIN, lambda fields: bool(fields.get("until_time_ms"))),
+    "Admin.PurgeTopic": (Repeat.ACTS_AGAIN, lambda fields: bool(fields.get("after")) or _is_dry_run(fields)),
     "Admin.RedriveDeadLetters": (Repeat.ACTS_AGAIN, _is_fixed_page),
     "Admin.RedriveUnlessOvertaken": (Repeat.ACTS_AGAIN, _is_fixed_page),
     "Admin.DiscardDeadLetters": (Repeat.ACTS_AGAIN, _is_fixed_page),

@@ -138,4 +138,12 @@ class Monitors:
         full_ms = disk_full_ms(self.monitor.samples, self._free_bytes_min)
         groups, replicas = self.stalled_groups, self.stalled_replicas.found
         keys, conflicts = self.blocked_keys.found, self._handlers.conflicts()
-        return Warnings(groups.silent_producers, groups.idle_consumers, full_ms, replicas, keys, conflicts)
+        return Warnings(
+            groups.silent_producers,
+            groups.idle_consumers,
+            full_ms,
+            replicas,
+            keys,
+            conflicts,
+            self.group_lags.unprotected,
+        )

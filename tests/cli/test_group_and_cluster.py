@@ -46,6 +46,7 @@ def test_group_show_prints_the_lag(tallymq: Tallymq, server: Canned) -> None:
         **GROUP_JSON,
         **settings,
         "paused": False,
+        "held_topics": [],
         "expires_after_ms": 0,
         "max_rate": 0,
         "tags": "",

@@ -346,6 +346,15 @@ def test_lagging_groups_are_one_notice() -> None:
     )
 
 
+def test_groups_that_hold_no_messages_are_named_in_one_notice() -> None:
+    whole = well()
+    whole.answers[0].report.unprotected_groups.add(group="bank", topic="transfers")
+    whole.answers[0].report.unprotected_groups.add(group="mail")
+    (finding,) = examine(whole, {}, NOW_MS).findings
+    assert (finding.severity, finding.message.partition(": ")[2]) == ("notice", "bank (on transfers), mail.")
+    assert "`tallymq group create bank --topic transfers`" in finding.action
+
+
 def test_stalled_groups_and_a_filling_disk_are_notices_beyond_the_thresholds_of_their_alerts() -> None:
     def messages(stalled_ms: int, full_ms: int) -> list[str]:
         whole = well()

@@ -83,6 +83,16 @@ def groups() -> Iterator[tuple[str, str, Make]]:
     for name, fields in (("UNKNOWN_QUEUE", {"queue": 4}), ("OUT_OF_RANGE", {"since_time_ms": -1})):
         yield "FindMessages", name, lambda _, fields=fields: A.FindMessagesRequest(topic="transfers", **fields)
         yield "TraceQueue", name, lambda _, fields=fields: A.TraceQueueRequest(topic="transfers", key="k", **fields)
+    for name, fields in (
+        ("UNKNOWN_QUEUE", {"queue": 1_000}),
+        ("OUT_OF_RANGE", {"after": b"x"}),
+        ("OUT_OF_RANGE", {"after": bytes(39)}),
+        ("OUT_OF_RANGE", {"before_time_ms": -1}),
+        ("OUT_OF_RANGE", {"before_time_ms": 1 << 50}),
+        ("OUT_OF_RANGE", {"since_time_ms": 5}),
+        ("OUT_OF_RANGE", {"delayed": True, "since_time_ms": 5, "before_time_ms": 5}),
+    ):
+        yield "PurgeTopic", name, lambda _, fields=fields: A.PurgeTopicRequest(topic="transfers", **fields)
     yield "TraceTransactions", "UNKNOWN_SHARD", lambda _: A.TraceTransactionsRequest(shard=4_000, key="k")
     yield "TraceTransactions", "OUT_OF_RANGE", lambda _: A.TraceTransactionsRequest(key="k", after=b"x")
     yield "ListGroups", "TEXT_TOO_LONG", lambda _: A.ListGroupsRequest(after=LONG)

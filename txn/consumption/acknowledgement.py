@@ -1,7 +1,8 @@
 """Consumer commands on leases: acknowledge, negative-acknowledge, extend and release.
 
 A command names the token of its lease, and can act only on messages that are still leased under that token. So a
-consumer whose lease has ended cannot disturb the message's next delivery. Repeating an acknowledgement succeeds.
+consumer whose lease has ended cannot disturb the message's next delivery. Repeating an acknowledgement succeeds,
+unless its messages were purged.
 
 A range is accepted or rejected as a whole, except that a release gives back whatever part of the range the token still
 holds.
@@ -118,6 +119,8 @@ def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, 
         return Rejection.LEASE_LOST
     held = _held(draft, cursor_id, cursor, leased, partly)
     if held is None:
+        return Rejection.LEASE_LOST
+    if not held and queue.purges is not None and leased.first_offset < queue.purges.end_offset:
         return Rejection.LEASE_LOST
     # Go from the highest offset down, because a failed message revokes later messages of its key from their ranges.
     for part in reversed(held):

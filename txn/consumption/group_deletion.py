@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tallymq.txn.consumption import provisional
 from tallymq.txn.consumption.group import forgotten, predates, present
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.consumption.in_flight import has_in_flight
@@ -67,7 +68,9 @@ def drop(draft: Draft, command: DropGroup) -> GroupDropped:
     if left_from:
         draft.put(key, replace(leaving, left_from=left_from))
     else:
-        draft.put(key, GroupState(0, 0, 0, 0, 0, deletion=leaving.deletion))
+        tombstone = GroupState(0, 0, 0, 0, 0, deletion=leaving.deletion)
+        provisional.options_changed(draft, command.name, known, tombstone)
+        draft.put(key, tombstone)
         draft.metadata_changed()
     return GroupDropped(complete=not left_from)
 

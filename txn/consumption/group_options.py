@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tallymq.txn.consumption import provisional
 from tallymq.txn.consumption.group import POLICIES_MAX, present
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import GroupInfo
@@ -37,10 +38,11 @@ def update(draft: Draft, command: UpdateGroup) -> Done | Rejection:
     if sum(bool(each.topic) for each in options) > POLICIES_MAX:
         return Rejection.TOO_MANY_POLICIES
     options.sort(key=lambda each: each.topic)
-    group = replace(group, options=tuple(options), options_version=group.options_version + 1)
+    changed = replace(group, options=tuple(options), options_version=group.options_version + 1)
+    provisional.options_changed(draft, command.name, group, changed)
     # A change restarts the expiry time, so that consumers have time to return to a resumed group.
-    kept_until_ms = draft.stamped_ms + options_of(group).expires_after_ms
-    draft.put(keys.group_key(command.name), replace(group, kept_until_ms=kept_until_ms))
+    kept_until_ms = draft.stamped_ms + options_of(changed).expires_after_ms
+    draft.put(keys.group_key(command.name), replace(changed, kept_until_ms=kept_until_ms))
     draft.group_changed(command.name)
     draft.metadata_changed()
     return Done()

@@ -13,7 +13,7 @@ Blocked messages are stored as in-flight ranges with no lease and no due time, s
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
@@ -203,17 +203,28 @@ def _leased_behind(
 
 def done(draft: Draft, cursor_id: bytes, cursor: CursorState, first_offset: int, outstanding: int) -> CursorState:
     """Pass the key locks of acknowledged or dead-lettered messages on to the next message of each key."""
+    cursor = pass_on(draft, cursor_id, cursor, unlock(draft, cursor_id, first_offset, outstanding))
+    queue = draft.get(keys.queue_key(cursor.topic, keys.queue_number_of(cursor_id)), QueueState)
+    if queue is not None and queue.split is not None:
+        growth.wake_descendants(draft, cursor_id, cursor, queue, first_offset)
+    return cursor
+
+
+def unlock(draft: Draft, cursor_id: bytes, first_offset: int, outstanding: int) -> dict[int, None]:
+    """Remove messages from their lock queues, and return their key hashes in order, for `pass_on`."""
     freed: dict[int, None] = {}
     for offset, key_hash in key_hashes_at(draft, cursor_id[:12], first_offset, outstanding):
         draft.delete(keys.lock_key(cursor_id, key_hash, offset))
         freed[key_hash] = None
-    for key_hash in freed if cursor.behind else ():
+    return freed
+
+
+def pass_on(draft: Draft, cursor_id: bytes, cursor: CursorState, key_hashes: Iterable[int]) -> CursorState:
+    """Give the lock of each of these keys to the first message in its lock queue."""
+    for key_hash in key_hashes if cursor.behind else ():
         first = _first(draft, cursor_id, key_hash)
         if first is not None:
             cursor = _grant_lock(draft, cursor_id, cursor, first)
-    queue = draft.get(keys.queue_key(cursor.topic, keys.queue_number_of(cursor_id)), QueueState)
-    if queue is not None and queue.split is not None:
-        growth.wake_descendants(draft, cursor_id, cursor, queue, first_offset)
     return cursor
 
 

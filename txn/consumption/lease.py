@@ -15,7 +15,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import failover, growth, key_lock, offsets, unhandled
+from tallymq.txn.consumption import failover, growth, key_lock, offsets, provisional, unhandled
 from tallymq.txn.consumption.group import on_topic, present
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import (
@@ -146,7 +146,7 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
     if queue is None or queue.dropping:
         return Rejection.UNKNOWN_QUEUE if queue is None else Rejection.TOPIC_DELETING
     cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
-    known = draft.get(keys.cursor_key(cursor_id), CursorState)
+    known = provisional.position(draft, cursor_id)
     cursor = _new_cursor(draft, command, group, queue, command.queue) if known is None else known
     if cursor.offsets is not None:
         return offsets.hand_to_leases(draft, cursor_id, cursor, queue) or lease(draft, command)
@@ -209,7 +209,7 @@ def join_group(draft: Draft, command: JoinGroup) -> Done | Rejection:
         queues[number] = queue
     for number, queue in queues.items():
         key = keys.cursor_key(keys.cursor_id_of(queue.topic_id, number, group.number))
-        if draft.get(key, CursorState) is None:
+        if provisional.position(draft, key[1:]) is None:
             cursor = _new_cursor(draft, command, group, queue, number)
             draft.put(key, cursor)
             growth.wake_descendants(draft, key[1:], cursor, queue, 0)

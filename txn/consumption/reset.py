@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import dead_letter, growth, key_lock, removal, unhandled
+from tallymq.txn.consumption import dead_letter, growth, key_lock, provisional, removal, unhandled
 from tallymq.txn.consumption.group import predates, present
 from tallymq.txn.consumption.in_flight import has_in_flight, watermark_of
 from tallymq.txn.consumption.replay_epoch import with_epoch
@@ -32,7 +32,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
     if isinstance(queue, Rejection):
         return queue
     cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
-    old = draft.get(keys.cursor_key(cursor_id), CursorState)
+    old = provisional.position(draft, cursor_id)
     old = old or CursorState(command.group, command.topic, 0, ordered_by_key=queue.ordered_by_key)
     if old.reset_ms >= command.reset_ms:
         return Done()

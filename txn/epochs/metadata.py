@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from tallymq.txn.consumption import provisional
 from tallymq.txn.consumption.group import forgotten, predates
 from tallymq.txn.epochs.repairs import Repairs
 from tallymq.txn.epochs.shard import PAGE, StoppedShard
@@ -88,7 +89,9 @@ def _adopt_group(metadata: StoppedShard, key: bytes, group: GroupState) -> None:
             draft.put(key, replace(known, deletion=group.deletion, leaving=bool(known.number)))
     elif known.number and is_same and group.options_version > known.options_version:
         with metadata.edit() as draft:
-            draft.put(key, replace(known, options=group.options, options_version=group.options_version))
+            adopted = replace(known, options=group.options, options_version=group.options_version)
+            provisional.options_changed(draft, key.removeprefix(keys.GROUPS).decode(), known, adopted)
+            draft.put(key, adopted)
 
 
 def _adopt_topic(metadata: StoppedShard, name: str, queues: Queues, repairs: Repairs) -> TopicState | None:

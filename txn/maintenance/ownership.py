@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import growth
+from tallymq.txn.consumption import growth, provisional
 from tallymq.txn.consumption.lease import join_group
 from tallymq.txn.consumption.removal import OF_QUEUE, remove
 from tallymq.txn.messages.queue import load
@@ -49,6 +49,7 @@ def ensure(draft: Draft, command: EnsureQueue) -> Done | Rejection:
         for group in command.groups:
             # A group that was deleted meanwhile is rejected, and needs no position.
             join_group(draft, JoinGroup(group, command.topic, command.topic_id, (command.queue,), False))
+        provisional.queue_created(draft, command.topic, command.queue, load(draft, command.topic, command.queue))
         _follow(draft, command)
         return Done()
     if known.removing or known.topic_id < command.topic_id:

@@ -1,6 +1,6 @@
 """Retention: remove a queue's oldest messages once every group has finished with them.
 
-Only TrimQueue moves a queue's first offset, and only forward, to the start of a queue entry. It never passes the ack
+Only `trim` moves a queue's first offset, and only forward, to the start of a queue entry. It never passes the ack
 watermark of a group with a position on the queue, so messages that are leased, waiting for a retry or not yet delivered
 are kept. A dead letter keeps its own reference to its body, whatever the first offset is.
 """
@@ -23,9 +23,6 @@ from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import QueueTrimmed, Rejection
 from tallymq.txn.model.state import CursorState, QueueEntry, QueueState
 
-_CHUNK = 64
-"""Cursors per read. Each may cost one more read, for its first in-flight range."""
-
 
 def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Rejection:
     """Remove at most `limit` of a queue's oldest batches."""
@@ -46,7 +43,9 @@ def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Rejection:
     if gone:
         last, from_offset = gone[-1][1], queue.first_offset
         record_bytes = queue.record_bytes - sum(bytes_of(entry) for _, entry in gone)
-        queue = replace(queue, first_offset=last.first_offset + last.count, record_bytes=record_bytes)
+        queue = replace(
+            queue, first_offset=last.first_offset + last.count, record_bytes=record_bytes, trimmed_ms=last.visible_ms
+        )
         draft.put(keys.queue_key(command.topic, command.queue), queue)
         growth.wake_after_trim(draft, command.topic, command.queue, queue, from_offset)
     return QueueTrimmed(queue.first_offset, len(gone), held_offset)
@@ -91,11 +90,12 @@ def is_held(draft: Draft, queue_id: bytes, queue: QueueState) -> bool:
 
 def watermarks(draft: Draft, queue_id: bytes) -> Iterator[tuple[str, int]]:
     """Yield the name and ack watermark of each group with a position on a queue."""
-    start, until = keys.CURSORS + queue_id, keys.end_of(keys.CURSORS + queue_id)
-    while True:
-        cursors = draft.range(start, until, _CHUNK, CursorState)
-        for key, cursor in cursors:
-            yield cursor.group, watermark_of(draft, key[1:], cursor)
-        if len(cursors) < _CHUNK:
-            return
-        start = cursors[-1][0] + b"\0"
+    for cursor_id, cursor in cursors(draft, queue_id):
+        yield cursor.group, watermark_of(draft, cursor_id, cursor)
+
+
+def cursors(draft: Draft, queue_id: bytes) -> Iterator[tuple[bytes, CursorState]]:
+    """Yield the id and state of each cursor on a queue."""
+    prefix = keys.CURSORS + queue_id
+    for key, cursor in draft.scan(prefix, keys.end_of(prefix), CursorState):
+        yield key[1:], cursor

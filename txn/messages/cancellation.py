@@ -8,17 +8,17 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tallymq.txn.messages import delayed_index, queue, usage
+from tallymq.txn.messages.delayed import recounted
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import CancelDelayed
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Cancelled, Rejection
-from tallymq.txn.model.state import DelayedId, DelayedState, FrameBatch, FrameState, HalfState
+from tallymq.txn.model.state import DelayedId, DelayedState, FrameBatch, FrameState, HalfState, QueueState
 
 
 def cancel(draft: Draft, command: CancelDelayed) -> Cancelled | Rejection:
     """Remove a delayed message. The proposer must first wait until `delayed_index.is_complete` is true."""
-    id_key = keys.DELAYED_IDS + command.message_id
-    entry = draft.get(id_key, DelayedId)
+    entry = draft.get(keys.DELAYED_IDS + command.message_id, DelayedId)
     if entry is None:
         return _why_not_delayed(draft, command.message_id)
     if entry.cancelled:
@@ -31,10 +31,8 @@ def cancel(draft: Draft, command: CancelDelayed) -> Cancelled | Rejection:
     if found is None:
         return Rejection.ALREADY_VISIBLE
     delayed, record = found
-    _take_out(draft, entry, delayed, record)
-    draft.put(keys.queue_key(entry.topic, number), replace(state, delayed=state.delayed - 1))
-    draft.put(id_key, replace(entry, cancelled=True))
-    delayed_index.forget_at(draft, draft.stamped_ms + delayed_index.KEPT_MS, delayed.source, 1 << record)
+    key = keys.delayed_key(entry.queue_id, entry.due_ms, entry.index, entry.batch)
+    draft.put(keys.queue_key(entry.topic, number), cancel_records(draft, state, key, delayed, 1 << record))
     return Cancelled(entry.topic, entry.due_ms, repeated=False)
 
 
@@ -63,19 +61,22 @@ def queue_of(draft: Draft, message_id: bytes) -> int:
     return keys.queue_number_of(entry.queue_id)
 
 
-def _take_out(draft: Draft, entry: DelayedId, delayed: DelayedState, record: int) -> None:
-    """Remove one record from its DelayedState. If no record is left, also remove the state and its timer."""
-    key = keys.delayed_key(entry.queue_id, entry.due_ms, entry.index, entry.batch)
-    left = bits.unpack(delayed.selected) ^ 1 << record
-    if left:
-        at = (left & bits.full(record)).bit_count() << 3
+def cancel_records(draft: Draft, state: QueueState, key: bytes, delayed: DelayedState, records: int) -> QueueState:
+    """Cancel one record or all records of the DelayedState at `key`. Return its queue, which the caller must store."""
+    rest = None
+    if left := bits.unpack(delayed.selected) ^ records:
+        at = (left & bits.full(bits.first(records))).bit_count() << 3
         key_hashes = delayed.key_hashes[:at] + delayed.key_hashes[at + 8 :]
-        usage.put(draft, key, delayed, replace(delayed, selected=bits.pack(left), key_hashes=key_hashes))
-        return
-    usage.put(draft, key, delayed, None)
-    draft.release_body(entry.index)
-    rest = entry.queue_id + keys.half_part(entry.index, entry.batch)
-    draft.delete(keys.timer_key(entry.due_ms, keys.Timer.DELAYED, rest))
+        rest = replace(delayed, selected=bits.pack(left), key_hashes=key_hashes)
+    else:
+        index, batch = keys.half_name(key)
+        draft.release_body(index)
+        target = key[1:13] + keys.half_part(index, batch)
+        draft.delete(keys.timer_key(keys.number_at(key, 13), keys.Timer.DELAYED, target))
+    usage.put(draft, key, delayed, rest)
+    delayed_index.add(draft, key, delayed.topic, delayed.source, records, cancelled=True)
+    delayed_index.forget_at(draft, draft.stamped_ms + delayed_index.KEPT_MS, delayed.source, records)
+    return recounted(state, delayed, rest)
 
 
 def _why_not_delayed(draft: Draft, message_id: bytes) -> Rejection:

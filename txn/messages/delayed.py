@@ -8,7 +8,8 @@ from tallymq.txn.messages import delayed_index, hold_queue, placement, usage
 from tallymq.txn.messages.queue import append, load
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.state import DelayedState, Source
+from tallymq.txn.model.state import DelayedState, QueueState, Source
+from tallymq.txn.model.types import MACHINE_VERSION_15
 
 
 def due_later(times: bytes, selected: int, now_ms: int) -> dict[int, int]:
@@ -26,7 +27,9 @@ def due_later(times: bytes, selected: int, now_ms: int) -> dict[int, int]:
     return later
 
 
-def delay(draft: Draft, topic: str, number: int, source: Source, later: dict[int, int], key_hashes: bytes) -> int:
+def delay(
+    draft: Draft, topic: str, number: int, source: Source, later: dict[int, int], key_hashes: bytes, published_ms: int
+) -> int:
     """Store records until their delivery times, and return their bits.
 
     `key_hashes` has the packed hashes of the whole batch on a key-ordered queue, and is empty otherwise.
@@ -37,13 +40,16 @@ def delay(draft: Draft, topic: str, number: int, source: Source, later: dict[int
     queue_id = keys.queue_id_of(queue.topic_id, number)
     reference = source.reference
     kept, is_indexed = 0, delayed_index.is_enabled(draft)
+    published_ms = published_ms if draft.machine_version() >= MACHINE_VERSION_15 else 0
     for due_ms, selected in later.items():
         key = keys.delayed_key(queue_id, due_ms, reference.index, reference.batch)
         before = draft.get(key, DelayedState)
         known = bits.unpack(before.selected) if before is not None else 0
         packed = _merged(before.key_hashes if before is not None else b"", known, selected, key_hashes)
         stored = placement.narrowed(source, known | selected) if len(source.priorities) > 1 else source
-        usage.put(draft, key, before, DelayedState(topic, bits.pack(known | selected), stored, packed))
+        after = DelayedState(topic, bits.pack(known | selected), stored, packed, published_ms)
+        usage.put(draft, key, before, after)
+        queue = recounted(queue, before, after)
         if before is None:
             draft.need_body(reference.index)
             rest = queue_id + keys.half_part(reference.index, reference.batch)
@@ -51,8 +57,21 @@ def delay(draft: Draft, topic: str, number: int, source: Source, later: dict[int
         if is_indexed:
             delayed_index.add(draft, key, topic, source, selected)
         kept |= selected
-    draft.put(keys.queue_key(topic, number), replace(queue, delayed=queue.delayed + kept.bit_count()))
+    draft.put(keys.queue_key(topic, number), queue)
     return kept
+
+
+def recounted(queue: QueueState, before: DelayedState | None, after: DelayedState | None) -> QueueState:
+    """Return a queue with its counters adjusted for a DelayedState that was added, changed or removed."""
+    for state, sign in ((before, -1), (after, 1)):
+        if state is None:
+            continue
+        count = sign * bits.unpack(state.selected).bit_count()
+        queue = replace(queue, delayed=queue.delayed + count)
+        if state.published_ms:
+            size = sign * usage.size_of(state)
+            queue = replace(queue, dated=queue.dated + count, dated_bytes=queue.dated_bytes + size)
+    return queue
 
 
 def _merged(packed: bytes, known: int, more: int, key_hashes: bytes) -> bytes:
@@ -94,4 +113,4 @@ def release(draft: Draft, due_ms: int, rest: bytes) -> None:
     else:
         append(draft, delayed.topic, number, delayed.source, selected)
     queue = load(draft, delayed.topic, number)
-    draft.put(keys.queue_key(delayed.topic, number), replace(queue, delayed=queue.delayed - selected.bit_count()))
+    draft.put(keys.queue_key(delayed.topic, number), recounted(queue, delayed, None))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.state import MARK, DelayedId, DelayedState, Mark, Source, VersionState
+from tallymq.txn.model.state import MARK, DelayedId, DelayedState, Mark, Source
 from tallymq.txn.model.types import MACHINE_VERSION_11
 
 KEPT_MS = 24 * 60 * 60 * 1000
@@ -19,8 +19,7 @@ INDEXED_AT_ONCE = 1_024
 
 def is_enabled(draft: Draft) -> bool:
     """Return whether new delayed messages are indexed."""
-    state = draft.get(keys.MACHINE_VERSION, VersionState)
-    return state is not None and state.version >= MACHINE_VERSION_11
+    return draft.machine_version() >= MACHINE_VERSION_11
 
 
 def is_complete(draft: Draft) -> bool:
@@ -35,9 +34,9 @@ def message_id(source: Source, record: int) -> bytes:
     return keys.half_part(source.instance, source.sequence) + (source.first_position + record).to_bytes(4, "big")
 
 
-def add(draft: Draft, key: bytes, topic: str, source: Source, selected: int) -> None:
+def add(draft: Draft, key: bytes, topic: str, source: Source, selected: int, *, cancelled: bool = False) -> None:
     """Index the `selected` records of the DelayedState at `key`."""
-    entry = DelayedId(topic, key[1:13], keys.number_at(key, 13), *keys.half_name(key))
+    entry = DelayedId(topic, key[1:13], keys.number_at(key, 13), *keys.half_name(key), cancelled)
     for record in bits.numbers(selected):
         draft.put(keys.DELAYED_IDS + message_id(source, record), entry)
 

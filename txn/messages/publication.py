@@ -33,7 +33,7 @@ def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Reject
             times = frame.pack_times(batch)
             times_crc32 = frame.times_crc32(batch)
             later = delayed.due_later(times, visible, draft.stamped_ms)
-            visible ^= delayed.delay(draft, batch.topic, batch.queue, source, later, key_hashes)
+            visible ^= delayed.delay(draft, batch.topic, batch.queue, source, later, key_hashes, draft.stamped_ms)
         packed = b""
         if key_hashes:
             due = hold_queue.hashes_of(visible, key_hashes)

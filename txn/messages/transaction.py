@@ -299,7 +299,7 @@ def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back
     not_due = 0
     if half.delayed:
         later = delayed.due_later(_times(draft, half), commit, draft.stamped_ms)
-        not_due = delayed.delay(draft, half.topic, half.queue, half.source, later, key_hashes)
+        not_due = delayed.delay(draft, half.topic, half.queue, half.source, later, key_hashes, half.prepared_ms)
         commit ^= not_due
     if half.ordered_by_key:
         # If the shard's time has stepped back, a record that was due when it was prepared may not be due now. It then

@@ -31,5 +31,4 @@ def raise_version(draft: Draft, command: RaiseVersion) -> Done:
 
 def known(draft: Draft) -> int:
     """Return the state machine version that every member is known to support, or 0 if none is recorded."""
-    state = draft.get(keys.MACHINE_VERSION, VersionState)
-    return 0 if state is None else state.version
+    return draft.machine_version()

@@ -94,6 +94,8 @@ class QueueInfo(Struct, frozen=True, repr_omit_defaults=True):
     options: TopicOptions = NO_OPTIONS
     split_count: int = 0
     """On a key-ordered topic that has grown, the number of queues that this queue spreads keys over."""
+    delayed_bytes: int = 0
+    """The size of the delayed messages. Only `queries.delayed.with_size` sets it."""
 
 
 class GroupQueueInfo(Struct, frozen=True):
@@ -123,6 +125,8 @@ class QueuePlan(Struct, frozen=True):
     floor_offset: int
     next_offset: int
     target_offset: int
+    is_trimmed: bool = False
+    """For a reset to a time: messages that may be from that time or later are gone."""
 
     @property
     def replayed(self) -> int:

@@ -1005,7 +1005,7 @@ class DropQueue(BaseCommand, frozen=True, tag=15):
 
 
 class TrimQueue(BaseCommand, frozen=True, tag=18):
-    """Any shard: remove messages below `first_offset`. This is the only way that a queue's first offset moves.
+    """Any shard: remove messages below `first_offset`.
 
     It removes at most `limit` batches, and stops at the first message that some group has not finished with.
     """
@@ -1014,6 +1014,39 @@ class TrimQueue(BaseCommand, frozen=True, tag=18):
     topic_id: int
     queue: int
     first_offset: int
+    limit: int
+
+    frees_space = True
+
+
+class PurgeQueue(BaseCommand, frozen=True, tag=260):
+    """Any shard: remove the messages below `end_offset`, even those that some group has not finished with.
+
+    It handles about `limit` keys. Repeat it until the result is complete.
+    """
+
+    topic: str
+    topic_id: int
+    queue: int
+    end_offset: int
+    limit: int
+
+    frees_space = True
+
+
+class PurgeDelayed(BaseCommand, frozen=True, tag=261):
+    """Any shard: cancel delayed messages that were stored up to entry `last_index`, in [`since_ms`, `before_ms`).
+
+    A time of 0 sets no bound. It examines about `limit` messages from `start` on; the result has the next `start`.
+    """
+
+    topic: str
+    topic_id: int
+    queue: int
+    last_index: int
+    since_ms: int
+    before_ms: int
+    start: bytes
     limit: int
 
     frees_space = True
@@ -1223,6 +1256,8 @@ Command = (
     | PutGroup
     | ConfirmDelete
     | TrimQueue
+    | PurgeQueue
+    | PurgeDelayed
     | PutNode
     | PutLayout
     | BeginAdd

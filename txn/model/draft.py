@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from tallymq.txn.model import keys
-from tallymq.txn.model.state import MARK, BodyState, Counts, Source
+from tallymq.txn.model.state import MARK, BodyState, Counts, Source, VersionState
 from tallymq.txn.model.types import (
     ChecksDue,
     CrossShardDue,
@@ -43,6 +43,7 @@ _decoders = _Decoders()
 
 _UNREAD: Any = object()
 _INSERTED_MAX = 64
+_SCANNED_AT_ONCE = 64
 
 
 def decode(stored: bytes, kind: type[S]) -> S:
@@ -111,6 +112,11 @@ class Draft:
         """Return the shard-wide counters, or their initial values if none are stored."""
         return self.get(keys.COUNTS, Counts) or Counts()
 
+    def machine_version(self) -> int:
+        """Return the state machine version that the shard has recorded, or 0."""
+        state = self.get(keys.MACHINE_VERSION, VersionState)
+        return 0 if state is None else state.version
+
     def put_counts(self, counts: Counts) -> None:
         """Set the shard-wide counters."""
         self.put(keys.COUNTS, counts)
@@ -167,6 +173,15 @@ class Draft:
             return [(key, values[key]) for key in ours]
         found = sorted([*ours, *theirs])[:limit]
         return [(key, decode(theirs[key], kind) if key in theirs else values[key]) for key in found]
+
+    def scan(self, start: bytes, end: bytes, kind: type[S]) -> Iterator[tuple[bytes, S]]:
+        """Yield all pairs with start <= key < end, in ascending key order. They are read a chunk at a time."""
+        while True:
+            pairs = self.range(start, end, _SCANNED_AT_ONCE, kind)
+            yield from pairs
+            if len(pairs) < _SCANNED_AT_ONCE:
+                return
+            start = pairs[-1][0] + b"\0"
 
     def _unwritten(self, start: bytes, end: bytes, limit: int) -> dict[bytes, bytes]:
         """Return the view's pairs that this entry did not write and that may be among the first `limit`."""

@@ -39,6 +39,7 @@ DELAYED_IDS = b"y"
 DELAYED_UNINDEXED = b"u"
 """A single key that exists while messages from before state machine version 11 are being added to `DELAYED_IDS`."""
 CURSORS = b"C"
+HOLDERS = b"x"
 IN_FLIGHT = b"P"
 WAITING = b"V"
 DEAD_LETTERS = b"D"
@@ -196,6 +197,11 @@ def reset_log_key(group: str) -> bytes:
 def pending_reset_key(group: str, topic: str) -> bytes:
     """Return the key of a reset that some shard has yet to carry out. A name cannot contain a zero byte."""
     return PENDING_RESETS + f"{group}\0{topic}".encode()
+
+
+def holder_key(topic: str, group: str) -> bytes:
+    """Return the key that marks a group as created for a topic. A name cannot contain a zero byte."""
+    return HOLDERS + f"{topic}\0{group}".encode()
 
 
 def node_key(name: str) -> bytes:

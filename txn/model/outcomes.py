@@ -260,6 +260,14 @@ class Redelivered(Struct, frozen=True):
     count: int
 
 
+class Purged(Struct, frozen=True):
+    """How many messages a part of a purge has removed. `next_start` is the `start` of the next PurgeDelayed."""
+
+    removed: int
+    complete: bool
+    next_start: bytes = b""
+
+
 class QueueTrimmed(Struct, frozen=True):
     """The queue's new first offset, and the number of batches removed.
 
@@ -326,6 +334,7 @@ Result = (
     | DeadLettersRemoved
     | Redelivered
     | QueueTrimmed
+    | Purged
     | OperationBegun
     | MqttSessionOpened
     | Answers

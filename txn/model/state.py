@@ -163,6 +163,23 @@ class Split(Struct, frozen=True):
     offsets: tuple[int, ...] = ()
 
 
+class Purges(Struct, frozen=True):
+    """What purges have taken from a queue, the last one at `time_ms`.
+
+    The visible messages lay below `end_offset`, and the last of them became visible at `visible_ms`. There were also
+    `delayed` messages without an offset, none of which was published after `published_ms`.
+    """
+
+    time_ms: int = 0
+    end_offset: int = 0
+    visible_ms: int = 0
+    delayed: int = 0
+    published_ms: int = 0
+
+
+NO_PURGES = Purges()
+
+
 class QueueState(Struct, frozen=True):
     """A queue. Offsets [first_offset, next_offset) are visible.
 
@@ -194,6 +211,15 @@ class QueueState(Struct, frozen=True):
     """
     mirrored: bool = False
     """Whether a mirror has ever written to this queue or to one that was split from it."""
+    dated: int = 0
+    dated_bytes: int = 0
+    """The number and size of the delayed messages that have a `DelayedState.published_ms`."""
+    trimmed_ms: int = 0
+    """When the last removed message became visible, or 0 if that is unknown.
+
+    No command's result may depend on this field, because a replica that ran a version before 15 lacks it.
+    """
+    purges: Purges | None = None
 
 
 class Source(Struct, frozen=True):
@@ -260,6 +286,8 @@ class DelayedState(Struct, frozen=True):
     selected: bytes
     source: Source
     key_hashes: bytes = b""
+    published_ms: int = 0
+    """When the batch was published or prepared; 0 if it was delayed before state machine version 15."""
 
 
 class DelayedId(Struct, frozen=True):
@@ -489,6 +517,8 @@ class CursorState(Struct, frozen=True):
     """No offset at or above this one was delivered before the last reset or switch to leases. None if unknown."""
     followed_until: int = 0
     """Offsets below this one may have been finished at another site. No command's result may depend on this field."""
+    is_provisional: bool = False
+    """The cursor only holds messages for the group's first consumer; see `consumption.provisional`."""
 
 
 class InFlightRange(Struct, frozen=True):

@@ -159,6 +159,9 @@ TABLE = (
     Since(13, c.Redeliver, "skip_held"),
     Since(14, c.StepTime),
     Since(14, c.RedriveDeadLetters, "checked_offsets"),
+    Since(15, c.PurgeQueue),
+    Since(15, c.PurgeDelayed),
+    Since(15, GroupOptions, "holds_messages"),
 )
 
 

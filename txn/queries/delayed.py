@@ -1,4 +1,4 @@
-"""Lists the delayed messages of a shard's queues by delivery time."""
+"""Lists the delayed messages of a shard's queues by delivery time, and measures them."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ import heapq
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
+from msgspec.structs import replace
+
 from tallymq.txn.maintenance.timer import next_timer_ms
 from tallymq.txn.messages import delayed_index
+from tallymq.txn.messages.queue import load
 from tallymq.txn.model import bits, keys
-from tallymq.txn.model.answers import DelayedInfo
+from tallymq.txn.model.answers import DelayedInfo, QueueInfo
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.state import DelayedState, QueueState
 from tallymq.txn.model.types import View
+from tallymq.txn.queries import quotas
 
 _CHUNK_MAX = 256
 
@@ -25,6 +29,16 @@ def delayed_messages(
     # Every delayed message has a timer. Starting at the earliest skips the tombstones of the delivered ones.
     first = max(first, DelayedInfo(next_timer_ms(draft), 0, 0, 0, 0))
     return list(islice(heapq.merge(*[_of_queue(draft, topic, number, first) for number in queues]), limit))
+
+
+def with_size(view: View, info: QueueInfo) -> QueueInfo:
+    """Return a queue with its `delayed_bytes`. Messages from before state machine version 15 are estimated."""
+    if not info.delayed:
+        return info
+    queue = load(reading(view), info.topic, info.queue)
+    undated = queue.delayed - queue.dated
+    estimate = quotas.delayed_bytes(view, replace(info, delayed=undated)) if undated else 0
+    return replace(info, delayed_bytes=queue.dated_bytes + estimate)
 
 
 def _of_queue(draft: Draft, topic: str, number: int, first: DelayedInfo) -> Iterator[DelayedInfo]:

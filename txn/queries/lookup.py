@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import growth, key_lock
+from tallymq.txn.consumption import growth, key_lock, provisional
 from tallymq.txn.consumption.group import forgotten
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import entries_at, overlapping, watermark_of, within
@@ -322,12 +322,12 @@ def has_frame(view: View, identity: Identity) -> bool:
 
 
 def has_position(view: View, group: str, topic_id: int, queue: int) -> bool:
-    """Return whether a group has a position on a queue of the topic with this id."""
+    """Return whether a group has a position on a queue of the topic with this id. A provisional cursor is none."""
     draft = reading(view)
     state = draft.get(keys.group_key(group), GroupState)
     if state is None or state.leaving:
         return False
-    return draft.get(keys.cursor_key(keys.cursor_id_of(topic_id, queue, state.number)), CursorState) is not None
+    return provisional.position(draft, keys.cursor_id_of(topic_id, queue, state.number)) is not None
 
 
 def has_leasable(view: View, group: str, topic: str, queue: int, now_ms: int) -> bool:
@@ -343,7 +343,7 @@ def leasable_max(view: View, group: str, topic: str, queue: int, now_ms: int) ->
         return 0
     cursor_id = cursor_id_of(draft, group, topic, queue)
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState) if cursor_id is not None else None
-    if cursor_id is None or cursor is None:
+    if cursor_id is None or cursor is None or cursor.is_provisional:
         return UNCOUNTED
     state = draft.get(keys.group_key(group), GroupState)
     if cursor.clearing_from or (state is not None and state.options and is_paused(state, topic)):

@@ -28,10 +28,11 @@ def plan(view: View, group: str, topic: str, topic_id: int, number: int, offset:
         return None
     first, end = queue.first_offset, queue.next_offset
     target = offset_at(view, topic, number, time_ms) if time_ms else min(max(offset, first), end)
+    is_trimmed = 0 < first == target and 0 < time_ms <= (queue.trimmed_ms or time_ms)
     cursor_id, cursor = _cursor(draft, group, topic_id, number)
     if cursor is None:
-        return QueuePlan(number, first, end, first, first, target)
-    return QueuePlan(number, first, end, watermark_of(draft, cursor_id, cursor), cursor.next_offset, target)
+        return QueuePlan(number, first, end, first, first, target, is_trimmed)
+    return QueuePlan(number, first, end, watermark_of(draft, cursor_id, cursor), cursor.next_offset, target, is_trimmed)
 
 
 def last_reset_ms(view: View, group: str, topic_id: int, number: int) -> int:

@@ -59,6 +59,8 @@ class Comparison:
         self.checked = self.redelivering = 0
         self.unread: list[tuple[int, int, int, str]] = []
         """The ranges that were not read: queue, first offset, end and reason."""
+        self.purged_delayed: dict[int, int] = {}
+        """How many delayed messages were purged, by queue."""
         self.read_from_ms = request.since_ms
         """Every message that became visible since then was read."""
 
@@ -163,8 +165,15 @@ class Comparison:
 
     def _note_position(self, queue: int, page: pb.ScanGroupReply) -> None:
         asked, self._offsets[queue] = self._offsets.get(queue, 0), page.next_offset
-        if asked < page.first_offset:
-            self.unread.append((queue, asked, page.first_offset, "retention"))
+        if page.purged_until_time_ms:
+            self.read_from_ms = max(self.read_from_ms, page.purged_until_time_ms + 1)
+        if page.purged_delayed:
+            self.purged_delayed[queue] = page.purged_delayed
+        purged_end = max(min(page.purged_offset, page.first_offset), asked)
+        if asked < purged_end:
+            self.unread.append((queue, asked, purged_end, "purged"))
+        if purged_end < page.first_offset:
+            self.unread.append((queue, purged_end, page.first_offset, "retention"))
             settings = self._topic.settings
             oldest_ms = page.messages[0].visible_time_ms if page.messages else page.time_ms
             kept_from_ms = page.time_ms if settings.retention_bytes else page.time_ms - settings.retention_ms

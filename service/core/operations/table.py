@@ -18,6 +18,7 @@ from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin, may_create_topic
+from tallymq.service.core.admin.topics.purge import PurgeAdmin
 from tallymq.service.core.admin.topics.trace import TraceAdmin, may_trace
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, may_list_transactions
 from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
@@ -124,9 +125,15 @@ OPERATIONS = Table({
         Operation("admin.topics.delete_topic", TopicAdmin.delete_topic, METADATA, may(ADMINISTER, "topic", "name"),
                   audit=Audit("topic", "name")),
         Operation("admin.topics.list_topics", TopicAdmin.list_topics, METADATA, identified, also=FILTERS, retry=True),
+        Operation("admin.topics.measure_topics", TopicAdmin.measure_topics, METADATA, identified,
+                  also=FILTERS, retry=True),
         Operation("admin.topics.get_topic", TopicAdmin.get_topic, METADATA, may(DESCRIBE, "topic", "name"),
                   also=FILTERS, retry=True),
         Operation("admin.topics.browse", TopicAdmin.browse, SHARD, may(BROWSE, "topic", "topic"), long_poll=True),
+    ),
+    PurgeAdmin: (
+        Operation("admin.topics.purge_topic", PurgeAdmin.purge_topic, SHARD, may(ADMINISTER, "topic", "purge.topic"),
+                  also=FILTERS, audit=Audit("topic", "topic")),
     ),
     GroupAdmin: (
         Operation("admin.groups.put_group", GroupAdmin.put_group, METADATA, may_put_group,

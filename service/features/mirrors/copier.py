@@ -27,10 +27,11 @@ from tallymq.txn.metadata.owners import stop_reason
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import StoreCopies
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.mirror import Finished, Mirror, MirrorPosition
+from tallymq.txn.model.mirror import Mirror, MirrorPosition
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.types import Batch
 from tallymq.txn.queries.mirror_groups import ALL_MS, advance_command
+from tallymq.txn.queries.purges import short_of_purged
 
 IDLE_S = 5.0
 """The long-poll timeout of a read."""
@@ -113,7 +114,7 @@ class Copier:
             await self._target.grow(name, page.topic.queue_count // set_size(self._topic.options))
         for group in groups:
             self._groups_due_s = monotonic() + GROUPS_S
-            await self._advance(group, {each.site: each for each in page.finished if each.group == group})
+            await self._advance(group, page)
         may_move = groups != self._mirror.groups or any(each.before_time_ms != ALL_MS for each in page.finished)
         self._wait_s = GROUPS_S if may_move else IDLE_S
 
@@ -151,13 +152,16 @@ class Copier:
             found.append(describe_batch(each, self._queue, first_count(self._topic), hashes))
         return tuple(found)
 
-    async def _advance(self, group: str, by_origin: dict[str, Finished]) -> None:
+    async def _advance(self, group: str, page: Page) -> None:
+        by_origin = {each.site: each for each in page.finished if each.group == group}
         if not by_origin:
             return
         cluster, shard = self._cluster, self._shard
         await join_shard(cluster, shard, group, cluster.topic(self._topic.name), latest=False)
         for number, queue in find_stream(shard, self._topic, self._queue).items():
             while command := advance_command(reading(shard.view), queue, number, group, cluster.name, by_origin):
+                if not (command := short_of_purged(shard.view, command, page.purged_until_time_ms)):
+                    break
                 await cluster.require(shard, command)
 
 

@@ -80,6 +80,7 @@ class Page(Struct, frozen=True):
     missed: int = 0
     lag_messages: int = 0
     lag_ms: int = 0
+    purged_until_time_ms: int = 0
 
 
 class Progress(Struct, frozen=True):

@@ -19,7 +19,7 @@ from tallymq.txn.model import bits
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Copy, Finished, Origin
-from tallymq.txn.queries import mirror_groups, mirror_stream
+from tallymq.txn.queries import lookup, mirror_groups, mirror_stream
 from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
 from tallymq.txn.queries.mirror_stream import Run, Stream
 
@@ -70,8 +70,12 @@ class MirrorSource:
         for group in request.groups:
             await cluster.query_slice.pause()
             stream = find_stream(shard, topic, request.queue)
-            finished += mirror_groups.finished(reading(shard.view), stream, group, cluster.name, page.checkpoints)
-        return replace(page, finished=tuple(finished))
+            # A group with only provisional cursors has yet to choose where it starts, at either site.
+            if any(lookup.has_position(shard.view, group, topic.topic_id, number) for number in stream):
+                finished += mirror_groups.finished(reading(shard.view), stream, group, cluster.name, page.checkpoints)
+        queues = find_stream(shard, topic, request.queue).values()
+        purged_until_ms = max((queue.purges.visible_ms for queue in queues if queue.purges), default=0)
+        return replace(page, finished=tuple(finished), purged_until_time_ms=purged_until_ms)
 
     async def _wait(self, stream: Stream, request: Read) -> None:
         offsets = {each.queue: each.offset for each in request.checkpoints}

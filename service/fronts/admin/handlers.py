@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import asdict
@@ -14,6 +15,7 @@ from tallymq.proto.broker_logic.encoding import delivery_message, transaction_me
 from tallymq.proto.broker_logic.group_options import update_of
 from tallymq.proto.broker_logic.groups import group_message, settings_message, settings_of
 from tallymq.proto.broker_logic.lag import lag_messages
+from tallymq.proto.broker_logic.purges import purge_of
 from tallymq.proto.broker_logic.search import found_reply, search_of
 from tallymq.proto.broker_logic.topics import changes_of, holder_message, options_of, topic_message
 from tallymq.proto.broker_logic.trace import trace_of
@@ -32,6 +34,7 @@ from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
+from tallymq.service.core.admin.topics.purge import PurgeAdmin
 from tallymq.service.core.admin.topics.trace import TraceAdmin
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
 from tallymq.service.core.api import Core
@@ -84,7 +87,15 @@ class Admin(AccessHandlers):
 
     async def list_topics(self, request: pb.ListTopicsRequest, principal: Principal) -> pb.ListTopicsReply:
         topics = await self._call(TopicAdmin.list_topics, principal, request.after, request.limit)
-        return pb.ListTopicsReply(topics=map(topic_message, topics))
+        sizes: dict[str, int] = {}
+        if request.with_sizes:
+            # A leader of an earlier version lists topics, but cannot measure them.
+            with suppress(Refused):
+                sizes = await self._call(TopicAdmin.measure_topics, principal, [topic.name for topic in topics])
+        return pb.ListTopicsReply(topics=[topic_message(topic, size_bytes=sizes.get(topic.name)) for topic in topics])
+
+    async def purge_topic(self, request: pb.PurgeTopicRequest, principal: Principal) -> pb.PurgeTopicReply:
+        return pb.PurgeTopicReply.FromString(await self._call(PurgeAdmin.purge_topic, principal, purge_of(request)))
 
     async def get_topic(self, request: pb.GetTopicRequest, principal: Principal) -> pb.GetTopicReply:
         status = await self._call(TopicAdmin.get_topic, principal, request.name)

@@ -116,6 +116,7 @@ ADMIN_ROUTES = (
     _route("PATCH /v1/topics/{name}", "UpdateTopic"),
     _route("GET /v1/topics/{name}", "GetTopic"),
     _route("DELETE /v1/topics/{name}", "DeleteTopic"),
+    _route("POST /v1/topics/{topic}/queues/{queue}/purge", "PurgeTopic"),
     _route("GET /v1/topics/{topic}/queues/{queue}/messages", "Browse", reply=BrowseReply, to_json=_browsed),
     _route("GET /v1/topics/{topic}/queues/{queue}/search", "FindMessages", reply=FindMessagesReply, to_json=_found),
     _route("GET /v1/topics/{topic}/queues/{queue}/trace", "TraceQueue"),

@@ -1,28 +1,12 @@
 """`tally.admin` gives the same results on a node and in memory."""
 
-import secrets
 from datetime import timedelta
 
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Retry, Tally, UnknownTopic, exceptions
 from tallymq.admin import operations
-from tallymq.memory import Broker
 from tests.support.waiting import until, wait_for
-
-
-@pytest.fixture(params=["memory", "node"])
-def url(request):
-    if request.param == "node":
-        yield request.getfixturevalue("cluster").url
-        return
-    with Broker(make_topics=False) as broker:
-        yield broker.url
-
-
-@pytest.fixture
-def name():
-    return f"n-{secrets.token_hex(6)}"
 
 
 def test_a_topic_is_created_once_described_and_deleted(url, name):

@@ -273,3 +273,17 @@ def test_the_command_reports_for_people_and_for_cron(receiver, cluster, bare):  
     both = reconcile("--sent-query", "SELECT 'k' || (n + 1) FROM effect", "--from", receiver.inbox)
     assert (both.code, "1 keys unsent, 1 messages unrecorded" in both.err) == (8, True)
     assert (reconcile(group="nobody").code, reconcile("--sent-query", "SELECT 1").code) == (3, 2)
+
+
+def test_purged_messages_are_unchecked_rather_than_lost_or_unsent(receiver):
+    receiver.create().send(1)
+    receiver.consume()
+    sent_s = time.time() - 1
+    receiver.send(2)
+    receiver.send(3, delay=timedelta(hours=1))
+    for delayed in (False, True):
+        receiver.admin.purge_topic(receiver.name, delayed=delayed)
+    query = f"SELECT 'k2', {sent_s} UNION SELECT 'k3', {sent_s}"
+    found = receiver.reconcile(sent_from=receiver.inbox, sent_query=query)
+    assert not found.differences
+    assert {each.reason: each.messages for each in found.unchecked} == {"purged": 2, "purged_delayed": 1}

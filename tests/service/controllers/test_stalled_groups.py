@@ -80,3 +80,21 @@ async def test_no_group_is_idle_while_a_node_of_the_first_release_may_have_its_c
     clock.put(500_000)
     found = await report(instant)
     assert ([each.group for each in found.group_lags], [*found.idle_consumers]) == (["bank"], [])
+
+
+async def test_a_group_that_was_created_for_a_topic_is_idle_and_others_are_unprotected(instant):
+    await instant.create_topic(queue_count=1)
+    await instant.admin.UpdateGroup(admin.UpdateGroupRequest(name="held", topic="transfers", create=True))
+    await instant.admin.UpdateGroup(admin.UpdateGroupRequest(name="early", topic="not-yet", create=True))
+    await instant.admin.PutGroup(admin.PutGroupRequest(name="bare"))
+    await instant.admin.PutGroup(admin.PutGroupRequest(name="set", topic="transfers", settings={"attempts_max": 3}))
+    await instant.messaging.Publish(messaging.PublishRequest(batches=[batch("transfers", bodies("a", "b"), 0, 1)]))
+    found = await report(instant)
+    assert [(each.group, each.messages) for each in found.group_lags] == [("held", 2)]
+    assert [each.group for each in found.idle_consumers] == ["held"]
+    assert [(each.group, each.topic) for each in found.unprotected_groups] == [("bare", ""), ("set", "transfers")]
+    for group in ("bare", "set"):
+        await instant.messaging.Fetch(
+            messaging.FetchRequest(consumer_group=group, topic="transfers", consumer=1, records_max=1)
+        )
+    assert not (await report(instant)).unprotected_groups

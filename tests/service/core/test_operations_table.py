@@ -22,6 +22,7 @@ from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.handler_conflicts import Handler
 from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, SessionOptions
+from tallymq.proto.broker_logic.purges import Purge
 from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan
 from tallymq.proto.broker_logic.resets import ResetRequest
 from tallymq.proto.broker_logic.search import Search
@@ -68,6 +69,7 @@ ARGUMENTS = {
     "Login": Login(),
     "Mirror": Mirror("", "", (), ()),
     "Place": Place("", "", 0, 0),
+    "Purge": Purge(),
     "Read": Read("", 0, (), (), 0, 0),
     "ReadOptions": ReadOptions(""),
     "ResetRequest": ResetRequest("", ""),

@@ -24,6 +24,7 @@ from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer, Principal
 from tallymq.service.core.admin.groups.group_lags import GroupLags
+from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
@@ -100,6 +101,7 @@ class Warnings:
     stalled_replicas: Sequence[StalledReplica] = ()
     blocked_keys: Sequence[BlockedKey] = ()
     handler_conflicts: Sequence[HandlerConflict] = ()
+    unprotected_groups: Sequence[UnprotectedGroup] = ()
 
 
 @dataclass(frozen=True)

@@ -13,6 +13,7 @@ from heapq import heappush, heappushpop
 import structlog
 
 from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag, unfinished_on
+from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup, UnprotectedScan
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
@@ -42,6 +43,7 @@ class GroupLags:
         self._cluster = cluster
         self.alarm = Alarm(lambda: cluster.metadata.clock_ms, self.refresh, log)
         self._shown: list[GroupLag] = []
+        self._unprotected: list[UnprotectedGroup] = []
         self._warnings = LogThrottle()
         self._drain = DrainEstimator()
         self._skipped = 0
@@ -53,24 +55,35 @@ class GroupLags:
         """The result of the last scan, oldest lag first; empty unless this node leads the metadata shard."""
         return self._shown if self._cluster.metadata.is_leader else []
 
+    @property
+    def unprotected(self) -> list[UnprotectedGroup]:
+        """The groups without a position in the last scan, if this node leads the metadata shard."""
+        return self._unprotected if self._cluster.metadata.is_leader else []
+
     async def refresh(self) -> None:
         """Scan all topics, in time slices."""
         shown: list[GroupLag] = []
         after = ""
         metadata = self._cluster.metadata
         began_ms = metadata.clock_ms
+        skipped = self._skipped
+        unprotected = UnprotectedScan(self._cluster)
+        await unprotected.read_groups()
         while metadata.is_leader and (page := lookup.topics(metadata.view, after, PAGE)):
             for topic in page:
                 for lag in await self._lags_of(topic):
-                    (heappush if len(shown) < SHOWN_MAX else heappushpop)(shown, lag)
+                    unprotected.note_position(lag.group, lag.topic)
+                    if lag.messages:
+                        (heappush if len(shown) < SHOWN_MAX else heappushpop)(shown, lag)
             after = page[-1].name
+        self._unprotected = unprotected.first(SHOWN_MAX) if self._skipped == skipped else []
         self._shown, self.scanned_ms = sorted(shown, reverse=True), began_ms
         now_ms = metadata.clock_ms
         pause_ms = min(max(INTERVAL_MS, PAUSE_FACTOR * (now_ms - began_ms)), INTERVAL_MS_MAX)
         self.alarm.set_due(now_ms + pause_ms)
 
     async def _lags_of(self, topic: TopicInfo) -> list[GroupLag]:
-        """Return the lagging groups of a topic, ignoring queues whose shard cannot be queried."""
+        """Return the lag of each group of a topic, ignoring queues whose shard cannot be queried."""
         skipped = self._skipped
         watermarks_of: dict[int, dict[str, int]] = {}
         for queue, number in enumerate(topic.queue_shards):
@@ -92,7 +105,7 @@ class GroupLags:
                 with self._skip_on_error(topic, queue):
                     for group, lag in (await self._cluster.query(group_lags, shard, topic, queue, some)).items():
                         lags[group] = lags[group].plus(infos[queue], lag.messages, clock_ms - lag.visible_ms)
-        return [lag for lag in self._with_trends(lags.values(), is_complete=self._skipped == skipped) if lag.messages]
+        return self._with_trends(lags.values(), is_complete=self._skipped == skipped)
 
     async def _queues_of(self, topic: TopicInfo) -> dict[int, QueueInfo]:
         found: dict[int, QueueInfo] = {}

@@ -10,7 +10,7 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
-from tallymq.proto.broker_logic.group_options import check_update
+from tallymq.proto.broker_logic.group_options import check_update, hold_command
 from tallymq.proto.broker_logic.groups import (
     Group,
     GroupSettings,
@@ -58,7 +58,7 @@ from tallymq.service.core.watching import catch_up_followers, poll_until, wait_u
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo, TopicInfo
 from tallymq.txn.model.commands import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy, UpdateGroup
-from tallymq.txn.model.outcomes import DeadLettersDropped
+from tallymq.txn.model.outcomes import DeadLettersDropped, Done
 from tallymq.txn.model.types import GroupOptions, Reset, TopicPolicy
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup, resets
@@ -185,9 +185,21 @@ class GroupAdmin:
             log.info("group options changed", group=name, topic=topic, by=principal.name, **changes)
         if wanted:
             await self.put_group(principal, name, wanted, topic)
+        is_held = create and bool(topic) and await self._hold(name, topic)
         info = await find_group(self._cluster, name)
-        missing = await self._wait_for_options(info) if update.changed else []
+        missing = await self._wait_for_options(info) if update.changed or is_held else []
         return group_of(self._visible(principal, info), [topic] if topic else []), missing
+
+    async def _hold(self, name: str, topic: str) -> bool:
+        """Make a group hold a topic's messages. Return False during an upgrade, or at the group's limit of topics.
+
+        Neither fails the call, because earlier versions created the group in both cases. The client warns instead.
+        """
+        cluster = self._cluster
+        command = hold_command(name, topic)
+        if not await enable_version(cluster, cluster.metadata, machine_version([command])):
+            return False
+        return isinstance(await cluster.ask(cluster.metadata, command), Done)
 
     async def list_groups(self, principal: Principal, after: str = "", limit: int = 0) -> dict[str, ListedGroup]:
         """Return the groups that the caller may see and whose names sort after `after`, in that order."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from dataclasses import dataclass, field
 
 from tallymq.proto.broker_logic.layout import initial_shards
@@ -33,7 +34,8 @@ from tallymq.service.core.consume.delivery import deliveries_of
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.replica_queries import deletion_progress, has_all_queues, shards_of, topic_queues
+from tallymq.service.core.replica_queries import deletion_progress, has_all_queues, shards_of, topic_queues, topic_sizes
+from tallymq.service.core.survey import ask_each
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.topic_groups import groups_of, holders_of_retention
 from tallymq.service.core.upgrade import require_version
@@ -173,6 +175,27 @@ class TopicAdmin:
                 return found[:limit]
             after, size = page[-1].name, LIMIT_MAX
             await asyncio.sleep(0)
+
+    async def measure_topics(self, principal: Principal, names: list[str]) -> dict[str, int]:
+        """Return the size of each of these topics that the caller may see, unless one of its shards does not answer."""
+        check_range(len(names), 0, LIMIT_MAX, "the number of topics")
+        cluster = self._cluster
+        shown = (name for name in names if self._authorizer.shows(principal, "topic", name))
+        topics = [topic for name in shown if (topic := self._topic(name))]
+        by_shard = defaultdict[int, list[TopicInfo]](list)
+        for topic in topics:
+            for number in set(topic.queue_shards):
+                by_shard[number].append(topic)
+
+        async def sizes_on(shard: Shard) -> dict[str, int]:
+            return await cluster.query(topic_sizes, shard, by_shard[shard.number])
+
+        sizes, errors = await ask_each(sizes_on, [cluster.shards[number] for number in by_shard])
+        return {
+            topic.name: sum(sizes[number][topic.name] for number in set(topic.queue_shards))
+            for topic in topics
+            if errors.keys().isdisjoint(topic.queue_shards)
+        }
 
     async def get_topic(self, principal: Principal, name: str) -> TopicStatus:
         """Return a topic with its queues."""

@@ -126,6 +126,26 @@ async def test_copies_do_not_return_and_a_header_makes_no_origin(paris, tokyo):
     assert [each.origin for each in await stored(tokyo)] == ["paris", ""]
 
 
+async def test_a_purge_at_the_source_makes_no_group_skip_the_copies(paris, tokyo, monkeypatch):
+    async def group_at_target():
+        found = (await tokyo.admin.GetGroup(pb.GetGroupRequest(name="g"))).group
+        return [each.floor_offset for each in found.queues]
+
+    monkeypatch.setattr(copier, "GROUPS_S", 0)
+    for site in (paris, tokyo):
+        await site.admin.PutGroup(pb.PutGroupRequest(name="g"))
+    await paris.admin.ResetGroup(pb.ResetGroupRequest(group="g", topic="t", to=pb.RESET_TO_EARLIEST))
+    await mirror(tokyo, paris, groups=["g"])
+    await publish(paris, "a", "b")
+    await copied(tokyo, 2)
+    assert (await paris.admin.PurgeTopic(pb.PurgeTopicRequest(topic="t"))).messages == 2
+    for count in (3, 4, 5):
+        await publish(paris, "c")
+        await copied(tokyo, count)
+    assert (await texts(tokyo), await group_at_target()) == ([*"abccc"], [0])
+    assert [each.missed for each in streams(tokyo)] == [0]
+
+
 async def test_a_new_mirror_continues_where_a_deleted_one_stopped(paris, tokyo):
     await publish(paris, "a")
     await mirror(tokyo, paris)

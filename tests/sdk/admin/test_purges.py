@@ -1,0 +1,49 @@
+"""Purges, and groups that are created in advance, on a node and in memory."""
+
+from datetime import timedelta
+
+import pytest
+
+from tallymq import Tally
+
+
+@pytest.fixture
+def tally(url, name):
+    with Tally(url) as client:
+        client.admin.create_group(name, topic=name)
+        client.admin.create_topic(name, queues=2)
+        yield client
+
+
+def size_of(tally, name):
+    return next(each.size_bytes for each in tally.admin.list_topics(sizes=True) if each.name == name)
+
+
+def test_a_purge_says_what_groups_lose_and_the_topic_stays_usable(tally, name, caplog):
+    for number in range(3):
+        tally.publish(name, "junk", key=str(number))
+    tally.publish(name, bytes(500), delay=timedelta(hours=1))
+    assert tally.admin.purge_topic(name, before="1h ago").messages == 0
+    preview = tally.admin.purge_topic(name, dry_run=True)
+    assert (preview.messages, preview.groups, preview.kept_delayed) == (3, {name: 3}, 1)
+    assert tally.admin.purge_topic(name) == preview
+    assert size_of(tally, name) >= 500
+    assert tally.admin.purge_topic(name, delayed=True, before="1h ago").messages == 0
+    assert tally.admin.purge_topic(name, delayed=True, since="1h ago").groups == {name: 1}
+    assert size_of(tally, name) == 0
+    assert "were purged" in " ".join(tally.admin.trace_message("0", topic=name).unchecked)
+    tally.admin.reset_group(name, name, to="1h ago")
+    assert "no longer reaches back" in caplog.text
+    tally.publish(name, "good")
+    assert [each.body for each in tally.receive(name, group=name, limit=1, idle_timeout_s=30)] == [b"good"]
+
+
+def test_a_group_created_in_advance_lags_until_its_first_consumer_starts_at_the_end(tally, name):
+    tally.admin.update_topic(name, queues=8)
+    for number in range(8):
+        tally.publish(name, "old", key=str(number))
+    status = tally.admin.describe_group(name)
+    assert (status.lag, status.group.held_topics, status.group.topic_options) == (8, (name,), {})
+    tally.consumer(name, group=name, start_at="latest")(lambda message: 1 / 0)
+    tally.start()
+    assert tally.admin.describe_group(name).lag == 0
