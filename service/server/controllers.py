@@ -23,6 +23,7 @@ from tallymq.service.controllers.shard_time import ShardTime
 from tallymq.service.controllers.stalled_groups import StalledGroups
 from tallymq.service.controllers.stalled_replicas import StalledReplicas
 from tallymq.service.controllers.timers import ShardTimers
+from tallymq.service.controllers.versions import Versions
 from tallymq.service.core.admin.cluster.nodes import Warnings
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.alarm import PerShard
@@ -45,6 +46,7 @@ class ShardControllers:
         self.resolvers = resolvers
         self.timers = PerShard(cluster.shards, partial(ShardTimers, cluster))
         self.reconcile = Reconciler(cluster)
+        self.versions = Versions(cluster)
         interval_ms, batches_max = settings.retention_interval_ms, settings.trim_batches_max
         self.retention = PerShard(
             cluster.shards, lambda shard: ShardRetention(cluster, shard, interval_ms, batches_max)
@@ -62,7 +64,7 @@ class ShardControllers:
         self.time = ShardTime(cluster, core.forwarding.router, lambda shard: events.leadership(shard, True))
         per_shard = resolvers, self.timers, self.retention, self.dead_letters
         alarms = self.dead_letter_counts.alarm, self.resets.alarm, self.group_expiry.alarm, self.time.alarm
-        self.components = Components(*per_shard, self.reconcile, *alarms)
+        self.components = Components(*per_shard, self.reconcile, *alarms, self.versions.alarm)
         events.shard_added.subscribe(*(each.add_shard for each in per_shard))
         events.leadership.subscribe(self._leadership)
         events.metadata_changed.subscribe(self.reconcile.metadata_changed, lambda _: self._wake_groups())
@@ -73,6 +75,7 @@ class ShardControllers:
             self.time.began_to_lead(shard)
             self.group_expiry.began_to_lead(shard)
             self.timers[shard].alarm.ring()
+            self.versions.alarm.ring()
             self.dead_letter_counts.began_to_lead()
             self.resolvers.began_to_lead(shard)
             self.reconcile.wake()

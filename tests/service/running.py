@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import grpc
 from google.rpc import error_details_pb2, status_pb2
@@ -13,6 +14,7 @@ from google.rpc import error_details_pb2, status_pb2
 from tallymq.proto import admin_pb2, admin_pb2_grpc, broker_pb2_grpc, messaging_pb2, messaging_pb2_grpc
 from tallymq.raftlog.node.host import Host
 from tallymq.service.config.loading import load
+from tallymq.service.controllers.versions import Versions
 from tallymq.service.fronts.grpc.status import DETAILS_KEY
 from tallymq.service.server.node import Node, now_ms
 from tests.support.instant_host import InstantHost
@@ -68,7 +70,9 @@ async def running(data: Path, *, instant: bool, log_ahead_ms: int = 0, **options
         "spread_queues": "true",
     }
     node = Node(load(None, {}, plain | options), start_instant if instant else Host.start)
-    await node.start()
+    # Tests of upgrades add an outdated member later, so an instant shard gets a version only when a call needs it.
+    with patch.object(Versions, "raise_versions", AsyncMock()) if instant else nullcontext():
+        await node.start()
     # Tests compare the state before and after rejected calls, so denials are stored only when a test flushes them.
     node.parts.access.audit.denials.flush_s = 3_600
     try:
