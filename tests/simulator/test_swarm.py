@@ -56,6 +56,10 @@ SCENARIOS = {
         Plan(features=("request ids", "transactions across shards"), faults=("wrong clock", "wrong clocks")),
         [coverage.STEP_BACK],
     ),
+    "purges": (
+        Plan(features=("purges", "groups in advance", "delays", "growth"), topics=(KEYED,)),
+        [coverage.PURGE_OF_LEASES],
+    ),
     "administration": (Plan(features=("users", "webhooks", "mirrors", "nodes"), topics=(PLAIN,)), []),
 }
 """Together they have every feature and every meeting."""

@@ -26,7 +26,9 @@ MIXED_VERSIONS = "a call is refused because versions are mixed"
 UPGRADE_WITH_DATA = "a shard with messages moves to the newest version"
 CHANGE_IN_COUNTING = "a shard that counts its usage changes what it has yet to count"
 STEP_BACK = "a shard's time steps back while it has a transaction in doubt or a lease"
+PURGE_OF_LEASES = "a purge takes messages that were delivered and are not finished"
 MEETINGS = (
+    PURGE_OF_LEASES,
     STEP_BACK,
     RESET_IN_REDRIVE,
     GROWTH_IN_TRANSACTION,
@@ -89,6 +91,10 @@ class Coverage:
             case c.StepTime() if command.to_ms < command.from_ms:
                 scheduled = (keys.IN_DOUBT, keys.IN_FLIGHT)
                 self.counts[STEP_BACK] += any(shard.view.range(each, keys.end_of(each), 1) for each in scheduled)
+            case c.PurgeQueue():
+                in_flight = keys.IN_FLIGHT + keys.queue_id_of(command.topic_id, command.queue)
+                deleted = [each.key for each in effects if isinstance(each, Delete)]
+                self.counts[PURGE_OF_LEASES] += any(key.startswith(in_flight) for key in deleted)
             case c.PutQuotas():
                 self.has_restored_quota = False
 

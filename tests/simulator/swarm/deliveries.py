@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.outcomes import Leased, LeasedRun, RangesDone
+from tallymq.txn.model.outcomes import Leased, LeasedRun, Purged, RangesDone
 from tests.simulator.swarm.ledger import Ledger, Sent
 from tests.simulator.watch import Violation
 
@@ -173,6 +173,18 @@ class Deliveries:
             if any(offset < first_offset for offset, _ in self.owed(place)):
                 raise Violation(f"retention: {place} had not finished all below {first_offset}")
         self.queues[topic_id, number].first_offset = first_offset
+
+    def purged(self, command: c.PurgeQueue, result: Purged) -> None:
+        """Check and note a purge. The queues of a run are so short that one command moves every group."""
+        queue = self.queues[command.topic_id, command.queue]
+        end = max(min(command.end_offset, len(queue.messages)), queue.first_offset)
+        queue.first_offset += result.removed
+        if queue.first_offset > end or (result.complete and queue.first_offset < end):
+            raise Violation(f"purge: {command} has left the queue at offset {queue.first_offset}")
+        for place, position in self.positions.items():
+            if place[2:] == (command.topic_id, command.queue):
+                position.start = max(position.start, end)
+                position.leases = {offset: lease for offset, lease in position.leases.items() if offset >= end}
 
     def dropped(self, topic_id: int, number: int) -> None:
         """Forget a queue. It starts again, empty, if a recovery loses its topic's deletion."""

@@ -9,11 +9,13 @@ from tallymq.proto.messaging_pb2 import RecordBatch
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.transport.codec import decode_entry
 from tallymq.txn import machine
+from tallymq.txn.consumption.provisional import held_topics
+from tallymq.txn.messages import usage
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model import commands as c
 from tallymq.txn.model.draft import decode, reading
 from tallymq.txn.model.outcomes import LeasedRun, Rejection, Result
-from tallymq.txn.model.state import CursorState, DeadState, GroupState, QueueEntry, QueueState, Source
+from tallymq.txn.model.state import CursorState, DeadState, DelayedState, GroupState, QueueEntry, QueueState, Source
 from tallymq.txn.model.types import MACHINE_VERSION_11, Delete, Effect, GroupChanged, Put, QueueGrew, Reference
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup, quotas
@@ -113,11 +115,27 @@ class ShardModel:
         """Compare the stored counters with a recount."""
         if self.view.range(keys.BODIES, keys.end_of(keys.BODIES), 1 << 30) != count_all(self.view):
             raise Violation(f"bodies: shard {self.number} keeps others than its state refers to")
+        self._check_queues()
         if quotas.is_counted(self.view) and (wrong := wrong_usage(self.view)):
             raise Violation(f"usage: shard {self.number} has counters that differ from a recount: {wrong}")
         counters = self.view.range(keys.COUNTING, keys.end_of(keys.COUNTING), 1)
         if counters and counters[0][0] != keys.COUNTING:
             raise Violation(f"usage: shard {self.number} has {counters} before it counts, unlike an earlier version")
+
+    def _check_queues(self) -> None:
+        """Each queue counts its delayed messages, and is held by the groups that were created for its topic."""
+        groups = [each.info for each in lookup.group_records(self.view, "", 1 << 20) if each.info]
+        for key, queue in pairs(self.view, keys.QUEUES, QueueState):
+            if queue.removing:
+                continue
+            topic, number = keys.queue_name(key)
+            prefix = keys.DELAYED + keys.queue_id_of(queue.topic_id, number)
+            dated = [each for _, each in pairs(self.view, prefix, DelayedState) if each.published_ms]
+            if queue.dated_bytes != sum(map(usage.size_of, dated)):
+                raise Violation(f"usage: {queue} has the delayed messages {dated}")
+            holders = {group.name for group in groups if topic in held_topics(group.options)}
+            if missing := holders - lookup.group_watermarks(self.view, topic, number).keys():
+                raise Violation(f"retention: {missing} do not hold queue {number} of {topic}")
 
     # Writes
 
@@ -183,6 +201,8 @@ class ShardModel:
             named = group, topic, queue = cursor.group, cursor.topic, keys.queue_number_of(key[1:])
             wake_ups = QueueGrew(topic, queue), QueueGrew(topic, queue, group), GroupChanged(group)
             is_affected = (topic in topics or key[1:9] in topic_ids) and group != BY_OFFSETS
+            # A leader always leases for a group that has no position yet.
+            is_affected = is_affected and not cursor.is_provisional
             if is_affected and not any(each in effects for each in wake_ups) and not self._has_leasable(*named):
                 found.append(named)
         return found
@@ -194,7 +214,7 @@ class ShardModel:
 
     # Commands
 
-    def _follow(self, command: c.Command, result: Result, copies: Copies) -> None:
+    def _follow(self, command: c.Command, result: Result, copies: Copies) -> None:  # noqa: C901 - a case per command
         deliveries, ledger = self.deliveries, self._world.ledger
         place = self.place(*(getattr(command, name, "") for name in ("group", "topic")), getattr(command, "queue", 0))
         match command:
@@ -212,6 +232,8 @@ class ShardModel:
             case c.TrimQueue():
                 places = [each for each in self.places() if each[2:] == place[2:] and each in self._joined]
                 deliveries.trimmed(place.topic_id, place.queue, result.first_offset, places)
+            case c.PurgeQueue():
+                deliveries.purged(command, result)
             case c.DropQueue() if result.complete:
                 deliveries.dropped(command.topic_id, command.queue)
             case c.DropDeadLetters() | c.DiscardDeadLetters():

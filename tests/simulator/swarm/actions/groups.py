@@ -23,6 +23,13 @@ async def let_expire(client: Client) -> None:
     client.world.wake_controllers(lambda parts: [parts.shards.group_expiry])
 
 
+@action("groups in advance", 1, c.UpdateGroup)
+async def create_for_topic(client: Client) -> None:
+    """Sometimes the group has no consumer before the run ends."""
+    name = client.group() if client.maybe() else "late"
+    await client.admin("UpdateGroup", name=name, topic=client.topic(), create=True)
+
+
 @action("pauses", 0.3, c.UpdateGroup)
 async def pause_group(client: Client) -> None:
     name = client.group()

@@ -53,6 +53,21 @@ async def change_retention(client: Client) -> None:
     await client.admin("UpdateTopic", name=client.source(), retention_bytes=client.chance.choice((0, 500)))
 
 
+@action("purges", 3, c.PurgeQueue, c.PurgeDelayed)
+async def purge(client: Client) -> None:
+    """Count, and a moment later purge what was counted. Sometimes the operator gives up halfway."""
+    topic, queue = await client.queue(client.source())
+    fields = {"topic": topic.name, "queue": queue, "delayed": client.maybe()}
+    if client.maybe(0.3):
+        fields["before_time_ms"] = client.world.now_ms - client.chance.randrange(1_500)
+    after = (await client.admin("PurgeTopic", dry_run=True, **fields)).start
+    for sent in client.ledger.messages.values() if fields["delayed"] else ():
+        sent.may_be_cancelled |= sent.topic == topic.name and sent.delivery_time_ms > 0
+    while after and client.maybe(0.9):
+        await client.pause(0.1)
+        after = (await client.admin("PurgeTopic", after=after, **fields)).next
+
+
 @action("deletion", 0.5, c.DeleteTopic, c.UndeleteTopic, c.ConfirmDelete, c.DropQueue, c.RemoveTopic)
 async def delete_topic(client: Client) -> None:
     """Sometimes a transaction begins at the same moment, so that the deletion has to be undone."""
