@@ -23,11 +23,15 @@ CALLS = 8
 TIMEOUT_S = 60.0
 
 
-def fill(cluster: Cluster, messages: int, batch: int) -> None:
-    """Publish the backlog, in frames of `batch` messages."""
+def fill(cluster: Cluster, messages: int, batch: int, due_ms: int = 0) -> None:
+    """Publish the backlog, in frames of `batch` messages. With `due_ms`, they are delayed until then."""
     records = pb.RecordBatch(records=[pb.Record(body=bytes(BODY_BYTES))] * batch)
     lengths = [record.ByteSize() for record in records.records]
-    headers = [pb.BatchHeader(topic=TOPIC, queue=n, queue_count=QUEUES, record_lengths=lengths) for n in range(QUEUES)]
+    times = [due_ms] * batch if due_ms else []
+    headers = [
+        pb.BatchHeader(topic=TOPIC, queue=n, queue_count=QUEUES, record_lengths=lengths, delivery_times_ms=times)
+        for n in range(QUEUES)
+    ]
     requests = [pb.PublishRequest(batches=[pb.Batch(header=header, records=records)]) for header in headers]
     with cluster.nodes[0].channel() as channel, ThreadPoolExecutor(CALLS) as pool:
         stub = messaging_pb2_grpc.MessagingStub(channel)
