@@ -172,7 +172,7 @@ RESOURCES = (
     Row("Admin.CreateTopic", topic("administer"), lambda n: {"name": n.topic, "queue_count": 1}),
     Row("Admin.UpdateTopic", topic("administer"), lambda n: {"name": n.topic, "retention_ms": 86_400_000}),
     Row("Admin.DeleteTopic", topic("administer"), lambda n: {"name": f"{n.topic}-none"}, "UNKNOWN_TOPIC"),
-    Row("Admin.PurgeTopic", topic("administer"), lambda n: {"topic": n.topic, "before_time_ms": 1}),
+    Row("Admin.PurgeTopic", topic("administer"), lambda n: {"topic": n.topic, "queue": 0, "before_time_ms": 1}),
     Row("Admin.ListTopics", (), lambda _: {"with_sizes": True}),
     Row("Admin.GetTopic", topic("describe"), lambda n: {"name": n.topic}),
     Row("Admin.Browse", topic("consume"), lambda n: {"topic": n.topic, "queue": 0}),
