@@ -14,7 +14,7 @@ from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import StoreCopies
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.mirror import MirrorPosition
+from tallymq.txn.model.mirror import Copy, Disorder, MirrorPosition
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import Source
 from tallymq.txn.model.types import Reference
@@ -44,7 +44,7 @@ def store(draft: Draft, command: StoreCopies, batch_first: int) -> Done | Reject
         source = Source(reference, copy.instance, copy.sequence, copy.first_position, origin=copy.origin)
         queue.append(draft, batch.topic, batch.queue, source, bits.full(batch.count), hold_queue.pack(batch.key_hashes))
     position = replace(
-        old,
+        _with_times_of(old, command.copies),
         checkpoints=command.checkpoints,
         version=old.version + 1,
         stored_ms=jumps.rising_ms(draft) if command.batches else old.stored_ms,
@@ -53,3 +53,15 @@ def store(draft: Draft, command: StoreCopies, batch_first: int) -> Done | Reject
     )
     draft.put(keys.mirror_position_key(command.topic_id, command.queue, command.site), position)
     return Done()
+
+
+def _with_times_of(position: MirrorPosition, copies: tuple[Copy, ...]) -> MirrorPosition:
+    """Note the visible times that new copies had at the source, and whether those times have stepped back."""
+    highest_ms = max([position.highest_ms, *(each.visible_time_ms for each in position.checkpoints)])
+    disorder = position.disorder
+    for copy in copies:
+        time_ms = copy.origin.visible_time_ms
+        if time_ms < highest_ms:
+            disorder = Disorder(min(time_ms, disorder.lowest_ms) if disorder else time_ms, highest_ms)
+        highest_ms = max(highest_ms, time_ms)
+    return replace(position, highest_ms=highest_ms, disorder=disorder)

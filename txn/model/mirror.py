@@ -61,6 +61,17 @@ class Checkpoint(Struct, frozen=True):
     lost_until_ms: int = 0
 
 
+class Disorder(Struct, frozen=True):
+    """The period in which a site's visible times do not give the order of its messages, because they stepped back."""
+
+    lowest_ms: int
+    highest_ms: int
+
+    def earliest_ms(self, visible_ms: int) -> int:
+        """Return a lower bound on the visible times of a message and of all that follow it."""
+        return min(visible_ms, self.lowest_ms) if visible_ms <= self.highest_ms else visible_ms
+
+
 class MirrorPosition(Struct, frozen=True):
     """The target's replication progress for one stream of the source `site`.
 
@@ -75,6 +86,10 @@ class MirrorPosition(Struct, frozen=True):
     stored_ms: int = 0
     copied: int = 0
     missed: int = 0
+    highest_ms: int = 0
+    """The latest time at which a copied batch had become visible at the source."""
+    disorder: Disorder | None = None
+    """No command's result may depend on this field or the previous one, because versions before 0.5.0 drop both."""
 
 
 class Finished(Struct, frozen=True):

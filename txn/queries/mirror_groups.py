@@ -3,7 +3,8 @@
 At every site, the messages of one origin are ordered by their visible time at that origin. The source therefore reports
 a timestamp for each origin, and the target advances the group's cursor over the messages that are older. Where the
 origin's time has stepped back, a later message seems older, so the reported checkpoints also end before the first
-unfinished message. In doubt, both leave a message unfinished: it may be delivered twice, but is never skipped.
+unfinished message. That bounds only one of the origin's queues, so for a stream of several queues the timestamp stays
+before the `Disorder`. In doubt, both leave a message unfinished: it may be delivered twice, but is never skipped.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.in_flight import entries_at, watermark_of
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import AdvanceGroup
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.mirror import Checkpoint, Finished, MirrorPosition, Origin
+from tallymq.txn.model.mirror import Checkpoint, Disorder, Finished, MirrorPosition, Origin
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import CursorState, QueueState
 from tallymq.txn.queries.mirror_stream import Stream
@@ -53,7 +54,17 @@ def finished(draft: Draft, stream: Stream, group: str, site: str, own: tuple[Che
                 replace(each, offset=min(each.offset, first.end_offset - 1)) if each.queue == first.queue else each
                 for each in checkpoints[first.site]
             )
-    return [Finished(group, origin, time_ms, checkpoints[origin]) for origin, time_ms in before_time_ms.items()]
+    disorders = {each.site: each.disorder for each in copied}
+    return [
+        _before_disorder(Finished(group, origin, time_ms, checkpoints[origin]), disorders.get(origin))
+        for origin, time_ms in before_time_ms.items()
+    ]
+
+
+def _before_disorder(done: Finished, disorder: Disorder | None) -> Finished:
+    if disorder is None or len(done.checkpoints) == 1:
+        return done
+    return replace(done, before_time_ms=disorder.earliest_ms(done.before_time_ms))
 
 
 def _oldest_unfinished(
@@ -100,6 +111,10 @@ def advance_command(
     found = _cursor(draft, group, queue, number)
     if found is None or found[1].clearing_from:
         return None
+    if site in by_origin:
+        # The source knows of no disorder among the messages that it copied before 0.5.0.
+        clock = jumps.state_of(draft)
+        by_origin = {**by_origin, site: _before_disorder(by_origin[site], Disorder(clock.lowest_ms, clock.highest_ms))}
     cursor_id, cursor = found
     offset = cursor.next_offset
     for entry in islice(entries_at(draft, cursor_id[:12], offset), ENTRIES_MAX):

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.messages.copies import position_of
 from tallymq.txn.model import commands as c
-from tallymq.txn.model import keys
+from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.mirror import Copy, Origin
 from tallymq.txn.model.outcomes import Done, Rejection
@@ -238,6 +238,33 @@ def test_a_step_back_of_the_origin_finishes_no_message(sites, is_copy):
     assert standby.messages(unfinished=True) == [(2, 4)]
 
 
+@pytest.mark.parametrize("is_failback", [False, True])
+def test_a_step_back_of_a_grown_origin_finishes_no_message_of_its_other_queues(is_failback):
+    paris, tokyo, lima = Site("paris"), Site("tokyo"), Site("lima")
+    paris.grow()
+    paris.step(60_000)
+    paris.publish(0, 1)
+    tokyo.pull(paris)
+    paris.step(-60_000)
+    for key in range(4):
+        paris.publish(key, 2)
+    tokyo.pull(paris)
+    lima.pull(paris)
+    standby = paris if is_failback else lima
+    if is_failback:
+        # As if version 0.4.0 had stored the copies.
+        draft = Draft(tokyo.view, 0, 0, metadata_shard=False)
+        draft.put(keys.mirror_position_key(1, 0, "paris"), replace(tokyo.position(paris), disorder=None))
+        tokyo.view.fold(draft.effects())
+    standby.pull(tokyo)
+    assert len(standby.messages(unfinished=True)) == 5
+
+    list(iter(tokyo.consume, ()))
+    paris.publish(0, 3, after_ms=120_000)
+    pull_all((tokyo, paris, lima))
+    assert standby.messages(unfinished=True) == [(0, 3)]
+
+
 def test_a_step_back_of_the_active_site_finishes_no_copy():
     paris, tokyo = Site("paris"), Site("tokyo")
     tokyo.step(60_000)
@@ -316,3 +343,29 @@ def test_a_group_that_moves_between_growing_sites_gets_everything_in_order(seed)
     assert sorted(inbox, key=lambda message: message[0]) == sorted(published)
     for site in sites:
         assert (sorted(site.messages()), site.messages(unfinished=True)) == (sorted(published), [])
+
+
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("seed", range(200))
+def test_no_site_skips_an_unhandled_message_whatever_the_clocks_do(seed):
+    random = Random(seed)
+    sites = [Site(name) for name in "abc"]
+    active = sites[0]
+    handled = set()
+    for step in range(100):
+        site = random.choice(sites)
+        match random.choices(["publish", "pull", "consume", "step", "grow", "move"], [8, 8, 5, 3, 1, 1]):
+            case ["publish"]:
+                site.publish(10 * sites.index(site) + random.randrange(4), step, after_ms=random.choice([0, 1, 700]))
+            case ["pull"]:
+                site.pull(random.choice([each for each in sites if each is not site]), limit=random.randint(1, 6))
+                assert set(site.messages()) - set(site.messages(unfinished=True)) <= handled
+            case ["consume"]:
+                handled.update(ids(active.consume(random.randrange(active.queue_count))))
+            case ["step"]:
+                site.now_ms += 1
+                site.step(-2_000 if jumps.undoable_ms(reading(site.view), site.now_ms) else 2_000)
+            case ["grow"] if site.queue_count < 4:
+                site.grow()
+            case ["move"]:
+                active = site
