@@ -2340,18 +2340,20 @@ class BeginBackupReply(_message.Message):
     def __init__(self, shards: _Optional[_Iterable[_Union[BackupShard, _Mapping]]] = ..., shard_count: _Optional[int] = ...) -> None: ...
 
 class BackupShard(_message.Message):
-    __slots__ = ("shard", "index", "term", "time_ms", "state_format")
+    __slots__ = ("shard", "index", "term", "time_ms", "state_format", "certain_time_ms")
     SHARD_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     STATE_FORMAT_FIELD_NUMBER: _ClassVar[int]
+    CERTAIN_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     shard: int
     index: int
     term: int
     time_ms: int
     state_format: int
-    def __init__(self, shard: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., time_ms: _Optional[int] = ..., state_format: _Optional[int] = ...) -> None: ...
+    certain_time_ms: int
+    def __init__(self, shard: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., time_ms: _Optional[int] = ..., state_format: _Optional[int] = ..., certain_time_ms: _Optional[int] = ...) -> None: ...
 
 class ConfirmBackupRequest(_message.Message):
     __slots__ = ("session",)

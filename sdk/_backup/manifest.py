@@ -21,11 +21,17 @@ ID_PATTERN = r"\d{8}-\d{6}-\d{3}"
 DIGEST_PATTERN = "[0-9a-f]{64}"
 
 _Number = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+_Time = Annotated[int, Meta(ge=0, le=1 << 47)]
 
 
 def id_at(time_ms: int) -> str:
     """Return the ID of a backup taken at this time. It is the time in UTC, so IDs sort by age."""
     return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y%m%d-%H%M%S}-{time_ms % 1000:03}"
+
+
+def time_of(backup_id: str) -> int:
+    """Return the time in an ID. Raises ValueError if the ID has no valid time."""
+    return round(datetime.strptime(backup_id, "%Y%m%d-%H%M%S-%f").replace(tzinfo=UTC).timestamp() * 1000)
 
 
 class Chunk(Struct, frozen=True):
@@ -53,13 +59,31 @@ class ShardBackup(Struct, frozen=True):
     bodies: list[BodyChunk]
 
 
-class Manifest(Struct, frozen=True):
+class Clock(Struct, frozen=True):
+    """The clock of the machine that took a backup.
+
+    `ahead_ms` is how far it was ahead of the cluster's time without its recent jumps, or 0 if no node told that.
+    """
+
+    time_ms: _Time
+    ahead_ms: int
+
+
+class Manifest(Struct, frozen=True, omit_defaults=True):
     """One backup. `shards` has every shard, in order, and `version` is the software version of a node."""
 
     cluster: str
     version: str
-    time_ms: Annotated[int, Meta(ge=0, le=1 << 47)]
+    time_ms: _Time
+    """The time in the ID. It is later than that of all earlier backups, even if a clock was wrong."""
     shards: Annotated[list[ShardBackup], Meta(min_length=1)]
+    clock: Clock | None = None
+    """Versions before 0.5.0 neither write nor read this field. Their `time_ms` is the clock's time."""
+
+    @property
+    def taken_ms(self) -> int:
+        """When the backup was taken, by the clock of the machine that took it."""
+        return self.clock.time_ms if self.clock else self.time_ms
 
     @property
     def id(self) -> str:

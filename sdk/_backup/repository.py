@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 
+from tallymq._backup import ordering
 from tallymq._backup.errors import BackupError
 from tallymq._backup.lock import Lock
 from tallymq._backup.manifest import (
@@ -38,7 +39,17 @@ class Repository:
     def ids(self) -> list[str]:
         """Return the IDs of the backups, oldest first."""
         names = self.storage.sizes("backups")
-        return sorted(name.removesuffix(".json") for name in names if re.fullmatch(rf"{ID_PATTERN}\.json", name))
+        ids = sorted(name.removesuffix(".json") for name in names if re.fullmatch(rf"{ID_PATTERN}\.json", name))
+        now_ms = time.time_ns() // 1_000_000
+        return ordering.corrected(ids, self._readable(ids), now_ms) if ids and ids[-1] > id_at(now_ms) else ids
+
+    def _readable(self, ids: Iterable[str]) -> Iterator[Manifest]:
+        for backup_id in ids:
+            try:
+                yield self.read_manifest(backup_id)
+            except BackupError as error:
+                if error.name not in (Error.BACKUP_DAMAGED, Error.BACKUP_TOO_NEW, Error.UNKNOWN_BACKUP):
+                    raise
 
     def find(self, wanted: str = "latest") -> str:
         """Return the ID of an existing backup, given its ID or "latest"."""
@@ -109,11 +120,15 @@ class Repository:
     def select_old(self, wanted: Iterable[str], keep: int, keep_within_ms: int | None) -> list[str]:
         """Return the `wanted` backups or, without any, those that are neither among the latest nor young enough."""
         # Without any manifest, the URL may be a mistake, and its files another program's.
-        self.find()
+        latest_id = self.find()
         old = sorted(set(map(self.find, wanted))) or self.ids()[:-keep]
         if keep_within_ms is None:
             return old
-        return [each for each in old if each < id_at(max(time.time_ns() // 1_000_000 - keep_within_ms, 0))]
+        now_ms = time.time_ns() // 1_000_000
+        latest = self.read_manifest(latest_id)
+        is_old = {each.id: ordering.age_ms(each, latest, now_ms) > keep_within_ms for each in self._readable(old)}
+        # Only its ID tells the age of a backup whose manifest cannot be read.
+        return [each for each in old if is_old.get(each, each < id_at(max(now_ms - keep_within_ms, 0)))]
 
     def unused_chunks(self, without: Collection[str]) -> dict[str, int]:
         """Return the sizes of the chunks that only these backups need, or none. Fails if another backup is damaged."""

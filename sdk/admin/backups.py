@@ -227,7 +227,7 @@ def backup_of(manifest: Manifest) -> Backup:
     """Read a manifest."""
     return Backup(
         id=manifest.id,
-        time=utc_time(manifest.time_ms),
+        time=utc_time(manifest.taken_ms),
         cluster=manifest.cluster,
         version=manifest.version,
         shards=len(manifest.shards),

@@ -1,9 +1,12 @@
 """Take a backup during a chaos run, restore it afterwards, and check what it holds."""
 
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 
 from tallymq import AlreadyDecided, TallyError
+from tallymq._backup.manifest import Manifest, ShardBackup
+from tallymq.admin.backups import open_repository
 from tests.cluster.deployment import Deployment, Site
 from tests.cluster.field import READY_S
 from tests.cluster.schedule import say
@@ -13,6 +16,7 @@ from tests.workloads.bodies import now_us
 from tests.workloads.product.ledger import Ledger, check_restored
 from tests.workloads.product.workload import POLL_S, SETTLE_S, Threads, Workload
 
+DAY_MS = 86_400_000
 Watermarks = Mapping[tuple[str, str, int], int]
 """The ack watermark of each group, topic and queue."""
 
@@ -56,6 +60,7 @@ class Backup:
     def _try(self) -> None:
         site = self._deployment.site
         try:
+            self._add_backup_from_the_future(site.admin.cluster_status().cluster)
             self._watermarks = watermarks(site)
             self._began_us = now_us()
             taken = site.admin.create_backup(self._url).backup
@@ -64,6 +69,12 @@ class Backup:
         else:
             say(f"backup {taken.id} taken, {taken.size_bytes} bytes")
             self._thread.stopping.set()
+
+    def _add_backup_from_the_future(self, cluster: str) -> None:
+        """Leave an empty backup, as a machine whose clock was ahead would date it. The restore must not choose it."""
+        time_ms = time.time_ns() // 1_000_000 + DAY_MS
+        empty = ShardBackup(index=1, term=1, time_ms=0, state_format=0, state=[], bodies=[])
+        open_repository(self._url).write_manifest(Manifest(cluster, "0.4.0", time_ms, [empty]))
 
     def check(self, workloads: Sequence[Workload]) -> list[str]:
         """Restore it on one node and return the violations. Stop the second site first: a mirror would fill gaps."""

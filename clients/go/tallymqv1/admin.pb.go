@@ -13829,7 +13829,9 @@ type BackupShard struct {
 	// The latest timestamp up to it; 0 = none. [Unix ms, 0 to 2^63 - 1]
 	TimeMs uint64 `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// The format of the state. [format version, 7 to 2^32 - 1]
-	StateFormat   uint32 `protobuf:"varint,5,opt,name=state_format,json=stateFormat,proto3" json:"state_format,omitempty"`
+	StateFormat uint32 `protobuf:"varint,5,opt,name=state_format,json=stateFormat,proto3" json:"state_format,omitempty"`
+	// The shard's clock, without the jumps that may yet be undone; 0 before 0.5.0. [Unix ms, 0 to 2^63 - 1]
+	CertainTimeMs uint64 `protobuf:"varint,6,opt,name=certain_time_ms,json=certainTimeMs,proto3" json:"certain_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -13895,6 +13897,13 @@ func (x *BackupShard) GetTimeMs() uint64 {
 func (x *BackupShard) GetStateFormat() uint32 {
 	if x != nil {
 		return x.StateFormat
+	}
+	return 0
+}
+
+func (x *BackupShard) GetCertainTimeMs() uint64 {
+	if x != nil {
+		return x.CertainTimeMs
 	}
 	return 0
 }
@@ -18865,13 +18874,14 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x10BeginBackupReply\x12/\n" +
 	"\x06shards\x18\x01 \x03(\v2\x17.tallymq.v1.BackupShardR\x06shards\x12\x1f\n" +
 	"\vshard_count\x18\x02 \x01(\rR\n" +
-	"shardCount\"\x89\x01\n" +
+	"shardCount\"\xb1\x01\n" +
 	"\vBackupShard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\x04R\x04term\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x04R\x06timeMs\x12!\n" +
-	"\fstate_format\x18\x05 \x01(\rR\vstateFormat\"0\n" +
+	"\fstate_format\x18\x05 \x01(\rR\vstateFormat\x12&\n" +
+	"\x0fcertain_time_ms\x18\x06 \x01(\x04R\rcertainTimeMs\"0\n" +
 	"\x14ConfirmBackupRequest\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\"\x14\n" +
 	"\x12ConfirmBackupReply\"\xf0\x01\n" +

@@ -8,7 +8,8 @@ from collections.abc import Awaitable, Callable
 
 from tallymq._backup.errors import BackupError
 from tallymq._backup.lock import Lock
-from tallymq._backup.manifest import Manifest
+from tallymq._backup.manifest import Clock, Manifest
+from tallymq._backup.ordering import next_time_ms
 from tallymq._backup.progress import Progress
 from tallymq._backup.repository import Repository
 from tallymq._base.formats import plain_text
@@ -37,13 +38,21 @@ async def create_backup(
 
     async def copy(pause_ms: int) -> Manifest:
         cluster = await survey()
-        time_ms = time.time_ns() // 1_000_000
+        now_ms = time.time_ns() // 1_000_000
         async with capture(nodes, cluster, pause_ms) as sessions:
-            return Manifest(cluster.cluster, cluster.responding[0].report.version, time_ms, await copier.copy(sessions))
+            told_ms = [shard.certain_time_ms for session in sessions for shard in session.captured.shards]
+            return Manifest(
+                cluster=cluster.cluster,
+                version=cluster.responding[0].report.version,
+                time_ms=next_time_ms(ids, now_ms),
+                shards=await copier.copy(sessions),
+                clock=Clock(now_ms, ahead_ms=now_ms - min(filter(None, told_ms), default=now_ms)),
+            )
 
     await asyncio.to_thread(lock.__enter__)
     try:
-        previous = await asyncio.to_thread(_latest_readable, say, repository)
+        ids = await asyncio.to_thread(repository.ids)
+        previous = await asyncio.to_thread(_latest_readable, say, repository, ids)
         if previous and previous.cluster != name:
             message = f"{repository.storage.url} holds backups of cluster {previous.cluster}, not of {name}."
             raise BackupError(Error.BACKUP_OF_OTHER_CLUSTER, message)
@@ -54,13 +63,13 @@ async def create_backup(
         await asyncio.to_thread(repository.write_manifest, manifest)
     finally:
         await asyncio.to_thread(lock.__exit__)
-    if previous and previous.time_ms > manifest.time_ms:
-        say(f"Backup {previous.id} still counts as the latest; check the clock of this machine.")
+    if previous and previous.taken_ms > manifest.taken_ms:
+        say(f"The previous backup, {previous.id}, is dated later than this one; check the clock of this machine.")
     return manifest, copier
 
 
-def _latest_readable(say: Callable[[str], object], repository: Repository) -> Manifest | None:
-    for backup_id in reversed(repository.ids()):
+def _latest_readable(say: Callable[[str], object], repository: Repository, ids: list[str]) -> Manifest | None:
+    for backup_id in reversed(ids):
         try:
             return repository.read_manifest(backup_id)
         except BackupError as error:

@@ -23,6 +23,8 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.backups.pages import Page, PageReader
+from tallymq.txn.model import jumps
+from tallymq.txn.model.draft import reading
 
 if TYPE_CHECKING:
     from tallymq.raftlog.snapshot.export import ShardExport
@@ -46,6 +48,7 @@ class CapturedShard(Struct, frozen=True):
     term: int
     time_ms: int
     state_format: int
+    certain_time_ms: int = 0
 
 
 class Capture(Struct, frozen=True):
@@ -107,10 +110,16 @@ class BackupAdmin:
                     raise self._interrupt(session, f"has entries of shard {shard.number} in flight")
             begun.exports[shard.number] = exports.open(shard.number)
         captured = [
-            CapturedShard(each.shard, each.index, each.term, each.stamped_ms, each.state_format)
+            CapturedShard(
+                each.shard, each.index, each.term, each.stamped_ms, each.state_format, self._certain_ms(each.shard)
+            )
             for each in begun.exports.values()
         ]
         return Capture(captured, len(self._cluster.shards))
+
+    def _certain_ms(self, number: int) -> int:
+        shard = self._cluster.shards[number]
+        return jumps.certain_ms(reading(shard.view), shard.clock.recorded_ms)
 
     async def confirm_backup(self, principal: Principal, session: int) -> None:
         """Resume the shards. Raises Refused unless the captured states were still the latest when this call arrived."""

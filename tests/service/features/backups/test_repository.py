@@ -9,7 +9,8 @@ import pytest
 
 from tallymq._backup.errors import BackupError
 from tallymq._backup.lock import EXPIRY_S, Lock
-from tallymq._backup.manifest import Chunk, Manifest, ShardBackup, decode_manifest, encode_manifest
+from tallymq._backup.manifest import Chunk, Clock, Manifest, ShardBackup, decode_manifest, encode_manifest
+from tallymq._backup.ordering import next_time_ms
 from tallymq._backup.repository import Repository
 from tallymq._backup.storage import Directory, open_storage
 from tallymq.proto.backup_records import Body, decode_bodies, decode_pairs, encode_body, encode_pair
@@ -58,6 +59,41 @@ def test_prune_keeps_the_chosen_backups_and_only_their_chunks(backup, repository
     assert backup(f"prune . {options} --yes").data == planned | {"dry_run": False}
     assert [each["id"] for each in backup("verify . --all").data] == ids[-kept:]
     assert (len(repository.chunk_sizes()), Path("chunks/notes.txt").exists()) == (kept + 1, True)
+
+
+def add_backup(repository, *, in_days, index, ahead_days=None):
+    """Add an empty backup and return its ID. Without `ahead_days`, write it as versions before 0.5.0 do."""
+    now_ms = int(time.time() + in_days * 86_400) * 1_000
+    clock = None if ahead_days is None else Clock(now_ms, ahead_days * 86_400_000)
+    time_ms = next_time_ms(repository.ids(), now_ms) if clock else now_ms
+    manifest = Manifest("tests", "1", time_ms, [ShardBackup(index, 1, 1, 9, [], [])], clock)
+    repository.write_manifest(manifest)
+    return manifest.id
+
+
+def test_a_backup_that_an_earlier_version_dated_in_the_future_is_ordered_by_its_progress(backup, repository):
+    future = add_backup(repository, in_days=40, index=2)
+    latest = add_backup(repository, in_days=0, index=3)
+    assert repository.ids()[-2:] == [future, latest]
+    assert future in backup("prune . --keep 1 --yes").data["deleted"]
+    assert repository.find() == latest
+
+
+def test_a_backup_of_a_recreated_cluster_is_the_latest_despite_less_progress(repository):
+    add_backup(repository, in_days=40, index=9)
+    assert add_backup(repository, in_days=0, index=1, ahead_days=0) == repository.find()
+
+
+@pytest.mark.parametrize(("ahead_days", "kept"), [(0, 2), (10, 3), (-10, 2)])
+def test_a_jump_of_the_clock_does_not_age_backups(backup, repository, ahead_days, kept):
+    add_backup(repository, in_days=0, index=2, ahead_days=ahead_days)
+    assert backup("prune . --keep-within 15d --yes").data["kept"] == kept
+
+
+def test_an_old_backup_with_a_damaged_manifest_is_pruned_by_its_id(backup, repository):
+    oldest = repository.ids()[0]
+    Path(f"backups/{oldest}.json").write_text("{")
+    assert backup("prune . --keep-within 25d --yes").data["deleted"] == [oldest]
 
 
 @pytest.mark.parametrize("deletions", range(4))
