@@ -4,7 +4,11 @@ import itertools
 import json
 import runpy
 
+import pytest
+
 from tests.deployment.files import CHART
+from tests.support.nodes import Cluster
+from tests.support.ports import free_port
 
 SCRIPT = runpy.run_path(str(CHART / "files/check_upgrade.py"))
 HEALTHY, DOWN, SILENT, objection = (SCRIPT[name] for name in ("HEALTHY", "DOWN", "SILENT", "objection"))
@@ -35,3 +39,25 @@ def test_only_an_answer_without_reasons_or_with_too_few_voters_admits_a_stop():
     assert reasons_in(answer()) == reasons_in(answer("redundancy")) == []
     assert reasons_in(answer("redundancy", "quorum", "unknown")) == ["quorum", "unknown"]
     assert reasons_in("") is reasons_in('{"error": {}}') is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("requires_certificate", [False, True])
+def test_without_its_secret_only_a_lack_of_access_excuses_a_missing_answer(tmp_path, monkeypatch, requires_certificate):
+    def admits(servers, exit_code):
+        program = tmp_path / "tallymq"
+        program.write_text(f"#!/bin/sh\nexit {exit_code}\n")
+        program.chmod(0o700)
+        return not SCRIPT["why_not_stop"](servers, "node-1")
+
+    with Cluster.create(tmp_path, 1, tls=True, operator="operator") as cluster:
+        (node,) = cluster.nodes
+        node.environment = {"TALLYMQ_CLIENT_CERTIFICATE_REQUIRED": str(requires_certificate).lower()}
+        cluster.start()
+        monkeypatch.setenv("PATH", str(tmp_path))
+        monkeypatch.setenv("TALLYMQ_TLS_CA", str(tmp_path / "certs" / "ca.pem"))
+        closed = f"127.0.0.1:{free_port()}"
+        assert admits(closed, exit_code=5)
+        assert admits(node.client_address, exit_code=6)
+        for exit_code in (1, 5):
+            assert admits(f"{closed},{node.client_address}", exit_code) == requires_certificate

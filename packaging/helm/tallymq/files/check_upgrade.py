@@ -10,6 +10,7 @@ If all pods are up, `tallymq node ok-to-stop` must also agree for each, because 
 import http.client
 import json
 import os
+import socket
 import ssl
 import subprocess
 import sys
@@ -25,6 +26,9 @@ ATTEMPTS = 3
 UNCHANGED = "Nothing was changed. `--no-hooks` skips this check."
 ACCESS_HINT = "The hook must reach port 7070, and with authorization it needs a credential: see the runbook."
 SECRET = Path("/etc/tallymq/check")
+NOT_ALLOWED = 6
+"""The exit code of a command that lacks a credential."""
+HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 
 def state_of(url: str) -> str:
@@ -77,6 +81,32 @@ def reasons_in(output: str) -> list[str] | None:
         return None
 
 
+def is_barred_from(server: str) -> bool:
+    """Return whether a network policy or TLS keeps the hook out. A node that accepts it and then hangs does not."""
+    host, _, port = server.rpartition(":")
+    try:
+        connection = socket.create_connection((host, int(port)), TIMEOUT_S)
+    except OSError:
+        return True
+    try:
+        if authority := os.environ.get("TALLYMQ_TLS_CA"):
+            tls = ssl.create_default_context(cafile=authority)
+            tls.set_alpn_protocols(["h2"])
+            connection = tls.wrap_socket(connection, server_hostname=host)
+        connection.sendall(HTTP2_PREFACE)
+        return not connection.recv(1)
+    except OSError as error:
+        return not isinstance(error, TimeoutError)
+    finally:
+        connection.close()
+
+
+def lacks_access(servers: str, exit_code: int) -> bool:
+    """Return whether the command gave no answer because the hook is not admitted, rather than for a fault."""
+    with ThreadPoolExecutor(16) as pool:
+        return exit_code == NOT_ALLOWED or all(pool.map(is_barred_from, servers.split(",")))
+
+
 def why_not_stop(servers: str, node: str) -> str:
     """Return a line that says why a node may not be stopped, or ""."""
     command = ["tallymq", "--server", servers, "-o", "json", "node", "ok-to-stop", node]
@@ -84,7 +114,7 @@ def why_not_stop(servers: str, node: str) -> str:
         ran = subprocess.run(command, env=cli_environment(), capture_output=True, text=True, check=False)  # noqa: S603
         if (reasons := reasons_in(ran.stdout)) == []:
             return ""
-        if reasons is None and not any(SECRET.glob("*")):
+        if reasons is None and not any(SECRET.glob("*")) and lacks_access(servers, ran.returncode):
             # An installation from before 0.4.0 may admit the hook to the probes alone, and must stay upgradable.
             sys.stderr.write(f"Warning: {node} was only probed. {(ran.stderr or ran.stdout).strip()} {ACCESS_HINT}\n")
             return ""

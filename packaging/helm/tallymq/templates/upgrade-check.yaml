@@ -11,8 +11,9 @@ metadata:
   name: {{ $name }}-check
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+    # A check that passes may have warned, so its log is shown and kept too.
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed,hook-succeeded
   {{- include "tallymq.metadata" $workload | nindent 2 }}
 spec:
   backoffLimit: 0
