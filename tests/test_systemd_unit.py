@@ -27,6 +27,10 @@ def test_the_unit_has_the_sections_of_a_service() -> None:
     assert set(parsed().sections()) == {"Unit", "Service", "Install"}
 
 
+def test_the_node_starts_after_the_clock_is_set() -> None:
+    assert "time-sync.target" in parsed()["Unit"]["After"].split()
+
+
 @pytest.mark.needs_systemd
 def test_systemd_finds_nothing_wrong_with_the_unit(tmp_path: Path) -> None:
     text, replaced = re.subn(r"^ExecStart=\S+", f"ExecStart={sys.executable}", UNIT.read_text(), flags=re.MULTILINE)

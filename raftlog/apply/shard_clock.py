@@ -69,7 +69,7 @@ class ShardClock:
         self._stamps.follow(time_ms)
 
     def correct(self) -> int:
-        """Step the time if the nodes' clocks have been corrected, and return the step or 0.
+        """Step the time if most nodes' clocks have stepped, and return the step or 0.
 
         The leader calls this regularly.
         """

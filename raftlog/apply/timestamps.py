@@ -2,14 +2,13 @@
 
 - Timestamps never decrease, even across leaders, except when the time steps back. A *step* is an abrupt change of the
   shard's time, and the log records every step.
-- Within a leadership the timestamps follow the wall clock, but stay within a bound of the elapsed monotonic time. A
-  clock that jumps by an hour therefore neither expires leases nor extends them.
+- Within a leadership the timestamps follow the wall clock, but stay within a bound of the elapsed monotonic time. One
+  clock among three that jumps by an hour therefore neither expires leases nor extends them.
 - At the start of a leadership the timestamps may jump forward once, to the median clock of a majority. This catches up
   after a period without a leader, and one wrong clock cannot cause the jump. The part of the jump that this node has
   not measured with its monotonic clock counts as a step.
-- When most clocks have been corrected, the leader steps again. It steps back by at most the time that was gained from
-  the wall clocks alone, without any node measuring it. It steps ahead only if the clocks had not confirmed the
-  timestamps, which were then only a lower bound on the real time.
+- When most clocks stay ahead, as after a suspend, which monotonic clocks omit, the leader steps ahead. When they stay
+  behind, it steps back by at most the time that was gained from the wall clocks alone, without any node measuring it.
 - If timestamps are still ahead of or behind the clocks, because most clocks were wrong, they slew back by running 10%
   slower or faster than the monotonic clock, under any leader. Lease durations change by at most that much.
 """
@@ -67,8 +66,6 @@ class Timestamps:
         self.note(stamped_ms)
         self._clocks_ms = clocks_ms
         self._set(max(stamped_ms, median_ms(clocks_ms())))
-        self._is_confirmed = False
-        self._compare()
         unmeasured_ms = self.last_ms - stamped_ms - (self._monotonic_ms() - self._monotonic_noted_ms)
         return unmeasured_ms if stamped_ms and unmeasured_ms >= STEP_MS_MIN else 0
 
@@ -81,17 +78,15 @@ class Timestamps:
         self._clocks_ms = lambda: (self._monotonic_ms() + ahead_ms,)
 
     def due_step_ms(self, undoable_ms: int) -> int:
-        """Return the step that is due because the clocks have been corrected, or 0. Call this regularly.
+        """Return the step that is due because most clocks differ from the time, or 0. Call this regularly.
 
         `undoable_ms` is the sum of the recent steps ahead.
         """
-        error_ms, undoable_ms = self._compare(), undoable_ms + max(self._gained_ms, 0)
-        if error_ms > 0:
-            step_ms = 0 if self._is_confirmed else error_ms
-        else:
-            # Step back only to undo earlier gains. If the clocks are much further back than those gains explain, they
-            # are wrong in a new way, and the time does not follow them.
-            step_ms = max(error_ms, -undoable_ms) if -error_ms <= 2 * undoable_ms else 0
+        error_ms = self.error_ms()
+        undoable_ms += max(self._gained_ms, 0)
+        # Step back only to undo earlier gains. If the clocks are much further back than those gains explain, they are
+        # wrong in a new way, and the time does not follow them.
+        step_ms = max(error_ms, -undoable_ms) if -error_ms <= 2 * undoable_ms else 0
         if abs(step_ms) < STEP_MS_MIN:
             self._asked_ms = None
         elif self._asked_ms is None:
@@ -113,18 +108,6 @@ class Timestamps:
         self.last_ms = self._start_ms = now_ms
         self._monotonic_start_ms = self._monotonic_ms()
         self._gained_ms, self._asked_ms = 0, None
-
-    def _compare(self) -> int:
-        """Return `error_ms`, and update whether the clocks confirm the timestamps.
-
-        The timestamps are confirmed when the clocks agree with them, and stay confirmed until most clocks fall behind.
-        """
-        error_ms = self.error_ms()
-        if error_ms <= -STEP_MS_MIN:
-            self._is_confirmed = False
-        elif all(abs(each - self.last_ms) < STEP_MS_MIN for each in self._medians_ms()):
-            self._is_confirmed = True
-        return error_ms
 
     def _medians_ms(self) -> tuple[int, int]:
         """Return the lower and the upper median of the clocks.

@@ -57,7 +57,9 @@ class ShardTime:
             log.warning("the shard's time was ahead of the clocks, and stepped back", shard=number, step_ms=step_ms)
         elif step_ms > IDLE_MS_MAX + INTERVAL_MS:
             log.warning(
-                "the shard's time jumped to the clocks: an outage or a wrong clock", shard=number, step_ms=step_ms
+                "the shard's time jumped to the clocks: an outage, a suspend or a wrong clock",
+                shard=number,
+                step_ms=step_ms,
             )
 
     async def _work(self) -> None:

@@ -1,6 +1,9 @@
 """Real processes whose wall clocks are wrong. Their monotonic clocks are right."""
 
 import json
+import os
+import subprocess
+import sys
 import time
 import urllib.request
 from contextlib import contextmanager
@@ -114,6 +117,17 @@ def test_clocks_that_boot_ahead_delete_nothing_and_are_corrected(tmp_path, count
         assert clock_actions(tally) == []
 
 
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.soak)])
+def test_after_a_suspend_the_shards_go_by_the_clocks(tmp_path, count):
+    with started(tmp_path, count) as (cluster, tally):
+        set_clocks(cluster.nodes, 9 * DAY_S)
+        wait_time(cluster, 9 * DAY_S)
+        tally.publish("t", "soon", deliver_at=datetime.now(UTC) + timedelta(days=9, seconds=1))
+        assert tally.publish("t", "first", request_id="first").duplicate
+        assert received(tally, 2) == ["first", "soon"]
+        assert clock_actions(tally) == []
+
+
 @pytest.mark.soak
 def test_a_cluster_that_was_off_for_a_week_goes_by_its_clocks(tmp_path):
     with started(tmp_path, 3) as (cluster, tally):
@@ -169,3 +183,30 @@ def test_one_wrong_clock_harms_nothing(tmp_path):
             node.wait_ready()
             post(node, "back")
         assert file.read_bytes() == before
+
+
+def test_backups_under_a_wrong_clock_keep_their_order_and_age_no_others(tmp_path):
+    url = tmp_path / "backups"
+    with started(tmp_path, 1) as (cluster, tally):
+        (node,) = cluster.nodes
+
+        def backup(*words):
+            """Run the command on the node's clock."""
+            command = [sys.executable, "-m", "tallymq.cli", "--server", node.client_address, "-o", "json", "backup"]
+            return json.loads(subprocess.check_output([*command, *words, url], env=os.environ | node.environment))
+
+        ids = [tally.admin.create_backup(url).backup.id]
+        set_clocks([node], 40 * DAY_S)
+        wait_time(cluster, 40 * DAY_S)
+        ids.append(backup("create")["id"])
+        assert backup("prune", "--keep-within", "30d", "--yes")["deleted"] == []
+        set_clocks([node], 0)
+        wait_time(cluster, 0)
+        set_clocks([node], -40 * DAY_S)
+        ids.append(backup("create")["id"])
+        set_clocks([node], 0)
+        latest = tally.admin.create_backup(url).backup
+        assert latest.time <= datetime.now(UTC)
+        assert tally.admin.prune_backups(url, keep_within="30d").deleted == ()
+        assert tally.admin.verify_backup(url) == latest
+        assert tally.admin.prune_backups(url, keep=1).deleted == tuple(ids)

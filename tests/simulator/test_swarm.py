@@ -136,6 +136,16 @@ def test_a_transaction_across_shards_is_atomic_whichever_entry_its_leader_dies_a
 
 
 @pytest.mark.long
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("seed", range(4))
+def test_the_shards_catch_up_after_a_suspend_and_forget_nothing_early(seed: int) -> None:
+    plan = Plan(features=("request ids", "transactions across shards"))
+    report = run_with(seed, plan, [*draw_schedule(seed, plan), Fault(2 * SECOND_US, "suspend", NAMES)])
+    assert report.violation == ""
+    assert report.figures.counts["StepTime"]
+
+
+@pytest.mark.long
 def test_a_recovery_names_a_topic_that_comes_back_without_its_messages() -> None:
     """The survivor's metadata shard ends before the topic's deletion, and its other shards after it."""
 

@@ -6,7 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.reconciliation import Scan, Scanner
-from tallymq.txn.maintenance.time_steps import GRACE_MS, JUMPS_MAX, PAGE
+from tallymq.txn.maintenance.time_steps import GRACE_MS, JUMPS_MAX, PAGE, PROPORTIONAL_GRACE_VERSION
+from tallymq.txn.metadata import versioning
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.draft import Draft, reading
@@ -110,6 +111,37 @@ def test_a_delay_that_a_jump_ends_waits_for_a_correction(shard, is_undone):
     assert visible(shard) == 0
     wait(shard, 1)
     assert visible(shard) == 1
+
+
+def upgrade(shard):
+    draft = Draft(shard.view, shard.index, shard.now_ms, metadata_shard=False)
+    versioning.raise_version(draft, c.RaiseVersion(PROPORTIONAL_GRACE_VERSION))
+    shard.view.fold(draft.effects())
+
+
+@pytest.mark.parametrize(("jump_ms", "wait_ms"), [(120_000, 41), (8 * HOUR_MS, 10_000), (8 * DAY_MS, GRACE_MS)])
+def test_an_overdue_delay_waits_in_proportion_to_the_jump(shard, jump_ms, wait_ms):
+    upgrade(shard)
+    shard.do(c.Publish(*frame(shard, shard.now_ms + 60_000)))
+    step(shard, jump_ms)
+    wait(shard, wait_ms - 1)
+    assert visible(shard) == 0
+    wait(shard, 1)
+    assert visible(shard) == 1
+
+
+@pytest.mark.parametrize("second_jump_ms", [0, 10_000])
+def test_neither_an_upgrade_nor_a_short_jump_lets_a_delay_overtake_one_that_waits(shard, second_jump_ms):
+    for due_ms in (60_000, HOUR_MS + 20_000):
+        shard.do(c.Publish(*frame(shard, shard.now_ms + due_ms)))
+    step(shard, HOUR_MS)
+    upgrade(shard)
+    if second_jump_ms:
+        step(shard, second_jump_ms)
+    wait(shard, GRACE_MS - second_jump_ms - 1)
+    assert visible(shard) == 0
+    wait(shard, 1)
+    assert visible(shard) == 2
 
 
 def test_delays_keep_their_order_across_a_jump(shard):

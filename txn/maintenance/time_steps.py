@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption.in_flight import delete_range, put_range
 from tallymq.txn.messages import check_schedule
+from tallymq.txn.metadata import versioning
 from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import CheckSent, RecordChecks, StepTime
 from tallymq.txn.model.draft import Draft, decode, encode
@@ -23,7 +24,10 @@ from tallymq.txn.mqtt import layout, sessions
 
 JUMPS_MAX = 64
 GRACE_MS = 30_000
-"""Delayed messages that a jump has made due wait this long, in which clocks that booted wrong are usually corrected."""
+"""The longest wait of delayed messages that a jump has made due. Clocks that booted wrong are usually right by then."""
+FULL_GRACE_JUMP_MS = 24 * 60 * 60 * 1000
+"""A shorter jump is more likely a restart or a suspend, and could deliver less early, so its wait is in proportion."""
+PROPORTIONAL_GRACE_VERSION = 15
 PAGE = 256
 """The most keys of one kind that an entry visits after a step back."""
 
@@ -56,7 +60,7 @@ def step(draft: Draft, command: StepTime) -> Done:
         highest_ms += (command.from_ms - state.to_ms) // 2
     state = replace(state, from_ms=command.from_ms, to_ms=command.to_ms)
     if command.to_ms >= command.from_ms:
-        recorded.append(Jump(draft.index, command.from_ms, command.to_ms))
+        recorded.append(Jump(draft.index, command.from_ms, command.to_ms, _new_grace_ms(draft, command)))
         if len(recorded) > JUMPS_MAX:
             _merge_smallest(recorded)
     else:
@@ -67,6 +71,20 @@ def step(draft: Draft, command: StepTime) -> Done:
         reschedule(draft, encode(_Rescheduling(since_ms, back_ms, command.from_ms)))
     draft.put(keys.CLOCK, replace(state, jumps=tuple(recorded), highest_ms=highest_ms))
     return Done()
+
+
+def _new_grace_ms(draft: Draft, command: StepTime) -> int | None:
+    """Return the wait after a new jump. The wait never ends before that of the previous jump."""
+    if versioning.known(draft) < PROPORTIONAL_GRACE_VERSION:
+        return None
+    grace_ms = GRACE_MS * (command.to_ms - command.from_ms) // FULL_GRACE_JUMP_MS
+    if earlier := jumps.state_of(draft).jumps:
+        grace_ms = max(grace_ms, earlier[-1].to_ms + _grace_ms(earlier[-1]) - command.to_ms)
+    return min(grace_ms, GRACE_MS)
+
+
+def _grace_ms(jump: Jump) -> int:
+    return GRACE_MS if jump.grace_ms is None else jump.grace_ms
 
 
 def _merge_smallest(recorded: list[Jump]) -> None:
@@ -108,14 +126,14 @@ def postpone(draft: Draft, key: bytes) -> bool:
 def _delayed_until_ms(draft: Draft, due_ms: int, rest: bytes) -> int:
     """Return when the last jump lets a DELAYED timer fire, or 0. The result keeps a queue's order of due times."""
     last = jumps.state_of(draft).jumps[-1]
-    if not last.from_ms < due_ms <= last.to_ms + GRACE_MS:
+    if not last.from_ms < due_ms <= last.to_ms + _grace_ms(last):
         return 0
     if due_ms > last.to_ms:
         # Earlier timers have had their turn, so an earlier delayed message of this queue is a postponed one.
         start, end = keys.delayed_key(rest[:12], 0, 0, 0), keys.delayed_key(rest[:12], due_ms, *keys.half_name(rest))
         if not draft.range(start, end, 1, DelayedState):
             return 0
-    return last.to_ms + min(due_ms - last.from_ms, GRACE_MS)
+    return last.to_ms + min(due_ms - last.from_ms, _grace_ms(last))
 
 
 def restore(draft: Draft, key: bytes) -> None:

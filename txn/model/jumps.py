@@ -1,7 +1,7 @@
 """The jumps of a shard's time, and how to compute ages that exclude them.
 
-A shard's time jumps ahead when a new leader's clocks show more elapsed time than any node has measured. That happens
-after an outage of the whole shard, or when most clocks are wrong. The two cases cannot be told apart, so the skipped
+A shard's time jumps ahead when the clocks show more elapsed time than any node has measured. That happens after an
+outage or a suspend of the whole shard, or when most clocks are wrong. These cases cannot be told apart, so the skipped
 time never counts towards an age at which something is deleted or forgotten. `maintenance.time_steps` records the jumps.
 """
 

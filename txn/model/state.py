@@ -366,6 +366,8 @@ class Jump(Struct, frozen=True):
     index: int
     from_ms: int
     to_ms: int
+    grace_ms: int | None = None
+    """How long the delayed messages wait that the jump has made due; None before state machine version 15."""
 
 
 class ClockState(Struct, frozen=True):

@@ -154,14 +154,22 @@ def test_one_slow_clock_undoes_nothing() -> None:
     assert step_due(stamps, clocks, HOUR_MS) == 0
 
 
-def test_a_leader_steps_ahead_only_if_no_clocks_have_confirmed_its_time() -> None:
-    for slow_ms, step_ms in [(0, 0), (HOUR_MS, HOUR_MS)]:
+def test_a_leader_steps_ahead_after_a_suspend_and_after_slow_clocks_are_corrected() -> None:
+    for slow_ms in (0, HOUR_MS):
         clocks = Clocks()
         stamps = clocks.stamps()
         clocks.wall_ms -= slow_ms
         stamps.lead(START_MS, clocks.of_all())
         clocks.wall_ms = START_MS + HOUR_MS
-        assert abs(step_due(stamps, clocks, 0) - step_ms) <= COMPARE_MS
+        assert abs(step_due(stamps, clocks, 0) - HOUR_MS) <= COMPARE_MS
+
+
+def test_a_leader_does_not_step_ahead_to_its_own_clock() -> None:
+    clocks = Clocks()
+    stamps = clocks.stamps()
+    clocks.wall_ms += HOUR_MS
+    stamps.lead(START_MS, lambda: [clocks.wall_ms, clocks.wall_ms - HOUR_MS])
+    assert step_due(stamps, clocks, 0) == 0
 
 
 def test_a_follower_goes_by_a_leader_and_not_by_its_own_clock() -> None:

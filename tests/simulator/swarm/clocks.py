@@ -20,11 +20,21 @@ WRONG_MS = (8 * 86_400_000, 86_400_000, 3_600_000, -600_000)
 SLACK_MS = 2 * STEP_MS_MIN
 
 
+def _records_jumps(world: "Swarm") -> bool:
+    return all(recorded_version(log.model.view) >= MACHINE_VERSION_14 for log in world.logs)
+
+
+def suspend(world: "Swarm", duration_ms: int) -> None:
+    """Suspend all machines. Their monotonic clocks omit the time, so every leader stays."""
+    if _records_jumps(world):
+        for node in world.nodes.values():
+            node.wall_ahead_ms += duration_ms
+
+
 def set_wrong(world: "Swarm", fault: Fault, count: int) -> None:
     """Set some clocks wrong for a while. Meanwhile all nodes restart, or one shard changes its leader."""
-    is_protected = all(recorded_version(log.model.view) >= MACHINE_VERSION_14 for log in world.logs)
     # A new epoch needs clocks that are right, and that no fencing token is ahead of.
-    if count > 1 and (not is_protected or {"restore", "recover"} & {*world.shape.faults}):
+    if count > 1 and (not _records_jumps(world) or {"restore", "recover"} & {*world.shape.faults}):
         return
     for name in fault.nodes[:count]:
         world.nodes[name].wall_wrong_ms = WRONG_MS[fault.seed % len(WRONG_MS)]

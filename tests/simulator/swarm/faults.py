@@ -32,6 +32,7 @@ FAULTS = {
     "restore": 0.3,
     "recover": 0.15,
     "small steps": 0.0,
+    "suspend": 0.15,
 }
 """How often each happens per second. "small steps" lasts for the whole run; see `node.Handle`."""
 
@@ -86,6 +87,9 @@ class Faults:
 
     def _outage(self, _node: "Node", _fault: Fault) -> None:
         self._world.restart_all(OUTAGE_MS)
+
+    def _suspend(self, _node: "Node", _fault: Fault) -> None:
+        clocks.suspend(self._world, OUTAGE_MS)
 
     def _wrong_clock(self, _node: "Node", fault: Fault) -> None:
         if not any(node.wall_wrong_ms for node in self._world.nodes.values()) and len(self._world.members()) > 1:
