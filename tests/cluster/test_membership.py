@@ -352,6 +352,32 @@ def test_nodes_with_a_copied_or_emptied_data_directory_are_rejected(operated: Op
 
 
 @pytest.mark.soak
+def test_a_cluster_with_a_joined_node_changes_all_its_addresses(operated: Operated) -> None:
+    operation, joining = operated.begin("add", "node-4")
+    joined = operated.machine("node-4", joining)
+    nodes = operated.cluster.nodes
+    files = [*(node.folder / "node.toml" for node in nodes), joined.data / "node.toml"]
+    nodes.append(joined)
+    joined.start()
+    operated.wait(operation)
+    for node in nodes:
+        node.stop()
+    for node in nodes:
+        before = (node.client_address, node.peer_address)
+        node.client_port = free_port()
+        node.peer_port = free_port()
+        for file in files:
+            file.write_text(
+                file.read_text().replace(before[0], node.client_address).replace(before[1], node.peer_address)
+            )
+    joined.arguments = ["--data", str(joined.data)]
+    operated.cluster.start()
+    places = {node.name: (node.client_address, node.peer_address) for node in nodes}
+    wait_for("the new addresses", lambda: operated.places() == places, END_S)
+    operated.wait_voters(*places)
+
+
+@pytest.mark.soak
 def test_a_node_that_changes_its_address_is_found_and_registered_there(operated: Operated) -> None:
     """The peers normally dial this node but do not know its new address, so it dials them."""
     node = operated.cluster.node("node-3")

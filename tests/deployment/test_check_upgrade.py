@@ -42,7 +42,7 @@ def test_only_an_answer_without_reasons_or_with_too_few_voters_admits_a_stop():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("requires_certificate", [False, True])
+@pytest.mark.parametrize("requires_certificate", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_without_its_secret_only_a_lack_of_access_excuses_a_missing_answer(tmp_path, monkeypatch, requires_certificate):
     def admits(servers, exit_code):
         program = tmp_path / "tallymq"
@@ -50,8 +50,8 @@ def test_without_its_secret_only_a_lack_of_access_excuses_a_missing_answer(tmp_p
         program.chmod(0o700)
         return not SCRIPT["why_not_stop"](servers, "node-1")
 
-    with Cluster.create(tmp_path, 1, tls=True, operator="operator") as cluster:
-        (node,) = cluster.nodes
+    with Cluster.create(tmp_path, operator="operator") as cluster:
+        node = cluster.nodes[0]
         node.environment = {"TALLYMQ_CLIENT_CERTIFICATE_REQUIRED": str(requires_certificate).lower()}
         cluster.start()
         monkeypatch.setenv("PATH", str(tmp_path))
