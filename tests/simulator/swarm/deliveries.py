@@ -159,13 +159,15 @@ class Deliveries:
             dead = {offset for offset in old.dead if offset < start}
             self.positions[place] = Position(start, dead=dead, reset_ms=command.reset_ms)
 
-    def advanced(self, place: Place, command: c.AdvanceGroup) -> None:
+    def advanced(self, place: Place, command: c.AdvanceGroup, followed_until: int) -> None:
         """Note that a mirror skips messages, unless a consumer or a reset has come first."""
         position = self.positions[place]
         seen = [offset + 1 for offset in (*position.finished, *position.leases)]
         at = max(position.start, self.queues[place[2:]].first_offset, *seen)
-        if (at, position.reset_ms) == (command.from_offset, command.reset_ms):
-            position.finished.update(range(at, command.offset))
+        # A lease also moves the cursor over messages that wait for their key, and its result does not show those.
+        has_moved = at <= command.from_offset and followed_until >= command.offset
+        if has_moved and position.reset_ms == command.reset_ms:
+            position.finished.update(range(command.from_offset, command.offset))
 
     def trimmed(self, topic_id: int, number: int, first_offset: int, places: Sequence[Place]) -> None:
         """Check that retention has removed nothing that a group with a position still needs."""

@@ -212,6 +212,11 @@ class ShardModel:
         has_position = lookup.has_position(self.view, group, place.topic_id, queue)
         return has_position and lookup.has_leasable(self.view, group, topic, queue, self.stamped_ms)
 
+    def _followed_until(self, place: Place) -> int:
+        key = keys.cursor_key(keys.cursor_id_of(place.topic_id, place.queue, place.group_number))
+        cursor = reading(self.view).get(key, CursorState)
+        return cursor.followed_until if cursor else 0
+
     # Commands
 
     def _follow(self, command: c.Command, result: Result, copies: Copies) -> None:  # noqa: C901 - a case per command
@@ -228,7 +233,7 @@ class ShardModel:
             case c.ResetQueue():
                 deliveries.reset(place, command)
             case c.AdvanceGroup():
-                deliveries.advanced(place, command)
+                deliveries.advanced(place, command, self._followed_until(place))
             case c.TrimQueue():
                 places = [each for each in self.places() if each[2:] == place[2:] and each in self._joined]
                 deliveries.trimmed(place.topic_id, place.queue, result.first_offset, places)
