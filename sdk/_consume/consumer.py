@@ -31,6 +31,8 @@ log = logging.getLogger("tallymq")
 
 BATCH_BYTES_MAX = 32 * 1024 * 1024
 """Limit on the decompressed bodies of one batch. A single message may exceed it."""
+BISECT_MISSES_MAX = 2
+"""After so many failures or duplicates in a row, the messages of a bisected batch run alone until one is applied."""
 SLOW_WARNING_INTERVAL_S = 60.0
 DELAY_MS_MAX = 86_400_000
 
@@ -105,10 +107,13 @@ class Consumer:
             self._buffer.subscription.update()
 
     async def _handle_all(self, worker: Worker, works: list[Work]) -> None:
-        """Handle several messages together. If that fails, handle each alone, so that only a bad message fails."""
+        """Handle several messages together. If that fails, split them, so that only a bad message fails."""
         works = self._buffer.drop_lost(works)
         together = self._groups.is_allowed and len({work.message.id for work in works}) == len(works) > 1
-        if not together or any(map(self._is_suspect, works)) or not await self._handle_batch(worker, works):
+        together = together and not any(map(self._is_suspect, works))
+        if together and self._spec.bisects:
+            await self._bisect(worker, works)
+        elif not together or not await self._handle_batch(worker, works):
             for work in works:
                 try:
                     await self._handle_alone(worker, work, is_last=work is works[-1])
@@ -118,6 +123,28 @@ class Consumer:
             await worker.clean()
         except Exception as error:  # noqa: BLE001 - whatever a driver raises, it is tried again
             log.info("Could not delete old key locks of %s: %s", self._spec.topic, describe_error(error))
+
+    async def _bisect(self, worker: Worker, works: list[Work]) -> None:
+        """Handle a batch, and the halves of each part that fails, in order."""
+        parts = [works]
+        misses = 0
+        while parts:
+            part = self._buffer.drop_lost(parts.pop())
+            if len(part) == 1:
+                try:
+                    is_applied = await self._handle_alone(worker, part[0], is_last=not parts)
+                except RunAlone:
+                    parts.append(part)
+                else:
+                    misses = 0 if is_applied else misses + 1
+            elif part:
+                is_promising = misses < BISECT_MISSES_MAX and not any(map(self._is_suspect, part))
+                if is_promising and await self._handle_batch(worker, part):
+                    misses = 0
+                else:
+                    self._reserved[worker] = works
+                    middle = len(part) // 2
+                    parts += [part[middle:], part[:middle]]
 
     def _is_suspect(self, work: Work) -> bool:
         return work.suspect or self._outage.is_suspect(work.message)
@@ -132,9 +159,10 @@ class Consumer:
             return False
         except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, it is one message's fault
             log.info(
-                "A batch of %d messages of %s failed and is retried singly: %s",
+                "A batch of %d messages of %s failed and is retried %s: %s",
                 len(works),
                 self._spec.topic,
+                "in halves" if self._spec.bisects else "singly",
                 _reason(error),
             )
             self._reserved[worker] = works
@@ -148,9 +176,11 @@ class Consumer:
         if self._spec.on_outcome is not None:
             self._spec.on_outcome(outcome, count)
 
-    async def _handle_alone(self, worker: Worker, work: Work, *, is_last: bool) -> None:
+    async def _handle_alone(self, worker: Worker, work: Work, *, is_last: bool) -> bool:
+        """Handle one message, and return whether it was applied. Raises RunAlone."""
         if not self._buffer.drop_lost([work]):
-            return
+            return False
+        is_new = False
         await worker.wait_for_thread()
         suspect = self._is_suspect(work)
         if suspect and not self._isolation.blocks(self):
@@ -170,7 +200,7 @@ class Consumer:
             except HandlingCancelled:
                 # The message's lease is lost, or close() will release the message.
                 self._buffer.drop_lost([work])
-                return
+                return False
             except RunAlone:
                 raise
             except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
@@ -183,6 +213,7 @@ class Consumer:
                 # Send this outcome now. If the next suspect killed the process first, this message would lose an
                 # attempt too.
                 await self._buffer.flush_shard(work.shard)
+        return is_new
 
     async def _call(
         self,

@@ -62,6 +62,8 @@ class ConsumerSpec:
     """The most messages per transaction; 0 passes single messages."""
     group_commit: bool = False
     """Whether the handler is called for each message of a batch, and not once with the list."""
+    bisects: bool = False
+    """Whether a failed batch is halved until its bad messages are alone. Otherwise all its messages run alone."""
     prefetch: int | None = None
     timeout_s: float | None = None
     """How long one call of the handler may take."""
