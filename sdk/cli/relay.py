@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
@@ -213,23 +213,31 @@ def listening(address: str) -> Iterator[socket.socket | None]:
 class _Formatter(logging.Formatter):
     """Keeps the database's password, and the details of its errors, which may quote a row, out of the log."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, describe: Callable[[BaseException], str]) -> None:
         super().__init__(LOG_FORMAT)
+        self._describe = describe
         self._database = database
 
     def format(self, record: logging.LogRecord) -> str:
-        if record.exc_info and record.levelno < logging.ERROR:
+        if record.exc_info and record.exc_info[1] and record.levelno < logging.ERROR:
             # A failed attempt, not a bug. Its text may quote the message.
-            record.msg, record.exc_info = f"{record.msg}: {type(record.exc_info[1]).__name__}", None
+            record.msg = f"{record.getMessage()}: {self._describe(record.exc_info[1])}"
+            record.args = None
+            record.exc_info = None
         lines = self._database.redacted(super().format(record)).splitlines()
         return "\n".join(map(plain_text, lines if record.exc_info else lines[:1]))
 
 
 @contextmanager
-def logging_to_stderr(database: Database, name: str) -> Iterator[None]:
-    """Write a log with times to stderr, in place of a command's remarks. The named logger also writes INFO."""
+def logging_to_stderr(
+    database: Database, name: str, describe: Callable[[BaseException], str] = lambda error: type(error).__name__
+) -> Iterator[None]:
+    """Write a log with times to stderr, in place of a command's remarks. The named logger also writes INFO.
+
+    `describe` returns what the log says about the error of a failed attempt.
+    """
     handler = logging.StreamHandler()
-    handler.setFormatter(_Formatter(database))
+    handler.setFormatter(_Formatter(database, describe))
     logger = logging.getLogger("tallymq")
     before, logger.handlers = logger.handlers, [handler]
     logging.getLogger(name).setLevel(logging.INFO)

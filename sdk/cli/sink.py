@@ -15,6 +15,14 @@ from tallymq.cli.relay import URL_VARIABLE, listen_option, listening, logging_to
 from tallymq.cli.values import duration, valid_text
 
 
+class _FieldUnit(click.Choice):  # type: ignore[type-arg]  # older versions of click have no type parameter
+    """UNIT or FIELD=UNIT, as a pair of a field and a unit."""
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, str]:
+        field, _, unit = value.rpartition("=")
+        return field, super().convert(unit, param, ctx)
+
+
 @click.command(
     cls=Command,
     examples=(
@@ -38,8 +46,17 @@ from tallymq.cli.values import duration, valid_text
 @click.option("--time-zone", metavar="NAME", help="The zone of columns and times that have none.  [default: UTC]")
 @click.option(
     "--time-unit",
-    type=click.Choice(["s", "ms", "us", "ns"]),
-    help="What a number counts that stands for a time. One for a date then counts days.  [default: refuse it]",
+    type=_FieldUnit(["s", "ms", "us", "ns"]),
+    multiple=True,
+    metavar="[FIELD=]UNIT",
+    help="What a number for a time counts: s, ms, us or ns. One for a date then counts days. May be repeated.  "
+    "[default: refuse it]",
+)
+@click.option("--base64", multiple=True, metavar="FIELD", help="Decode this field from base64; may be repeated.")
+@click.option(
+    "--reading",
+    type=click.Choice(["0.3", "0.4"]),
+    help="Read local times, JSON in strings, and flags for text as this release did.  [default: 0.4, and log an error]",
 )
 @click.option("--start-at", default="earliest", show_default=True, help="For a new group: also latest, or a time.")
 @click.option("--tags", metavar="TAGS", help="Only messages with these tags, `a || b`.")
@@ -62,7 +79,9 @@ def sink(
     expect_rows: int | None,
     retry: bool,
     time_zone: str | None,
-    time_unit: str | None,
+    time_unit: Sequence[tuple[str, str]],
+    base64: Sequence[str],
+    reading: str | None,
     lease: int,
     inbox_keep: int | None,
     listen_http: str,
@@ -79,10 +98,12 @@ def sink(
     from tallymq._db.urls import is_url
     from tallymq.relay.database import Database
     from tallymq.sink.drivers import driver_of, without_driver
-    from tallymq.sink.handler import Sink
+    from tallymq.sink.fields import key_of
+    from tallymq.sink.handler import Sink, logged_cause
+    from tallymq.sink.readings import ValueOptions
     from tallymq.sink.running import check, run_sink
     from tallymq.sink.targets import Statements, Table
-    from tallymq.sink.times import TimeOptions, zone_named
+    from tallymq.sink.times import zone_named
 
     urls = urls or [os.environ.get(URL_VARIABLE, "")]
     if len(urls) > 1 or not is_url(urls[0]) or is_url(topic):
@@ -94,13 +115,19 @@ def sink(
     zone = None if time_zone is None else zone_named(time_zone)
     if time_zone is not None and zone is None:
         raise click.UsageError(f"--time-zone: {time_zone!r} is not the name of a zone, such as Europe/Berlin or UTC.")
+    units = {key_of(field): unit for field, unit in time_unit}
+    values = ValueOptions(zone, units, frozenset(map(key_of, base64)), reading)
     with usage_errors(), listening(listen_http) as listener:
         url = without_driver(urls[0])
-        database, driver = Database(url), driver_of(url)
+        database = Database(url)
+        driver = driver_of(url, reading)
         target = Statements(driver, sql) if sql else Table(driver, into, columns)
-        handler = Sink(driver, target, group, expect_rows, retries=retry, times=TimeOptions(zone, time_unit))
+        handler = Sink(driver, target, group, expect_rows, retries=retry, options=values)
         check(database, handler)
         keep = None if inbox_keep is None else timedelta(milliseconds=inbox_keep)
-        with run.client(inbox=driver.source, inbox_keep=keep) as client, logging_to_stderr(database, "tallymq.sink"):
+        with (
+            run.client(inbox=driver.source, inbox_keep=keep) as client,
+            logging_to_stderr(database, "tallymq.sink", logged_cause),
+        ):
             client.consumer(topic, group=group, ordered="key", lease_s=lease / 1000, **options)(handler.apply)
             run_sink(client, database, handler, listener)

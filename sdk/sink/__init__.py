@@ -3,5 +3,7 @@
     database --(catalogs)--> column types --(targets, templates, destinations)--> a plan of typed statements
     message --(fields)--> values --(values: times, numbers, conversions)--> parameters --(handler, drivers)--> database
 
+Where a value has two meanings, `readings` chooses by the options and by the settings of the `session`.
+
 A sink is a batch handler of an ordinary consumer. Applying each message once and in key order is the job of the inbox.
 """

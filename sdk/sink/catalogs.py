@@ -15,6 +15,9 @@ ALTERED = "A table is being altered, and the batch runs again"
 TYPES_MAX = 4_096
 """How many of PostgreSQL's types are cached."""
 _MYSQL_DENIED = 1142
+_MYSQL_GENERATED = re.compile(r"(?:VIRTUAL|STORED) GENERATED|ROW (?:START|END)")
+_SQLITE_HIDDEN = 1
+"""Marks a virtual table's hidden column in `table_xinfo`. Higher numbers mark generated columns."""
 _POSTGRESQL_TYPE = """
     SELECT typname, format_type(t.oid, NULLIF(%s, -1)), typtype, typbasetype, typtypmod,
         CASE WHEN typinput = 'array_in'::regproc THEN typelem END,
@@ -37,15 +40,15 @@ class PostgreSqlCatalog:
         """Return the columns of a table."""
         found = _described(db, f"SELECT * FROM {table}")  # noqa: S608 - a checked name
         # The description has the base type of a domain.
-        sql = "SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = %s::oid"
-        oids = dict(db.execute(sql, [found.ftable(0) if found.nfields else 0]).fetchall())
-        return tuple(
-            (
-                found.fname(each).decode(db.info.encoding),
-                replace(self._type(db, found.ftype(each), found.fmod(each)), oid=oids.get(found.ftablecol(each), 0)),
-            )
-            for each in range(found.nfields)
-        )
+        sql = "SELECT attnum, atttypid, attgenerated <> '' FROM pg_attribute WHERE attrelid = %s::oid"
+        attributes = {row[0]: row[1:] for row in db.execute(sql, [found.ftable(0) if found.nfields else 0]).fetchall()}
+        columns = []
+        for each in range(found.nfields):
+            oid, is_generated = attributes.get(found.ftablecol(each), (0, False))
+            base = self._type(db, found.ftype(each), found.fmod(each))
+            name = found.fname(each).decode(db.info.encoding)
+            columns.append((name, replace(base, oid=oid, is_generated=is_generated)))
+        return tuple(columns)
 
     def parameters(self, db: Any, sql: str) -> tuple[ColumnType, ...]:
         """Return the types that the server infers for the parameters of a statement."""
@@ -94,7 +97,11 @@ def mysql_columns(db: Any, table: str) -> Columns:
             # Concurrent DDL may make the server skip a table with only a warning.
             raise NotReady(ALTERED)
         columns = {
-            name: replace(type_named("mysql", declared), is_generated="auto_increment" in extra)
+            name: replace(
+                type_named("mysql", declared),
+                is_auto_increment="auto_increment" in extra,
+                is_generated=bool(_MYSQL_GENERATED.search(extra)),
+            )
             for name, declared, _collation, _null, _key, _default, extra, *_ in rows
         }
         # MariaDB's JSON is a LONGTEXT with this collation and a CHECK constraint.
@@ -103,9 +110,9 @@ def mysql_columns(db: Any, table: str) -> Columns:
             definition = _mariadb_definition(cursor, table)
             for name in candidates:
                 if definition is None:
-                    columns[name] = ColumnType("longtext or json", "text or json")
+                    columns[name] = replace(columns[name], name="longtext or json", kind="text or json")
                 elif re.search(rf"CHECK \(json_valid\([`\"]?{re.escape(name)}[`\"]?\)\)", definition):
-                    columns[name] = ColumnType("json, as longtext", "json")
+                    columns[name] = replace(columns[name], name="json, as longtext", kind="json")
     return tuple(columns.items())
 
 
@@ -126,4 +133,8 @@ def sqlite_columns(db: Any, table: str) -> Columns:
     # The pragma ignores a missing table, and does not notice that another connection has changed the schema.
     db.execute(f"SELECT 1 FROM {table} LIMIT 0")  # noqa: S608 - a checked name
     name = re.sub(r"(?i)^\W?main\W?\.", "", table)
-    return tuple((row[1], type_named("sqlite", row[2])) for row in db.execute(f"PRAGMA table_info({name})"))
+    return tuple(
+        (column, replace(type_named("sqlite", declared), is_generated=hidden > _SQLITE_HIDDEN))
+        for _number, column, declared, *_, hidden in db.execute(f"PRAGMA table_xinfo({name})")
+        if hidden != _SQLITE_HIDDEN
+    )

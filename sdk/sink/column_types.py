@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from enum import Enum, auto
 
 NUMBERS = frozenset({"integer", "decimal", "float"})
 MOMENTS = frozenset({"date", "timestamp", "instant"})
@@ -39,6 +40,21 @@ class Unfit(Exception):
     """A value cannot be stored with its meaning. The text follows "field NAME", and never quotes the value."""
 
 
+class ZoneUse(Enum):
+    """How a PostgreSQL statement applies the session's zone to a parameter."""
+
+    DROPPED = auto()
+    """An instant reaches a column without a zone, as in `COALESCE(:at?, now())`."""
+    CAST_AWAY = auto()
+    """The same by an explicit cast, as in `:at::timestamptz::date`."""
+    COMPUTED = auto()
+    """A value without a zone is computed from an instant, as in `to_char(:at::timestamptz, 'HH24')`."""
+    ADDED = auto()
+    """A timestamp reaches a column of instants."""
+    POSSIBLE = auto()
+    """The statement does not show what becomes of the time."""
+
+
 @dataclass(frozen=True, slots=True)
 class ColumnType:
     """The type of a column or a parameter."""
@@ -49,8 +65,9 @@ class ColumnType:
     """Selects the conversion. The database parses the text of an `other` type itself."""
     element: ColumnType | None = None
     """The type of an array's elements, or of a range's bounds."""
+    is_auto_increment: bool = False
     is_generated: bool = False
-    """Whether the column has AUTO_INCREMENT."""
+    """Whether the database computes the column from other columns, and takes no value for it."""
     oid: int = 0
     """Tells apart PostgreSQL's types of one name, and a domain from its base type."""
     point: str = ""

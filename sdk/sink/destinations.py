@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from tallymq.sink import places
-from tallymq.sink.column_types import NUMBERS, UNKNOWN, ColumnType, type_named
+from tallymq.sink.column_types import MOMENTS, NUMBERS, UNKNOWN, ColumnType, ZoneUse, type_named
 from tallymq.sink.places import Span
 
 _CHOOSERS = {"COALESCE": 0, "IFNULL": 0, "GREATEST": 0, "LEAST": 0, "IF": 1, "IIF": 1}
@@ -21,6 +21,13 @@ _OPENERS = {"WHERE", "AND", "OR", "NOT", "WHEN", "ON", "(", ","}
 _CLOSERS = {"", "AND", "OR", "THEN", ")", ",", "ORDER", "LIMIT", "RETURNING", "SET"}
 _TIME_CAST = re.compile(r":: (?:TIMESTAMPTZ|TIMESTAMP|DATE)\b(?: \( \d \))?(?: WITH(?:OUT)? TIME ZONE)?")
 """It matches tokens that are joined by spaces."""
+_LOCAL_PART = re.compile(
+    r"\$1 :: TIMESTAMPTZ (?:\) )?:: (?:DATE|TIME|TIMESTAMP)\b"
+    r"|\b(?:(?:DATE|TO_CHAR) \( \$1 :: TIMESTAMPTZ [,)]"
+    r"|(?:DATE_TRUNC|DATE_PART|EXTRACT) \( (?!'?EPOCH)\S+ (?:,|FROM) \$1 :: TIMESTAMPTZ \))"
+)
+"""Casts and functions that read the instant $1 on the session's clock."""
+_KEEPS_INSTANT = re.compile(r"\b(?:AT TIME ZONE|TIMEZONE|EPOCH)\b")
 
 
 class Destination(NamedTuple):
@@ -31,6 +38,8 @@ class Destination(NamedTuple):
     column: str = ""
     """The column that stores the value, or adds it to a sum."""
     is_conditional: bool = False
+    is_cast: bool = False
+    """Whether the value passes an explicit cast."""
 
 
 class Destinations:
@@ -43,7 +52,9 @@ class Destinations:
         start, end = places.table(dialect, words)
         alias = self._words[end + (self._words[end] == "AS")]
         self._qualifiers = {places.unquoted(each) for each in (*words[start:end][-1:], alias)}
-        self.inserted = places.inserted(dialect, words, list(columns)) if columns else {}
+        # An INSERT without a column list skips generated columns only on SQLite.
+        names = [name for name, each in columns.items() if dialect != "sqlite" or not each.is_generated]
+        self.inserted = places.inserted(dialect, words, names) if columns else {}
         """The column of each value of an INSERT."""
         self._stored = self.inserted | self._assigned()
 
@@ -69,10 +80,56 @@ class Destinations:
             is_number = column is not None and column.kind in NUMBERS
             return Destination(replace(column, kind="decimal") if column and is_number else UNKNOWN)
         if cast and self._dialect != "postgresql":
-            return Destination(self._for_cast(cast, span), "", is_conditional)
+            return Destination(self._for_cast(cast, span), "", is_conditional, is_cast=True)
+        is_cast = cast is not None or words[span[1]] == "::"
         if column is not None:
-            return Destination(column, name, is_conditional)
-        return Destination(self._compared(*span), "", is_conditional)
+            return Destination(column, name, is_conditional, is_cast)
+        return Destination(self._compared(*span), "", is_conditional, is_cast)
+
+    def zone_use(self, place: int, kind: str) -> ZoneUse | None:
+        """Return how PostgreSQL applies the session's zone to the parameter at this position, which has this kind."""
+        if kind not in MOMENTS:
+            return None
+        destination = self.of(place)
+        span = next((each for each in self._stored if each[0] <= place < each[1]), (place, place))
+        expression = self._words[slice(*span)]
+        if destination.type is None or destination.type.kind == "text":
+            is_local = self._is_made_local(place, span, is_cast=destination.is_cast)
+            return ZoneUse.COMPUTED if kind == "instant" and is_local else ZoneUse.POSSIBLE
+        if destination.type.kind not in MOMENTS or (kind == "instant") == (destination.type.kind == "instant"):
+            return None
+        if kind != "instant":
+            return ZoneUse.ADDED if kind == "timestamp" else ZoneUse.POSSIBLE
+        if "GREATEST" in expression or "LEAST" in expression:
+            return ZoneUse.COMPUTED
+        return ZoneUse.CAST_AWAY if destination.is_cast else ZoneUse.DROPPED
+
+    def _is_made_local(self, place: int, stored: Span, *, is_cast: bool) -> bool:
+        """Return whether the statement computes a local time, or a part of one, from the instant at this position."""
+        marked = " ".join([*self._words[:place], "$1", *self._words[place + 1 :]])
+        expression = self._words[slice(*stored)]
+        kind = self._kind(self._stored.get(stored, ""))
+        if _LOCAL_PART.search(marked):
+            return True
+        if _KEEPS_INSTANT.search(" ".join(expression)):
+            return False
+        if is_cast:
+            return kind in ("date", "timestamp", "time", "text", *NUMBERS)
+        return kind in ("date", "timestamp") and "SELECT" not in expression
+
+    def null_marker(self, place: int) -> int | None:
+        """Return the position of the constant in `NULLIF(:field, constant)`, if the parameter stands there."""
+        if self._words[place - 2 : place] != ["NULLIF", "("]:
+            return None
+        start, end = places.items(self._words, place)[-1]
+        return start if end == start + 1 and re.match(r"['\d]", self._words[start]) else None
+
+    def has_cast(self, place: int) -> bool:
+        """Return whether the parameter at this position is cast, also from inside parentheses."""
+        end = place + 1
+        while self._words[end] == ")" and self._words[2 * place - end] == "(":
+            end += 1
+        return self._words[end] == "::" or self.of(place).is_cast
 
     def _for_cast(self, cast: ColumnType, span: Span) -> ColumnType:
         """MySQL has no cast to TIMESTAMP, and reads a DATETIME for such a column in the session's zone."""

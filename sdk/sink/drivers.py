@@ -5,9 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager
 from dataclasses import replace
-from datetime import timedelta, timezone, tzinfo
 from typing import Any, Protocol
 
 from tallymq._db import errors, urls
@@ -32,9 +30,8 @@ _MULTI_STATEMENTS = 1 << 16
 _PACKET_CHARACTERS_MAX = 256 * 1024
 _MYSQL_CHANGED_VALUE = {1264, 1265, 1292, 1366, 1406}
 """The warnings for a value that was cut, clamped or misread."""
-_MYSQL_MODES_OFF = ("EMPTY_STRING_IS_NULL", "TIME_ROUND_FRACTIONAL", "TIME_TRUNCATE_FRACTIONAL", "ORACLE")
-"""These change values, or what BEGIN means. The other modes of the syntax stay, for the user's statements."""
-_MARIADB_OFFSET_MINUTES_MAX = 13 * 60
+MYSQL_VALUE_MODES = ("EMPTY_STRING_IS_NULL", "TIME_ROUND_FRACTIONAL", "TIME_TRUNCATE_FRACTIONAL")
+"""The SQL modes that change values. They stay on only with 0.3.0's reading."""
 _MYSQL_BAD_DATA = {1265, 1292, 1364, 1365, 1366, 1367, 1411, 1416, 1644, 1690, 3140, 3141, 3157, 3819, 4025}
 """Wrong or missing values, SIGNAL and CHECK constraints, some of which the drivers raise as OperationalError."""
 _MYSQL_TARGET = re.compile(
@@ -63,9 +60,6 @@ class Driver(Protocol):
     def check(self, db: Any, template: Template) -> None:
         """Compile a statement without running it."""
 
-    def known_zone(self, db: Any, zone: tzinfo) -> AbstractContextManager[tzinfo]:
-        """Give the session an unambiguous time zone for a batch, and yield it. `zone` is that of the sink."""
-
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         """Prepare a batch's transaction. With `is_exclusive`, keep it from deadlocking with others of this lock."""
 
@@ -79,12 +73,12 @@ def without_driver(url: str) -> str:
     return replace(parsed, driver="").text if parsed.driver else url
 
 
-def driver_of(url: str) -> Driver:
+def driver_of(url: str, reading: str | None = None) -> Driver:
     """Return the driver for a plain URL. Raises ConfigurationError."""
     plain = urls.parse(url)
     if plain.family == "postgresql":
         return _PostgreSql(plain)
-    return _Sqlite(plain) if plain.family == "sqlite" else _MySql(plain)
+    return _Sqlite(plain) if plain.family == "sqlite" else _MySql(plain, reading)
 
 
 def is_bad_data(error: Exception) -> bool:
@@ -123,17 +117,9 @@ class _PostgreSql:
             if "CALL" not in template.words[:1]:
                 self._cursor(db).execute(f"EXPLAIN {template.sql}", [None] * len(template.parameters))
 
-    def known_zone(self, db: Any, zone: tzinfo) -> AbstractContextManager[tzinfo]:
-        db.execute("SELECT set_config('timezone', %s, true)", [str(zone)])
-        return contextlib.nullcontext(zone)
-
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         take = "pg_advisory_xact_lock" if is_exclusive else "pg_advisory_xact_lock_shared"
-        # The interval style decides what the sign in '-1 day 02:00' applies to.
-        db.execute(
-            f"SELECT set_config('idle_in_transaction_session_timeout', '{IDLE_S}s', true), "
-            f"set_config('intervalstyle', 'postgres', true), {take}({lock})"
-        )
+        db.execute(f"SELECT set_config('idle_in_transaction_session_timeout', '{IDLE_S}s', true), {take}({lock})")
 
     def run(self, db: Any, template: Template, rows: Rows, *, counts: bool) -> list[int]:
         with self._cursor(db) as cursor:
@@ -145,13 +131,14 @@ class _MySql:
     dialect = "mysql"
     keeps_types = False
 
-    def __init__(self, url: urls.DatabaseUrl) -> None:
+    def __init__(self, url: urls.DatabaseUrl, reading: str | None) -> None:
         # Without strict mode, a value that does not fit is cut.
-        modes = "CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_ALL_TABLES', 'ERROR_FOR_DIVISION_BY_ZERO')"
-        for mode in _MYSQL_MODES_OFF:
+        modes = "CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_ALL_TABLES')"
+        # In ORACLE mode, BEGIN does not start a transaction.
+        for mode in ("ORACLE", *(() if reading == "0.3" else MYSQL_VALUE_MODES)):
             # An empty replacement could count as NULL.
             modes = f"REPLACE({modes}, '{mode}', 'STRICT_ALL_TABLES')"
-        settings = f"SET @tallymq_zone = @@time_zone, sql_mode = {modes}"
+        settings = f"SET sql_mode = {modes}"
         self.source = mysql_source(url, client_flag=_FOUND_ROWS | _MULTI_STATEMENTS, init_command=settings)
 
     def columns(self, db: Any, table: str) -> Columns:
@@ -159,22 +146,6 @@ class _MySql:
 
     def parameter_types(self, _db: Any, _template: Template) -> tuple[ColumnType, ...]:
         return ()
-
-    @contextlib.contextmanager
-    def known_zone(self, db: Any, _zone: tzinfo) -> Iterator[tzinfo]:
-        """Fix the session at its present offset, so that NOW() stays the same and no hour is skipped or repeated."""
-        with db.cursor() as cursor:
-            cursor.execute("SELECT TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), NOW())")
-            minutes = min(int(cursor.fetchall()[0][0]), _MARIADB_OFFSET_MINUTES_MAX)
-            cursor.execute(
-                f"SET time_zone = '{'-' if minutes < 0 else '+'}{abs(minutes) // 60}:{abs(minutes) % 60:02}'"
-            )
-        try:
-            yield timezone(timedelta(minutes=minutes))
-        finally:
-            # If the connection is broken, the batch fails with its own error.
-            with contextlib.suppress(Exception), db.cursor() as cursor:
-                cursor.execute("SET time_zone = @tallymq_zone")
 
     def begin_check(self, db: Any) -> None:
         with db.cursor() as cursor:
@@ -238,9 +209,6 @@ class _Sqlite:
 
     def check(self, db: Any, template: Template) -> None:
         db.execute(f"EXPLAIN {template.sql}", [None] * len(template.parameters)).fetchall()
-
-    def known_zone(self, _db: Any, zone: tzinfo) -> AbstractContextManager[tzinfo]:
-        return contextlib.nullcontext(zone)
 
     def begin(self, db: Any, lock: int, *, is_exclusive: bool) -> None:
         """Do nothing: SQLite has one writer."""

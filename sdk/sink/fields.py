@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
+from functools import cached_property
 from operator import attrgetter
 from typing import Any
 
@@ -37,7 +38,12 @@ def document_of(message: Message) -> object:
         raise Reject(f"the body is not usable JSON: {error}") from None
 
 
-@dataclass(frozen=True, slots=True)
+def key_of(name: str) -> str:
+    """Return the form in which an option's field is matched: without quotes and, as --into matches, in any case."""
+    return name.removeprefix(":").replace('"', "").lower()
+
+
+@dataclass(frozen=True)
 class Field:
     """A value in the JSON body, or a property of the message."""
 
@@ -55,6 +61,11 @@ class Field:
             hint = f"Name a field of the body, or one of @{', @'.join(_PROPERTIES)} and @headers.NAME."
             raise ConfigurationError(f"{text!r} is no part of a message.", hint=hint)
         return cls(text.removesuffix("?"), path, not text.startswith("@"), text.endswith("?"))
+
+    @cached_property
+    def key(self) -> str:
+        """The name by which options refer to the field."""
+        return key_of(self.name)
 
     def read(self, message: Message, document: object) -> object:
         """Return the value, or None for an optional one that is missing or null. Raises Reject."""

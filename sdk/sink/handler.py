@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import time
-from contextlib import closing, nullcontext
+from contextlib import closing
 from dataclasses import replace
-from datetime import UTC
 from itertools import groupby
-from operator import itemgetter
-from typing import Any
+from operator import attrgetter
+from typing import Any, NamedTuple
 
 import xxhash
 
@@ -18,9 +17,12 @@ from tallymq._db import errors
 from tallymq.exceptions import ConfigurationError
 from tallymq.sink.catalogs import ALTERED
 from tallymq.sink.drivers import Driver, is_bad_data
-from tallymq.sink.refusals import is_unparsable, refusal_reason
+from tallymq.sink.readings import Reader, ValueOptions
+from tallymq.sink.refusals import cause_without_values, is_unparsable, lacks_other_row, refusal_reason
+from tallymq.sink.risks import risks
+from tallymq.sink.session import ClockChange, Session
 from tallymq.sink.targets import Plan, Target
-from tallymq.sink.times import TimeOptions
+from tallymq.sink.templates import Template
 from tallymq.types import Message, Reject
 
 _MYSQL_ALTERED = {1412, 1684}
@@ -28,7 +30,24 @@ _MYSQL_ALTERED = {1412, 1684}
 
 
 class NotApplied(Exception):
-    """The attempt fails, and the group's retry policy applies."""
+    """The attempt fails, and the group's retry policy applies. Unlike the reason, `cause` quotes no value."""
+
+    def __init__(self, reason: str, cause: str) -> None:
+        super().__init__(reason)
+        self.cause = cause
+
+
+class _Refused(Exception):
+    """The database has refused the values of a statement."""
+
+    def __init__(self, reason: str, error: Exception) -> None:
+        super().__init__(reason)
+        self.error = error
+
+
+def logged_cause(error: BaseException) -> str:
+    """Return what the log says about a failed attempt."""
+    return f"NotApplied: {error.cause}" if isinstance(error, NotApplied) else cause_without_values(error)
 
 
 class Sink:
@@ -42,14 +61,15 @@ class Sink:
         expected_rows: int | None = None,
         *,
         retries: bool = False,
-        times: TimeOptions | None = None,
+        options: ValueOptions | None = None,
     ) -> None:
         self._driver = driver
         self._target = target
         self.work = target.work
         self._expected_rows = expected_rows
-        self._times = times or TimeOptions()
-        self._refusal = NotApplied if retries else Reject
+        self._options = options or ValueOptions()
+        self._logged: set[tuple[str, object]] = set()
+        self._retries = retries
         self._lock = xxhash.xxh64_intdigest(f"tallymq sink {group}".encode()) >> 1
         self._serial_until = 0.0
 
@@ -65,8 +85,22 @@ class Sink:
             return errors.first_line(error)
         return ""
 
+    def review(self) -> list[str]:
+        """Return the risks to log at the start. Raises ConfigurationError if an option names an unused field."""
+        try:
+            with closing(self._driver.source.open_own()) as db:
+                self._driver.begin_check(db)
+                plan = self._target.plan(db)
+                found = list(risks(plan.parameters, self._options, Session(self._driver.dialect, db)))
+        except Exception as error:  # noqa: BLE001 - each driver has its own errors
+            return [f"The server's settings could not be checked: {cause_without_values(error)}"]
+        for option, keys in (("--time-unit", self._options.units), ("--base64", self._options.base64)):
+            if unused := sorted(key for key in keys if key and not plan.reads(key)):
+                raise ConfigurationError(f"{option}: the sink uses no field {unused[0]!r}.")
+        return found
+
     def apply(self, messages: list[Message], db: Any) -> None:
-        """Run the statements of the messages, in order. If it raises, the consumer calls it again for each alone."""
+        """Run the statements of the messages, in order. If it raises, the consumer splits the batch."""
         try:
             counts = self._run(messages, db)
         except (Reject, NotApplied, NotReady):
@@ -80,30 +114,78 @@ class Sink:
                 raise NotReady(ALTERED) from None
             if problem := self.problem():
                 raise NotReady(problem) from None
-            raise NotApplied(f"statement failed: {errors.first_line(error)}") from None
+            raise NotApplied(f"statement failed: {errors.first_line(error)}", cause_without_values(error)) from None
         if wrong := counts - {self._expected_rows}:
-            raise self._refusal(f"wrong row count: {min(wrong)}, expected {self._expected_rows}")
+            reason = f"wrong row count: {min(wrong)}, expected {self._expected_rows}"
+            raise NotApplied(reason, cause=reason) if self._retries else Reject(reason)
 
     def _run(self, messages: list[Message], db: Any) -> set[int]:
         self._driver.begin(db, self._lock, is_exclusive=time.monotonic() < self._serial_until)
-        plan, zone = self._target.plan(db), self._times.zone or UTC
-        with self._driver.known_zone(db, zone) if plan.uses_session_zone else nullcontext(UTC) as session_zone:
-            times = replace(self._times, session_zone=session_zone)
-            bound = [each for message in messages for each in plan.bind(message, times)]
-            counts: set[int] = set()
-            for template, same in groupby(bound, itemgetter(0)):
-                rows = [values for _template, values in same]
-                try:
-                    counts.update(self._driver.run(db, template, rows, counts=self._expected_rows is not None))
-                except Exception as error:
-                    if not is_bad_data(error) and not is_unparsable(error):
-                        raise
-                    self._confirm(plan, db)
-                    raise self._refusal(refusal_reason(error, template, rows[0])) from None
+        plan = self._target.plan(db)
+        reader = Reader(self._options, Session(self._driver.dialect, db), self._logged)
+        try:
+            counts = self._run_either_reading(plan, messages, reader, db)
+        except _Refused as refused:
+            self._confirm(plan, db)
+            if self._retries:
+                raise NotApplied(str(refused), cause_without_values(refused.error)) from None
+            advice = ". If the other row's message may come later, use --retry"
+            raise Reject(f"{refused}{advice if lacks_other_row(refused.error) else ''}") from None
         self._confirm(plan, db)
+        return counts
+
+    def _run_either_reading(self, plan: Plan, messages: list[Message], reader: Reader, db: Any) -> set[int]:
+        """If no reading is chosen and the database refuses 0.4.0's reading of a single message, try 0.3.0's."""
+        steps = _steps(plan, messages, reader)
+        if len(messages) > 1 or self._options.reading or not self._logged:
+            return self._execute(steps, db)
+        fallback = _steps(plan, messages, replace(reader, is_fallback=True))
+        if [each.values for each in fallback] == [each.values for each in steps]:
+            return self._execute(steps, db)
+        reader.session.execute("SAVEPOINT sink_reading")
+        try:
+            return self._execute(steps, db)
+        except _Refused as refused:
+            # Another spelling of the same value must not get past a unique key.
+            if errors.is_duplicate(refused.error):
+                raise
+        reader.session.execute("ROLLBACK TO SAVEPOINT sink_reading")
+        return self._execute(fallback, db)
+
+    def _execute(self, steps: list[_Step], db: Any) -> set[int]:
+        counts: set[int] = set()
+        for (session, template), same in groupby(steps, attrgetter("session", "template")):
+            rows = [each.values for each in same]
+            try:
+                with session.activated():
+                    counts.update(self._driver.run(db, template, rows, counts=self._expected_rows is not None))
+            except Exception as error:
+                if not is_bad_data(error) and not is_unparsable(error):
+                    raise
+                raise _Refused(refusal_reason(error, template, rows[0]), error) from None
         return counts
 
     def _confirm(self, plan: Plan, db: Any) -> None:
         """Have the batch run again if a table changed between the reading of its types and the statements' locks."""
         if not self._driver.keeps_types and self._target.plan(db) != plan:
             raise NotReady(ALTERED)
+
+
+class _Step(NamedTuple):
+    """A statement with the values of one message, and the session for which they were converted."""
+
+    session: Session
+    template: Template
+    values: list[object]
+
+
+def _steps(plan: Plan, messages: list[Message], reader: Reader) -> list[_Step]:
+    steps = []
+    fixed = None
+    for message in messages:
+        try:
+            steps += [_Step(reader.session, *each) for each in plan.bind(message, reader)]
+        except ClockChange:
+            fixed = fixed or replace(reader, session=reader.session.at_present_offset())
+            steps += [_Step(fixed.session, *each) for each in plan.bind(message, fixed)]
+    return steps

@@ -69,6 +69,7 @@ def inserted(dialect: str, words: Sequence[str], columns: Sequence[str]) -> dict
     if words[at] == "(":
         names = items(words, at + 1)
         columns, at = [unquoted(words[start]) for start, _end in names], names[-1][1] + 1
+    at += 3 * ("OVERRIDING" in words[at : at + 1])
     rows = [items(words, at + 1)] if "SELECT" in words[at : at + 1] else []
     while words[at : at + 2] in (["VALUES", "("], ["VALUE", "("], [",", "("]):
         rows.append(items(words, at + 2))

@@ -1,4 +1,4 @@
-"""Finds the field whose value a database has refused, so that the dead letter can name it."""
+"""Describes why a statement has failed: with the field for a dead letter, and without values for the log."""
 
 from __future__ import annotations
 
@@ -13,6 +13,32 @@ from tallymq.sink.values import Parameter
 
 _TOO_LONG, _OVERFLOW = "22001", "22003"
 _SYNTAX_ERRORS = {"42601", "54000", "XX000"}
+_FOREIGN_KEY = {"23503", 1216, 1217, 1451, 1452}
+_POSTGRESQL_PLAIN = ("23", "25", "40", "428", "42501", "53", "55", "57")
+_MYSQL_PLAIN = {1048, 1142, 1143, 1205, 1213, 1264, 1265, 1364, 1365, 1406, 1906, 3105, 3819, 4025, *_FOREIGN_KEY}
+"""The messages of these errors name only tables, columns and constraints."""
+_MYSQL_NAMES = {1062: "duplicate key", 1292: "incorrect value", 1366: "incorrect value", 1644: "SIGNAL"}
+
+
+def lacks_other_row(error: Exception) -> bool:
+    """Return whether a foreign key failed, so that the statement may succeed after another message."""
+    is_of_sqlite = getattr(error, "sqlite_errorname", "") == "SQLITE_CONSTRAINT_FOREIGNKEY"
+    return is_of_sqlite or not errors.codes(error).isdisjoint(_FOREIGN_KEY)
+
+
+def cause_without_values(error: BaseException) -> str:
+    """Return the database's message if that cannot quote a value, and otherwise the error's name and code."""
+    name = type(error).__name__
+    if sqlite_name := getattr(error, "sqlite_errorname", ""):
+        is_plain = errors.is_violation(error) and sqlite_name != "SQLITE_CONSTRAINT_TRIGGER"
+        return errors.first_line(error) if is_plain else sqlite_name
+    if number := next((each for each in errors.codes(error) if isinstance(each, int)), 0):
+        return errors.first_line(error) if number in _MYSQL_PLAIN else f"{_MYSQL_NAMES.get(number, name)} ({number})"
+    if state := errors.sqlstate(error):
+        is_of_user = getattr(getattr(error, "diag", None), "source_function", "") == "exec_stmt_raise"
+        is_plain = state.startswith(_POSTGRESQL_PLAIN) and not is_of_user
+        return f"{name} ({state}): {errors.first_line(error)}" if is_plain else f"{name} ({state})"
+    return name
 
 
 def is_unparsable(error: Exception) -> bool:

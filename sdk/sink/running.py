@@ -61,10 +61,12 @@ def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.soc
 
     It waits for a service that is unavailable. Raises TallyError if the service refuses the consumer.
     """
+    for risk in sink.review():
+        log.error("%s", risk)
     (spec,) = client.consumers
     metrics = Metrics(spec.topic, spec.group)
     identity = SinkIdentity(database, sink.work)
-    client.consumers[0] = replace(spec, on_outcome=metrics.count, identify=identity)
+    client.consumers[0] = replace(spec, on_outcome=metrics.count, identify=identity, bisects=True)
     end, stack = threading.Event(), contextlib.AsyncExitStack()
 
     async def monitor(_runtime: object) -> None:

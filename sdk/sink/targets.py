@@ -14,9 +14,9 @@ from tallymq._consume.handler_names import digest_of
 from tallymq.exceptions import ConfigurationError
 from tallymq.sink.column_types import Columns, ColumnType
 from tallymq.sink.drivers import Driver
-from tallymq.sink.fields import Field, document_of
+from tallymq.sink.fields import Field, document_of, key_of
+from tallymq.sink.readings import Reader
 from tallymq.sink.templates import Template, parse
-from tallymq.sink.times import TimeOptions
 from tallymq.sink.values import Parameter
 from tallymq.types import Message, Reject
 
@@ -32,10 +32,13 @@ class Plan(Protocol):
     """The statements for one state of the tables' types. It never changes, so the workers share it."""
 
     @property
-    def uses_session_zone(self) -> bool:
-        """Whether the database may convert a parameter by the session's time zone."""
+    def parameters(self) -> Sequence[Parameter]:
+        """All parameters that a message may fill."""
 
-    def bind(self, message: Message, times: TimeOptions, /) -> list[Bound]:
+    def reads(self, key: str, /) -> bool:
+        """Return whether a statement may take the field with this key."""
+
+    def bind(self, message: Message, reader: Reader, /) -> list[Bound]:
         """Return the statements of a message with their parameters. Raises Reject."""
 
 
@@ -59,12 +62,15 @@ class _StatementsPlan:
     templates: Sequence[Template] = dataclasses.field(compare=False)
 
     @property
-    def uses_session_zone(self) -> bool:
-        return any(each.uses_session_zone for each in self.templates)
+    def parameters(self) -> Sequence[Parameter]:
+        return [parameter for each in self.templates for parameter in each.parameters]
 
-    def bind(self, message: Message, times: TimeOptions) -> list[Bound]:
+    def reads(self, key: str) -> bool:
+        return any(each.field.key == key for each in self.parameters)
+
+    def bind(self, message: Message, reader: Reader) -> list[Bound]:
         document = document_of(message) if any(each.reads_body for each in self.templates) else None
-        return [(each, each.values(message, document, times)) for each in self.templates]
+        return [(each, each.values(message, document, reader)) for each in self.templates]
 
 
 class Statements:
@@ -122,9 +128,8 @@ class Table:
 
     def check(self, db: Any) -> None:
         """Read the columns, and have the database compile an INSERT."""
-        defaults = "() VALUES ()" if self._driver.dialect == "mysql" else "DEFAULT VALUES"
-        fixed = self.plan(db).fixed
-        self._driver.check(db, fixed or parse(self._driver.dialect, f"INSERT INTO {self._name} {defaults}"))
+        plan = self.plan(db)
+        self._driver.check(db, plan.fixed or plan.insert_defaults())
 
     def plan(self, db: Any) -> _TablePlan:
         """Return the plan that inserts a row for each message."""
@@ -142,7 +147,6 @@ class _TablePlan:
 
     def __post_init__(self) -> None:
         self._types = dict(self.columns)
-        self.uses_session_zone = self.dialect == "mysql" and any(each.kind == "instant" for _, each in self.columns)
         self._insert_fields = functools.lru_cache(SHAPES_MAX)(
             lambda names: self._insert([(name, Field(name, (name,), is_optional=True)) for name in names])
         )
@@ -151,7 +155,23 @@ class _TablePlan:
         except Reject as error:
             raise ConfigurationError(f"--columns: {error}.", hint=f"It has {', '.join(self._types)}.") from None
 
-    def bind(self, message: Message, times: TimeOptions) -> list[Bound]:
+    @property
+    def parameters(self) -> Sequence[Parameter]:
+        """Those of the chosen columns, or else of all columns."""
+        return (self.fixed or self._insert_fields(tuple(self._types))).parameters
+
+    def reads(self, key: str) -> bool:
+        """Return whether a field is chosen, or else has a column."""
+        if self.chosen:
+            return any(field.key == key for _column, field in self.chosen)
+        return key in map(key_of, self._types)
+
+    def insert_defaults(self) -> Template:
+        """Return the INSERT without values."""
+        defaults = "() VALUES ()" if self.dialect == "mysql" else "DEFAULT VALUES"
+        return parse(self.dialect, f"INSERT INTO {self.table} {defaults}")
+
+    def bind(self, message: Message, reader: Reader) -> list[Bound]:
         """Return the INSERT of the chosen columns, or else of the body's fields."""
         template = self.fixed
         document = document_of(message) if template is None or template.reads_body else None
@@ -159,17 +179,23 @@ class _TablePlan:
             if not isinstance(document, dict) or not document:
                 raise Reject("the body is not a JSON object with fields")
             template = self._insert_fields(tuple(sorted(document)))
-        return [(template, template.values(message, document, times))]
+        return [(template, template.values(message, document, reader))]
 
     def _insert(self, assignments: Sequence[tuple[str, Field]]) -> Template:
         fields = {self._column(name): field for name, field in assignments}
-        quote = "`" if self.dialect == "mysql" else '"'
-        columns = [quote + name.replace(quote, quote * 2) + quote for name in fields]
         if len(fields) < len(assignments):
             raise Reject("two fields are for the same column")
-        parts = [f"INSERT INTO {self.table} ({', '.join(columns)}) VALUES (", *[", "] * (len(columns) - 1), ")"]  # noqa: S608 - checked names
+        fields = {name: field for name, field in fields.items() if not self._types[name].is_generated}
+        if not fields:
+            return self.insert_defaults()
+        quote = "`" if self.dialect == "mysql" else '"'
+        columns = ", ".join(quote + name.replace(quote, quote * 2) + quote for name in fields)
+        # The clause lets an identity column take the message's value.
+        overriding = " OVERRIDING SYSTEM VALUE" if self.dialect == "postgresql" else ""
+        parts = [f"INSERT INTO {self.table} ({columns}){overriding} VALUES (", *[", "] * (len(fields) - 1), ")"]  # noqa: S608 - checked names
         parameters = [
-            Parameter(self.dialect, field, type=self._types[name], column=name) for name, field in fields.items()
+            Parameter(self.dialect, field, type=self._types[name], column=name, place=f"{self.table}.{name}")
+            for name, field in fields.items()
         ]
         return Template(self.dialect, parts, parameters)
 

@@ -11,10 +11,10 @@ import xxhash
 
 from tallymq.exceptions import ConfigurationError
 from tallymq.sink import places
-from tallymq.sink.column_types import MOMENTS, UNKNOWN, Columns, ColumnType
+from tallymq.sink.column_types import UNKNOWN, Columns, ColumnType
 from tallymq.sink.destinations import Destination, Destinations
 from tallymq.sink.fields import FIELD, Field
-from tallymq.sink.times import TimeOptions
+from tallymq.sink.readings import Reader
 from tallymq.sink.values import Parameter
 from tallymq.types import Message
 
@@ -45,8 +45,6 @@ class Template:
     """The fields that stand where the statement does not show their type."""
     normal_form: Sequence[str] = ()
     """The tokens, in upper case except where case matters: in quotes and in the names of fields."""
-    uses_session_zone = False
-    """Whether the database converts a parameter by the session's time zone."""
 
     def __init__(
         self,
@@ -65,9 +63,9 @@ class Template:
         else:
             self.sql = "?".join(parts)
 
-    def values(self, message: Message, document: object, times: TimeOptions) -> list[object]:
+    def values(self, message: Message, document: object, reader: Reader) -> list[object]:
         """Return the parameters for a message. Raises Reject."""
-        return [each.value(message, document, times) for each in self.parameters]
+        return [each.value(message, document, reader) for each in self.parameters]
 
     @functools.cached_property
     def versioned_sql(self) -> str:
@@ -94,6 +92,7 @@ def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnT
     if not words or words[0] not in _VERBS[dialect]:
         raise ConfigurationError(f"On this database, --sql begins with one of {', '.join(_VERBS[dialect])}.")
     destinations = Destinations(dialect, words, {name.upper(): each for name, each in columns})
+    table = "".join(each[0] for each in tokens[slice(*places.table(dialect, words))])
     inferred, found = iter(types), []
     parts, parameters, end = [], [], 0
     for place, token in enumerate(tokens):
@@ -105,7 +104,16 @@ def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnT
             inserted_as = destinations.inserted.get(places.wrapped(words, place, place + 1))
             parameter = _parameter(dialect, Field.parse(token["field"]), words, place, inserted_as)
             found.append(destinations.of(place))
-            parameters.append(_typed(parameter, found[-1], next(inferred, None)))
+            parameter = _typed(parameter, found[-1], next(inferred, None))
+            marker = destinations.null_marker(place)
+            parameter = replace(
+                parameter,
+                place=f"{table}.{found[-1].column.lower()}" if found[-1].column else "",
+                null_marker=None if marker is None else tokens[marker][0],
+                is_cast=destinations.has_cast(place),
+                zone_use=destinations.zone_use(place, parameter.type.kind) if dialect == "postgresql" else None,
+            )
+            parameters.append(parameter)
             parts.append(sql[end : token.start()])
             end = token.end()
     # On SQLite, the text '-5' would pass `:amount > 0`, and then be added as a number.
@@ -114,24 +122,12 @@ def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnT
         replace(each, is_operand=True) if each.is_compared and each.field.name in numbers else each
         for each in parameters
     ]
-    table = "".join(each[0] for each in tokens[slice(*places.table(dialect, words))])
     template = Template(dialect, [*parts, sql[end:]], parameters, words, table)
     template.normal_form = [each[0].upper() if each[0].isidentifier() else each[0] for each in tokens]
     pairs = list(zip(parameters, found, strict=True))
-    template.uses_session_zone = any(_uses_session_zone(*each) for each in pairs)
     if dialect != "postgresql":
         template.untyped = [each.field.name for each, where in pairs if where.type is None and not each.is_number]
     return template
-
-
-def _uses_session_zone(parameter: Parameter, destination: Destination) -> bool:
-    if parameter.dialect == "mysql":
-        return parameter.type.kind == "instant"
-    if destination.type is None:
-        return parameter.dialect == "postgresql" and parameter.type.kind in MOMENTS
-    # PostgreSQL needs the zone only between two types, as in COALESCE(:at?, now()) for a column without a zone.
-    kinds = {parameter.type.kind, destination.type.kind}
-    return "instant" in kinds and len(kinds & MOMENTS) > 1
 
 
 def _typed(parameter: Parameter, destination: Destination, inferred: ColumnType | None) -> Parameter:

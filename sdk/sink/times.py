@@ -1,16 +1,17 @@
-"""Converts dates, times and durations to text that a database reads in one way, whatever its settings are."""
+"""Converts dates, times and durations to text that the database session reads with the intended meaning."""
 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-from tallymq.sink.column_types import MOMENTS, Unfit
+from tallymq.sink import readings
+from tallymq.sink.column_types import MOMENTS, Unfit, ZoneUse
 from tallymq.sink.conversions import as_text
+from tallymq.sink.readings import Reader
 
 UNIT_DIGITS = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -54,18 +55,18 @@ _DURATION = re.compile(
 _HOUR_ONLY = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d", re.ASCII)
 _COUNT = re.compile(r"-?\d{1,25}(?:\.\d{1,18})?", re.ASCII)
 _COMPACT = re.compile(r"([1-9]\d{3}(?:0[1-9]|1[0-2])[0-3]\d)(\d{6})?", re.ASCII)
+_DIGITS_OF_MOMENT = re.compile(r"(?:19|20)\d\d(?:[01]\d[0-3]\d{7}\.\d+|\.?[0-3]\d\d)", re.ASCII)
+"""A compact time with a fraction, or a year and its day."""
+_DIGITS_OF_CLOCK = re.compile(r"(?:[01]\d|2[0-4])[0-5]\d(?P<seconds>[0-5]\d(?:\.\d+)?)?", re.ASCII)
+_SHARED_ABBREVIATIONS = {"CST": ("America/", "US/", "Canada/", "CST"), "IST": ("Asia/Jerusalem", "Israel")}
+"""The zones in which these mean what PostgreSQL takes them for, and not China's or India's time."""
+_PLAUSIBLE_YEARS = range(1900, 2200)
+_NEAR_EPOCH = timedelta(days=60)
+"""Any time of this century lands so near to 1970 if its unit is taken a thousand times too small."""
 
 
-@dataclass(frozen=True, slots=True)
-class TimeOptions:
-    """How a sink reads and writes times."""
-
-    zone: tzinfo | None = None
-    """The zone of columns and values that have none. None is UTC, but leaves dates and SQLite's text as written."""
-    unit: str | None = None
-    """A key of UNIT_DIGITS. With any unit, a number for a date counts days."""
-    session_zone: tzinfo = UTC
-    """The fixed offset in which MySQL reads a TIMESTAMP during this batch."""
+class _UnknownForm(Unfit):
+    """The sink cannot parse a value, but the database may."""
 
 
 class _Moment(NamedTuple):
@@ -88,61 +89,157 @@ def zone_named(name: str) -> tzinfo | None:
         return None
 
 
-def time_text(value: object, kind: str, dialect: str, options: TimeOptions) -> str:
-    """Return the text for a column whose kind is one of TIMES. Raises Unfit."""
+def time_text(value: object, kind: str, reader: Reader, zone_use: ZoneUse | None = None) -> str:
+    """Return the text for a column whose kind is one of TIMES. Raises Unfit and ClockChange."""
     if isinstance(value, bool) or not isinstance(value, (str, int, Decimal)):
         raise Unfit("is not a date or a time")
     text = as_text(value).strip()
     try:
+        return _converted(text, kind, reader, zone_use)
+    except _UnknownForm:
+        if not _is_left_to_server(text, kind, reader):
+            raise
+    reader.warn("a date or a time is not in ISO 8601, so the server reads it by its own settings")
+    zone = reader.options.zone or (UTC if reader.options.reading == "0.4" else None)
+    if zone and reader.session.dialect == "postgresql" and kind in ("timestamp", "instant"):
+        return _converted(reader.session.parsed(text, str(zone)), kind, reader, zone_use)
+    return text
+
+
+def _converted(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None) -> str:
+    try:
         if kind in MOMENTS:
-            return _moment_text(text, kind, dialect, options)
-        return _interval_text(text, options) if kind == "interval" else _clock_text(text, kind, options)
+            return _moment_text(text, kind, reader, zone_use)
+        return _interval_text(text, reader) if kind == "interval" else _clock_text(text, kind, reader)
     except (ValueError, OverflowError):
-        raise Unfit("is no date of the calendar from the year 1 to 9999") from None
+        raise _UnknownForm("is no date of the calendar from the year 1 to 9999") from None
 
 
-def sqlite_time(value: object, kind: str, options: TimeOptions) -> str | None:
+def _is_left_to_server(text: str, kind: str, reader: Reader) -> bool:
+    """Return whether the server can be trusted with a form that the sink does not know."""
+    session = reader.session
+    is_trusted = reader.options.reading == "0.3"
+    if session.dialect == "sqlite":
+        return False
+    if _COUNT.fullmatch(text):
+        if reader.unit:
+            return False
+        if kind in MOMENTS:
+            # Six or twelve digits may begin with a short year. Of a Unix time, the server would make nonsense.
+            return bool(_DIGITS_OF_MOMENT.fullmatch(text)) or (is_trusted and len(text) in (6, 12))
+        # MySQL takes four digits for minutes and seconds.
+        clock = _DIGITS_OF_CLOCK.fullmatch(text)
+        return is_trusted or text == "0" or bool(clock and (clock["seconds"] or session.dialect == "postgresql"))
+    if is_trusted:
+        return True
+    if session.dialect == "mysql":
+        if kind == "instant" and (reader.options.zone or reader.options.reading):
+            return text.startswith("0000")
+        # MySQL has no date style, and would take the 05 of 05/01/27 for the year.
+        return bool(re.match(r"\d{4}" if kind in MOMENTS else r"-?\d+[ :]\d", text))
+    words = re.findall("[A-Z]+", text.upper()) if kind != "date" else []
+    return all(session.zone_name.startswith(zones) for name, zones in _SHARED_ABBREVIATIONS.items() if name in words)
+
+
+def sqlite_time(value: object, kind: str, reader: Reader) -> str | None:
     """Return the text for an SQLite column if an option applies to the value. Raises Unfit.
 
     SQLite has no types for times and changes nothing, so any other value keeps its meaning as it is.
     """
-    applies = options.unit if _COUNT.fullmatch(as_text(value)) else options.zone
-    return time_text(value, kind, "sqlite", options) if applies else None
+    applies = reader.unit if _COUNT.fullmatch(as_text(value)) else reader.options.zone
+    return time_text(value, kind, reader) if applies else None
 
 
-def _moment_text(text: str, kind: str, dialect: str, options: TimeOptions) -> str:
-    zone = options.zone or UTC
+def _moment_text(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None) -> str:
+    dialect = reader.session.dialect
     if dialect == "postgresql" and (far := _FAR.fullmatch(text)):
         if text[-1] in "yY" or kind == "date" or bool(far["offset"]) == (kind == "instant"):
             return text
-        raise Unfit("is outside the years 1 to 9999, where the sink converts no zones")
-    moment = _moment(text, kind, options)
-    if kind == "date":
-        # A number of days has no zone. Without the option, a sender's midnight stays on its day.
-        return moment.text(options.zone)[:10]
-    if kind == "timestamp":
-        return moment.text(zone)
-    if moment.time.tzinfo is None:
-        moment = moment._replace(time=_in_zone(moment.time, zone))
-    return moment.text(UTC) + "+00:00" if dialect == "postgresql" else moment.text(options.session_zone)
+        raise _UnknownForm("is outside the years 1 to 9999, where the sink converts no zones")
+    moment = _moment(text, kind, reader)
+    if reader.unit and _COUNT.fullmatch(text):
+        reader = reader.unambiguous()
+    if zone_use in (ZoneUse.DROPPED, ZoneUse.CAST_AWAY, ZoneUse.COMPUTED):
+        return _text_through_instant(moment, reader, zone_use)
+    if zone_use is ZoneUse.ADDED and moment.time.tzinfo:
+        is_foreign = moment.text() != moment.text(reader.session.zone_at(moment.time))
+        if is_foreign and reader.prefers_old(readings.DROPPED_OFFSET):
+            return moment.text()
+    if kind == "instant" or zone_use is ZoneUse.ADDED:
+        return _instant_text(moment, reader, takes_offset=dialect == "postgresql" and kind == "instant")
+    return _local_text(moment, kind, reader)
 
 
-def _moment(text: str, kind: str, options: TimeOptions) -> _Moment:
+def _instant_text(moment: _Moment, reader: Reader, *, takes_offset: bool) -> str:
+    time = moment.time
+    if time.tzinfo is None and not _is_in_server_zone(reader):
+        time = _in_zone(time, reader.options.zone or UTC)
+    if time.tzinfo and takes_offset:
+        return _Moment(time, moment.fraction).text(UTC) + "+00:00"
+    return _Moment(reader.session.local_time(time), moment.fraction).text()
+
+
+def _local_text(moment: _Moment, kind: str, reader: Reader) -> str:
+    """Return the text for a date, a time of day or a timestamp, none of which has a zone."""
+    session = reader.session
+    part = {"date": slice(10), "time": slice(11, None)}.get(kind, slice(None))
+    # Without --time-zone, a sender's midnight stays on its day.
+    text = moment.text(reader.options.zone or (None if kind == "date" else UTC))[part]
+    if moment.time.tzinfo is None or reader.options.zone or reader.options.reading == "0.4":
+        return text
+    if session.dialect == "postgresql":
+        old = moment.text()[part]
+        ambiguity = readings.DROPPED_OFFSET
+    elif session.converts_offsets:
+        old = moment.text(session.zone_at(moment.time))[part]
+        ambiguity = readings.CONVERTED_DAY if kind == "date" else readings.CONVERTED_OFFSET
+    else:
+        return text
+    return old if old != text and reader.prefers_old(ambiguity) else text
+
+
+def _text_through_instant(moment: _Moment, reader: Reader, zone_use: ZoneUse) -> str:
+    """Return the text for an instant that the statement turns into a local time again, in the server's zone."""
+    time = moment.time
+    if time.tzinfo:
+        if zone_use is ZoneUse.DROPPED:
+            is_exact = not reader.session.is_utc and reader.prefers_old(readings.CONVERTED_OFFSET)
+        else:
+            is_exact = zone_use is ZoneUse.COMPUTED or not reader.options.zone
+        if is_exact:
+            return moment.text(UTC) + "+00:00"
+        time = time.astimezone(reader.options.zone or UTC).replace(tzinfo=None)
+    reader.session.check_exists(time)
+    return _Moment(time, moment.fraction).text()
+
+
+def _counted_moment(count: str, kind: str, reader: Reader) -> _Moment:
+    seconds, fraction = _split(_seconds(count, reader))
+    if kind != "date":
+        moment = _Moment(_EPOCH + timedelta(seconds=seconds), fraction)
+    elif Decimal(count) == int(Decimal(count)):
+        moment = _Moment(_EPOCH.replace(tzinfo=None) + timedelta(days=int(Decimal(count))), "")
+    else:
+        raise Unfit("is not a whole number of days")
+    is_near_epoch = kind != "date" and Decimal(count) != 0 and abs(moment.time - _EPOCH) < _NEAR_EPOCH
+    if is_near_epoch or moment.time.year not in _PLAUSIBLE_YEARS:
+        when = "near 1970-01-01" if is_near_epoch else "before 1900 or after 2199"
+        advice = "A number for a date counts days" if kind == "date" else "Check the unit: --time-unit FIELD=UNIT"
+        reader.warn(f"a number became an implausible time, {when}. {advice}")
+    return moment
+
+
+def _moment(text: str, kind: str, reader: Reader) -> _Moment:
     # 20270105 is too large for a number of days.
-    if (compact := _COMPACT.fullmatch(text)) and (not options.unit or (kind == "date" and not compact[2])):
+    if (compact := _COMPACT.fullmatch(text)) and (not reader.unit or (kind == "date" and not compact[2])):
         text = "T".join(filter(None, compact.groups()))
     elif _COUNT.fullmatch(text):
-        seconds, fraction = _split(_seconds(text, options))
-        if kind != "date":
-            return _Moment(_EPOCH + timedelta(seconds=seconds), fraction)
-        if Decimal(text) != int(Decimal(text)):
-            raise Unfit("is not a whole number of days")
-        return _Moment(_EPOCH.replace(tzinfo=None) + timedelta(days=int(Decimal(text))), "")
+        return _counted_moment(text, kind, reader)
     if _HOUR_ONLY.fullmatch(text):
         text += ":00"
     found = next(filter(None, (each.fullmatch(text) for each in _MOMENTS)), None)
     if found is None:
-        raise Unfit("is not a date or a time in ISO 8601")
+        raise _UnknownForm("is not a date or a time in ISO 8601")
     month = _MONTH_NUMBERS.get(found["month"].lower()) or int(found["month"])
     seconds = _clock_seconds(found) if found["hour"] else 0
     if seconds > 86_400:
@@ -152,11 +249,12 @@ def _moment(text: str, kind: str, options: TimeOptions) -> _Moment:
     return _Moment(_in_zone(time, zone) if zone else time, found["fraction"] or "")
 
 
-def _clock_text(text: str, kind: str, options: TimeOptions) -> str:
+def _clock_text(text: str, kind: str, reader: Reader) -> str:
     """Convert a time of day. MySQL's TIME is also a duration, and PostgreSQL refuses one beyond a day itself."""
-    zone, offset = options.zone or UTC, None
+    zone = reader.options.zone or UTC
+    offset = None
     if _COUNT.fullmatch(text):
-        seconds = _seconds(text, options)
+        seconds = _seconds(text, reader)
     elif duration := _DURATION.fullmatch(text):
         days, hours, minutes, rest = (Decimal(each or 0) for each in duration.groups()[1:])
         seconds = (((days * 24 + hours) * 60 + minutes) * 60 + rest) * (-1 if duration[1] else 1)
@@ -166,33 +264,56 @@ def _clock_text(text: str, kind: str, options: TimeOptions) -> str:
         rest = Decimal(f"{sign}{_clock_seconds(found)}{_point(found['fraction'])}")
         seconds, offset = int(found["days"] or 0) * 86_400 + rest, _zone(found)
     else:
-        moment = _moment(text, kind, options)
-        if ":" not in text:
-            raise Unfit("has no time of day")
-        if kind == "time":
-            return moment.text(zone)[11:]
-        time = moment.time if moment.time.tzinfo else _in_zone(moment.time, zone)
-        return moment.text()[11:] + time.isoformat()[19:]
+        return _clock_of_moment(text, kind, reader)
     if kind == "timetz":
+        if not offset and _is_in_server_zone(reader):
+            return _clock(seconds)
         return _clock(seconds) + _EPOCH.replace(tzinfo=timezone(_fixed(offset or zone))).isoformat()[19:]
     if offset and (shift := int((_fixed(zone) - _fixed(offset)).total_seconds())):
+        if reader.session.dialect == "postgresql" and reader.prefers_old(readings.DROPPED_OFFSET):
+            return _clock(seconds)
         seconds = (seconds + shift + 2 * 86_400) % 86_400
     return _clock(seconds)
 
 
-def _interval_text(text: str, options: TimeOptions) -> str:
-    if options.unit and _COUNT.fullmatch(text):
-        return _clock(_seconds(text, options))
+def _clock_of_moment(text: str, kind: str, reader: Reader) -> str:
+    moment = _moment(text, kind, reader)
+    if not re.search(r":|\d[T ]\d{6}", text):
+        raise Unfit("has no time of day")
+    if kind == "time":
+        return _local_text(moment, kind, reader)
+    if not moment.time.tzinfo and _is_in_server_zone(reader):
+        return moment.text()
+    time = moment.time if moment.time.tzinfo else _in_zone(moment.time, reader.options.zone or UTC)
+    return moment.text()[11:] + time.isoformat()[19:]
+
+
+def _is_in_server_zone(reader: Reader) -> bool:
+    """Return whether a time without an offset is left to a server outside UTC."""
+    return not reader.session.is_utc and reader.prefers_old(readings.LOCAL_TIME)
+
+
+def _interval_text(text: str, reader: Reader) -> str:
+    if reader.unit and _COUNT.fullmatch(text):
+        return _clock(_seconds(text, reader))
     # In ISO 8601 and in standard SQL, a leading sign applies to all parts. PostgreSQL needs it on each.
     if text.startswith("-P"):
         return re.sub(r"[\d.]+", r"-\g<0>", text[1:]).replace("--", "")
-    return re.sub(r"^(-\d+) (?=\d+:)", r"\1 -", text)
+    if not re.fullmatch(r"[@ ]*-(?:[^-+]|(?<=\d)-)*", text):
+        return text
+    first_only = re.sub(r"(?<=[a-zA-Z,]) *(?=\d)|(?<=\d) +(?=\d)", " +", text)
+    if re.match(r"-\d+ \d+:", text):
+        is_old = not reader.session.has_standard_intervals and reader.prefers_old(readings.DAYS_SIGN)
+        return text if is_old else text.replace(" ", " -", 1)
+    if first_only == text or not reader.session.has_standard_intervals or reader.prefers_old(readings.INTERVAL_SIGN):
+        return text
+    return first_only
 
 
-def _seconds(count: str, options: TimeOptions) -> Decimal:
-    if options.unit is None:
-        raise Unfit("is a number, and no --time-unit says what it counts")
-    return Decimal(f"{count}e-{UNIT_DIGITS[options.unit]}")
+def _seconds(count: str, reader: Reader) -> Decimal:
+    if reader.unit is None:
+        raise _UnknownForm("is a number, and no --time-unit says what it counts")
+    return Decimal(f"{count}e-{UNIT_DIGITS[reader.unit]}")
 
 
 def _split(seconds: Decimal) -> tuple[int, str]:
@@ -223,7 +344,7 @@ def _zone(found: re.Match[str]) -> tzinfo | None:
     if found["region"]:
         if zone := zone_named(found["region"]):
             return zone
-        raise Unfit("names an unknown time zone")
+        raise _UnknownForm("names an unknown time zone")
     if found["sign"]:
         offset = timedelta(**{unit: int(found[unit] or 0) for unit in ("hours", "minutes", "seconds")})
         return timezone(-offset if found["sign"] == "-" else offset)

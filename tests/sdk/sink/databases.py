@@ -11,8 +11,9 @@ import pytest
 from tallymq._inbox.inbox import Inbox
 from tallymq.sink.drivers import driver_of
 from tallymq.sink.handler import Sink
+from tallymq.sink.readings import ValueOptions
 from tallymq.sink.targets import Statements, Table
-from tallymq.sink.times import TimeOptions, zone_named
+from tallymq.sink.times import zone_named
 from tests.sdk.adapters import delivered, mariadb_bank, postgres_bank, sqlite_bank
 from tests.sdk.relay.conftest import Db
 from tests.support.servers import MariaDb, MySql, Postgres
@@ -90,10 +91,11 @@ class Running:
 
 
 @contextlib.contextmanager
-def running(db, *sql, table="t", columns="", zone=None, unit=None):
-    driver = driver_of(db.url)
+def running(db, *sql, table="t", columns="", zone=None, unit=None, base64="", reading=None):
+    driver = driver_of(db.url, reading)
     target = Statements(driver, sql) if sql else Table(driver, table, columns)
-    sink = Sink(driver, target, "g", times=TimeOptions(zone and zone_named(zone), unit))
+    options = ValueOptions(zone and zone_named(zone), {"": unit}, frozenset(base64.split()), reading)
+    sink = Sink(driver, target, "g", options=options)
     problem = sink.problem()
     assert not problem, problem
     with contextlib.closing(Inbox(driver.source, "g", "t")) as inbox:

@@ -118,7 +118,7 @@ TYPES = {
         lambda value: Decimal(str(value)),
     ),
     "wide": Type("double precision", "double", "real", double),
-    "narrow": Type("real", "float", "float", lambda rng: rng.randrange(-999, 999) / 8),
+    "narrow": Type("real", "float", "float", lambda rng: rng.randrange(-(2**21), 2**21) / 2),
     "flag": Type("boolean", "boolean", "boolean", lambda rng: rng.random() < 0.5),
     "note": Type("text", "text", "text", words),
     "code": Type("char(4)", "char(4)", "char(4)", lambda rng: f"{rng.randrange(10**4):04}"),
@@ -209,6 +209,7 @@ def trigger(product):
     else:
         special = dict.fromkeys(DOCUMENTS, "JSON_EXTRACT({0}, '$')") | {
             "raw": "CONCAT(CHAR(92 USING utf8mb4), 'x', HEX({0}))",
+            "narrow": "CAST({0} AS DOUBLE)",
             "span": "CAST({0} AS CHAR)",
             "mask": "LPAD(BIN({0}), 8, '0')",
             "moment": "CONCAT(TIMESTAMP '1970-01-01 00:00:00' + INTERVAL UNIX_TIMESTAMP({0}) SECOND, 'Z')",
@@ -261,6 +262,9 @@ def differences(db, rows):
     if db.dialect == "postgresql":
         # psycopg 3.2.0 misreads a negative interval of more than 24 hours, unless the days stand apart.
         columns = columns.replace("span", "justify_hours(span)")
+    elif db.dialect == "mysql":
+        # The server prints only six digits of a FLOAT.
+        columns = columns.replace("narrow", "CAST(narrow AS DOUBLE)")
     for row, stored in zip(rows, read(db, f"SELECT {columns} FROM t ORDER BY n"), strict=True):
         for (name, kind), value in zip(TYPES.items(), stored, strict=True):
             arrived = loaded(value) if name == "doc" and db.dialect != "postgresql" else value

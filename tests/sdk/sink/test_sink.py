@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +19,7 @@ from tallymq._inbox.inbox import Inbox
 from tallymq.cli.exits import Exit
 from tallymq.relay.database import Database
 from tallymq.sink.drivers import driver_of
-from tallymq.sink.handler import NotApplied, Sink
+from tallymq.sink.handler import NotApplied, Sink, logged_cause
 from tallymq.sink.metrics import METRICS
 from tallymq.sink.running import warn_of_another_database
 from tallymq.sink.targets import Statements, Table
@@ -30,6 +31,9 @@ from tests.support.ports import free_port
 from tests.support.waiting import wait_for
 
 QUICK = "from tallymq.cli import main; from tallymq.sink import metrics; metrics.CHECK_S = 0.2; main()"
+CHILDREN = (
+    "CREATE TABLE item (n INT PRIMARY KEY, parent INT, CONSTRAINT has_parent FOREIGN KEY (parent) REFERENCES item (n))"
+)
 LARGE = "12345678901234567890.01"
 
 
@@ -191,6 +195,48 @@ def test_the_command_converts_times_by_its_options(shop, start, cluster, topic, 
     assert (log.count("the type of :note."), "private" in log) == (1, False)
 
 
+@pytest.mark.long
+def test_the_command_converts_each_field_by_its_own_option(shop, start, cluster, topic):
+    shop.do("CREATE TABLE sale (paid DATETIME, changed DATETIME, token BLOB, flag TEXT)")
+    with Tally(cluster.url) as tally:
+        tally.publish(topic, {"Paid": 1931040101000, "changed": 1931040101000000, "token": "AP8=", "flag": True})
+    start(topic, "--into=sale", "--time-unit=paid=ms", "--time-unit=us", "--base64=token", "--reading=0.3")
+    wait_for("the row", lambda: shop.count("sale"))
+    assert shop.ask("SELECT * FROM sale") == [("2031-03-12 00:01:41", "2031-03-12 00:01:41", b"\x00\xff", "1")]
+
+
+@every_dialect
+def test_a_refusal_names_its_cause_and_the_log_gets_no_value(shop):
+    shop.do("DROP TABLE item", CHILDREN)
+    with pytest.raises(Reject, match="use --retry"):
+        sink_of(shop)({"n": 1, "parent": 7654})
+    apply = sink_of(shop, retries=True)
+    apply({"n": 7654})
+    for body, cause in [({"n": 1, "parent": 76543}, "foreign key"), ({"n": 7654}, "duplicate|unique")]:
+        with pytest.raises(NotApplied) as raised:
+            apply(body)
+        assert re.search(cause, logged_cause(raised.value), re.IGNORECASE)
+        assert "7654" not in logged_cause(raised.value)
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("db", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("timing", ["IMMEDIATE", "DEFERRED"])
+def test_a_row_without_its_parent_holds_up_only_its_key(shop, start, cluster, timing, tmp_path):
+    shop.do("DROP TABLE item", CHILDREN, f"ALTER TABLE item ALTER CONSTRAINT has_parent INITIALLY {timing}")
+    cluster.create_topic(topic := f"orphan-{timing.lower()}", order="key")
+    with Tally(cluster.url) as tally:
+        for n in range(300):
+            tally.publish(topic, {"n": n, "parent": -1 if n == 150 else None}, key=str(n % 100))
+    start(topic, "--into", "item", "--retry")
+    wait_for("the other rows", lambda: shop.count("item") >= 298)
+    assert shop.count("item WHERE n IN (150, 250)") == 0
+    assert shop.count("(SELECT DISTINCT xmin::text FROM item) AS commits") < 40
+    wait_for("the cause", lambda: 'constraint "has_parent"' in (tmp_path / "log").read_text())
+    shop.do("INSERT INTO item VALUES (-1)")
+    wait_for("the retry", lambda: shop.count("item") == 301)
+
+
 def test_sqlite_enforces_foreign_keys(shop):
     shop.do("ALTER TABLE item ADD owner REFERENCES wallet ON DELETE CASCADE")
     with pytest.raises(Reject, match="FOREIGN KEY"):
@@ -220,6 +266,9 @@ def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare):
         (("--sql", "UPDATE wallet SET typo = :a"), "typo"),
         (("--into", "typo"), "typo"),
         (("--into", "item", "--time-zone", "../Mars"), "not the name of a zone"),
+        (("--into", "item", "--time-unit", "n=days"), "'days' is not one of"),
+        (("--into", "wallet", "--time-unit", "typo=ms"), "no field 'typo'"),
+        (("--sql", CREDIT, "--base64", "typo"), "no field 'typo'"),
         (("--into", "item; DROP TABLE item"), "not a table name"),
         (("--into", "item", "--columns", "typo"), "no column 'typo'"),
     ]

@@ -8,14 +8,17 @@ import pytest
 from tallymq import ConfigurationError, Reject
 from tallymq.sink.column_types import type_named
 from tallymq.sink.fields import document_of
+from tallymq.sink.readings import Reader, ValueOptions
+from tallymq.sink.session import Session
 from tallymq.sink.templates import parse
-from tallymq.sink.times import TimeOptions
 from tests.sdk.adapters import delivered
 
 
 def values(sql, body, dialect="postgresql", **facts):
     message = replace(delivered(1, 0), body=body, **facts)
-    return parse(dialect, f"UPDATE {sql}").values(message, document_of(message), TimeOptions())
+    return parse(dialect, f"UPDATE {sql}").values(
+        message, document_of(message), Reader(ValueOptions(), Session(dialect, None))
+    )
 
 
 @pytest.mark.parametrize(
