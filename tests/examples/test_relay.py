@@ -47,6 +47,7 @@ def test_psql_a_trigger_and_node_publish_with_an_insert(tmp_path: Path) -> None:
                 subprocess.run(node, env=environment, timeout=120, check=True)
                 with Seen(cluster, "transfers") as transfers, Seen(cluster, "accounts") as changes:
                     assert transfers.wait(2) == [{"to": "hanmeimei", "amount": amount} for amount in (100, 5)]
-                    assert changes.wait(1) == [{"id": "lilei", "balance": 995}]
+                    (change,) = changes.wait(1)
+                    assert change == {"old": {"id": "lilei", "balance": 1000}, "new": {"id": "lilei", "balance": 995}}
             finally:
                 relay.kill()
