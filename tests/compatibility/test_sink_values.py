@@ -7,11 +7,10 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.compatibility.releases import VERSION_0_3, export, run_python, soak_unless
+from tests.compatibility.releases import VERSION_0_3, VERSION_0_4, export, run_python, soak_unless
 from tests.compatibility.sink_trials import OWN_SQL, VALUES, trials
 from tests.sdk.sink.databases import MARKS, databases  # noqa: F401 - a fixture
 
-VERSION_0_4 = "58f98589"
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 PROGRAM = Path(__file__).with_name("sink_program.py")
