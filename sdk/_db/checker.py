@@ -313,6 +313,8 @@ class Checker:
             return False, connection
         try:
             adapter.own(connection)
+            if self._source.set_up is not None:
+                drive(adapter, connection, self._source.set_up())
             if self._keeps and self._source.on_kept is not None:
                 self._source.on_kept(connection)
             result = drive(adapter, connection, make(adapter.dialect))
@@ -331,6 +333,8 @@ class Checker:
             raise ConfigurationError("An awaitable must give an async connection.")
         try:
             await adapter.own(connection)
+            if self._source.set_up is not None:
+                await flows.run_async(execute(adapter, connection, self._source.set_up()))
             result = await flows.run_async(execute(adapter, connection, make(adapter.dialect)))
         except BaseException as error:
             if self._keeps and isinstance(error, asyncio.CancelledError):

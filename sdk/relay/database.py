@@ -10,6 +10,7 @@ from tallymq._base.threads import DaemonThreads
 from tallymq._db import urls
 from tallymq._db.checker import Checker, Make
 from tallymq._db.sources import source_of
+from tallymq._db.steps import Plain, Statement
 from tallymq._db.tables import is_missing_table, is_refusal
 from tallymq.exceptions import ConfigurationError, Unavailable
 from tallymq.relay.layout import MIGRATE_HINT
@@ -18,6 +19,12 @@ Result = TypeVar("Result")
 
 _NEITHER = "The argument is neither a database URL nor a command of `tallymq relay`."
 _GRANTS = "Grant SELECT and DELETE on the table, and all four rights on tallymq_*."
+
+
+def _keep_empty_strings() -> Plain:
+    """Turn off MariaDB's EMPTY_STRING_IS_NULL, because TallyMQ's own statements store and compare empty strings."""
+    if (yield Statement("SELECT 1 FROM DUAL WHERE '' IS NULL")).rows:
+        yield Statement("SET sql_mode = REPLACE(@@sql_mode, 'EMPTY_STRING_IS_NULL', SPACE(0))")
 
 
 class Database:
@@ -32,6 +39,9 @@ class Database:
         parsed = urls.parse(url)
         self._secrets = sorted(parsed.secrets, key=len, reverse=True)
         self.source = source_of(url)
+        if parsed.family not in ("sqlite", "postgresql"):
+            for source in (self.source, self.source.unpooled):
+                source.set_up = _keep_empty_strings
         if parsed.family == "sqlite" and not may_be_new and not Path(file := parsed.file).is_file():
             # Connecting would create the file.
             raise ConfigurationError(f"There is no file {file}.", hint="An absolute path has four slashes: sqlite:////")

@@ -90,9 +90,6 @@ def test_the_copy_equals_its_source(databases, source_product, copy_product, kil
     source = databases(source_product)
     copy = databases(copy_product)
     for db in (source, copy):
-        if db.dialect == "mysql":
-            # The relay does not support the fixture's EMPTY_STRING_IS_NULL.
-            db.do("SET GLOBAL sql_mode = DEFAULT")
         db.do("DROP TABLE IF EXISTS customer", "DROP FUNCTION IF EXISTS publish_customer", TABLE)
         db.do("DELETE FROM tallymq_turn", "DELETE FROM tallymq_intake")
     source.do("INSERT INTO customer VALUES (100, 'untouched@example.com', 'only in the first copy')")

@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from tallymq._db.adapter import Adapter, adapter_of
+from tallymq._db.steps import Plain
 from tallymq.exceptions import ConfigurationError
 
 
@@ -33,6 +34,8 @@ class Source:
         """True if opening is cheap, so that connections should be returned at once."""
         self.on_kept: Callable[[Any], object] | None = None
         """Sets up a blocking connection of `open_own` that is kept for frequent statements."""
+        self.set_up: Callable[[], Plain] | None = None
+        """Returns the steps that a Checker runs first on each connection of `open_own`."""
         self.open_own = open_
         """Opens a connection for checks: like `open`, but without the application's engine listeners."""
         self.engine_source: Callable[[], Source] | None = None

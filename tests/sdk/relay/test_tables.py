@@ -6,11 +6,12 @@ import pytest
 
 from tallymq import ConfigurationError
 from tallymq.proto.headers import outbox_id
-from tallymq.relay import status
+from tallymq.relay import moving, registration, status
+from tallymq.relay.database import Database
 from tallymq.relay.encoding import time_of
 from tallymq.relay.layout import layout_of
 from tallymq.relay.table import table_of
-from tests.sdk.relay.conftest import DIALECTS, Db, every_dialect
+from tests.sdk.relay.conftest import DIALECTS, GROUP, Db, every_dialect
 from tests.sdk.relay.test_moving import headers_of
 
 OUTBOX = table_of("outbox", topic="t")
@@ -141,3 +142,20 @@ def test_a_timestamp_long_ago_means_now(db: Db) -> None:
     db.do("INSERT INTO tallymq_messages (topic, deliver_at) VALUES ('t', '1970-01-29 12:00:00')")
     db.take()
     assert db.ask("SELECT delivery_time_ms FROM tallymq_outbox") == [(0,)]
+
+
+@pytest.mark.parametrize("db", DIALECTS[2:], indirect=True)
+@pytest.mark.parametrize("driver", ["", "+pymysql", "+aiomysql"])
+def test_a_row_is_moved_if_the_server_takes_empty_strings_for_null(db: Db, driver: str) -> None:
+    db.do("INSERT INTO tallymq_messages (topic, body) VALUES ('t', 'sent')")
+    ((modes,),) = db.ask("SELECT @@global.sql_mode")
+    db.do(f"SET GLOBAL sql_mode = '{modes},EMPTY_STRING_IS_NULL'")
+    database = Database(db.url.replace("://", f"{driver}://"))
+    try:
+        layout = database.ask(lambda dialect: layout_of(dialect, table_of()))
+        database.ask(lambda _: registration.register(layout))
+        batch = database.ask(lambda _: moving.read(layout, GROUP))
+        database.ask(lambda _: moving.move(batch, batch.encoded(), GROUP))
+    finally:
+        db.do(f"SET GLOBAL sql_mode = '{modes}'")
+    assert db.bodies() == [b"sent"]
