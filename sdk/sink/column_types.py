@@ -51,8 +51,10 @@ class ZoneUse(Enum):
     """A value without a zone is computed from an instant, as in `to_char(:at::timestamptz, 'HH24')`."""
     ADDED = auto()
     """A timestamp reaches a column of instants."""
+    HIDDEN = auto()
+    """An instant goes where it may become a local time, such as a function or the source of a MERGE."""
     POSSIBLE = auto()
-    """The statement does not show what becomes of the time."""
+    """Any other time that is not directly stored or compared."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -94,8 +94,11 @@ class Destinations:
         span = next((each for each in self._stored if each[0] <= place < each[1]), (place, place))
         expression = self._words[slice(*span)]
         if destination.type is None or destination.type.kind == "text":
-            is_local = self._is_made_local(place, span, is_cast=destination.is_cast)
-            return ZoneUse.COMPUTED if kind == "instant" and is_local else ZoneUse.POSSIBLE
+            if kind != "instant":
+                return ZoneUse.POSSIBLE
+            if self._is_made_local(place, span, is_cast=destination.is_cast):
+                return ZoneUse.COMPUTED
+            return ZoneUse.POSSIBLE if destination.type or self._stays_instant(place, span) else ZoneUse.HIDDEN
         if destination.type.kind not in MOMENTS or (kind == "instant") == (destination.type.kind == "instant"):
             return None
         if kind != "instant":
@@ -116,6 +119,20 @@ class Destinations:
         if is_cast:
             return kind in ("date", "timestamp", "time", "text", *NUMBERS)
         return kind in ("date", "timestamp") and "SELECT" not in expression
+
+    def _stays_instant(self, place: int, stored: Span) -> bool:
+        """Return whether the statement shows that it does not read the instant at this position as a local time."""
+        words = self._words
+        expression = " ".join(words[slice(*stored)])
+        if self._kind(self._stored.get(stored, "")) == "instant" or _KEEPS_INSTANT.search(expression):
+            return True
+        if self.has_cast(place):
+            return False
+        # PostgreSQL took the type from the column or the other operand, unless this is a function's argument.
+        if words[place - 1] in ("(", ","):
+            return words[self._unmatched(place - 1, -1, "(", ")") - 1] in ("VALUES", "IN")
+        is_named_argument = "".join(words[place - 2 : place]) in ("=>", ":=")
+        return not is_named_argument and words[place - 1] not in ("THEN", "ELSE")
 
     def null_marker(self, place: int) -> int | None:
         """Return the position of the constant in `NULLIF(:field, constant)`, if the parameter stands there."""

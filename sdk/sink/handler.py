@@ -18,9 +18,15 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.sink.catalogs import ALTERED
 from tallymq.sink.drivers import Driver, is_bad_data
 from tallymq.sink.readings import Reader, ValueOptions
-from tallymq.sink.refusals import cause_without_values, is_unparsable, lacks_other_row, refusal_reason
+from tallymq.sink.refusals import (
+    cause_without_values,
+    is_integer_overflow,
+    is_unparsable,
+    lacks_other_row,
+    refusal_reason,
+)
 from tallymq.sink.risks import risks
-from tallymq.sink.session import ClockChange, Session
+from tallymq.sink.session import ClockChange, NeedsUtc, Session
 from tallymq.sink.targets import Plan, Target
 from tallymq.sink.templates import Template
 from tallymq.types import Message, Reject
@@ -122,7 +128,10 @@ class Sink:
     def _run(self, messages: list[Message], db: Any) -> set[int]:
         self._driver.begin(db, self._lock, is_exclusive=time.monotonic() < self._serial_until)
         plan = self._target.plan(db)
-        reader = Reader(self._options, Session(self._driver.dialect, db), self._logged)
+        session = Session(self._driver.dialect, db)
+        if self._options.zone and self._options.reading != "0.3" and any(each.selects_zone for each in plan.parameters):
+            session.set_zone(str(self._options.zone))
+        reader = Reader(self._options, session, self._logged)
         try:
             counts = self._run_either_reading(plan, messages, reader, db)
         except _Refused as refused:
@@ -136,10 +145,10 @@ class Sink:
 
     def _run_either_reading(self, plan: Plan, messages: list[Message], reader: Reader, db: Any) -> set[int]:
         """If no reading is chosen and the database refuses 0.4.0's reading of a single message, try 0.3.0's."""
-        steps = _steps(plan, messages, reader)
+        steps = [step for each in messages for step in _steps(plan, each, reader)]
         if len(messages) > 1 or self._options.reading or not self._logged:
             return self._execute(steps, db)
-        fallback = _steps(plan, messages, replace(reader, is_fallback=True))
+        fallback = _steps(plan, messages[0], replace(reader, is_fallback=True))
         if [each.values for each in fallback] == [each.values for each in steps]:
             return self._execute(steps, db)
         reader.session.execute("SAVEPOINT sink_reading")
@@ -160,6 +169,8 @@ class Sink:
                 with session.activated():
                     counts.update(self._driver.run(db, template, rows, counts=self._expected_rows is not None))
             except Exception as error:
+                if template.unusable and is_integer_overflow(error):
+                    raise Reject(template.unusable.reason) from None
                 if not is_bad_data(error) and not is_unparsable(error):
                     raise
                 raise _Refused(refusal_reason(error, template, rows[0]), error) from None
@@ -179,13 +190,10 @@ class _Step(NamedTuple):
     values: list[object]
 
 
-def _steps(plan: Plan, messages: list[Message], reader: Reader) -> list[_Step]:
-    steps = []
-    fixed = None
-    for message in messages:
-        try:
-            steps += [_Step(reader.session, *each) for each in plan.bind(message, reader)]
-        except ClockChange:
-            fixed = fixed or replace(reader, session=reader.session.at_present_offset())
-            steps += [_Step(fixed.session, *each) for each in plan.bind(message, fixed)]
-    return steps
+def _steps(plan: Plan, message: Message, reader: Reader) -> list[_Step]:
+    try:
+        return [_Step(reader.session, *each) for each in plan.bind(message, reader)]
+    except ClockChange:
+        return _steps(plan, message, replace(reader, session=reader.session.at_present_offset))
+    except NeedsUtc:
+        return _steps(plan, message, replace(reader, session=reader.session.in_utc))

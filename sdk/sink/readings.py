@@ -30,6 +30,7 @@ class Ambiguity(NamedTuple):
 
 
 LOCAL_TIME = Ambiguity("a time without an offset", "read in UTC", "read in the server's zone, {zone}", True)
+HIDDEN_TIME = LOCAL_TIME._replace(new="read in UTC, in which its statements and their defaults then run")
 DROPPED_OFFSET = Ambiguity("a time with an offset", "converted to UTC", "stored as written, without the offset", True)
 CONVERTED_OFFSET = DROPPED_OFFSET._replace(old="converted to the server's zone, {zone}")
 CONVERTED_DAY = CONVERTED_OFFSET._replace(new="stored as the day that is written")

@@ -13,6 +13,7 @@ from tallymq.sink.values import Parameter
 
 _TOO_LONG, _OVERFLOW = "22001", "22003"
 _SYNTAX_ERRORS = {"42601", "54000", "XX000"}
+_MYSQL_OVERFLOW = 1690
 _FOREIGN_KEY = {"23503", 1216, 1217, 1451, 1452}
 _POSTGRESQL_PLAIN = ("23", "25", "40", "428", "42501", "53", "55", "57")
 _MYSQL_PLAIN = {1048, 1142, 1143, 1205, 1213, 1264, 1265, 1364, 1365, 1406, 1906, 3105, 3819, 4025, *_FOREIGN_KEY}
@@ -24,6 +25,11 @@ def lacks_other_row(error: Exception) -> bool:
     """Return whether a foreign key failed, so that the statement may succeed after another message."""
     is_of_sqlite = getattr(error, "sqlite_errorname", "") == "SQLITE_CONSTRAINT_FOREIGNKEY"
     return is_of_sqlite or not errors.codes(error).isdisjoint(_FOREIGN_KEY)
+
+
+def is_integer_overflow(error: Exception) -> bool:
+    """Return whether an expression overflowed on MySQL or SQLite."""
+    return _MYSQL_OVERFLOW in errors.codes(error) or str(error) == "integer overflow"
 
 
 def cause_without_values(error: BaseException) -> str:

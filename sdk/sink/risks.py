@@ -29,11 +29,17 @@ def risks(parameters: Sequence[Parameter], options: ValueOptions, session: Sessi
                 f"{ambiguity.described(session)}. {CHOOSE}"
             )
     zone = str(options.zone or "UTC")
-    if any(each.zone_use for each in parameters) and zone != ("UTC" if session.is_utc else session.zone_name):
-        yield (
-            f"Casts, functions and defaults use the server's zone, {session.zone_name}, as in 0.3.0; in 0.4.0 these "
-            f"statements ran in {zone}. To run them in {zone}, set PGTZ={zone}. Any --reading ends this message"
-        )
+    if any(each.selects_zone for each in parameters) and zone != ("UTC" if session.is_utc else session.zone_name):
+        if options.zone:
+            yield (
+                f"Casts, functions and defaults use --time-zone {zone}, as in 0.4.0; in 0.3.0 they used the server's "
+                f"zone, {session.zone_name}. {CHOOSE}"
+            )
+        else:
+            yield (
+                f"Casts, functions and defaults use the server's zone, {session.zone_name}, as in 0.3.0; in 0.4.0 "
+                "these statements ran in UTC. To run them in UTC, pass --time-zone UTC. Any --reading ends this message"
+            )
     if session.dialect == "mysql":
         modes = text(session.execute("SELECT CONCAT(',', @@global.sql_mode)")).split(",")
         if found := ", ".join(each for each in MYSQL_VALUE_MODES if each in modes):
@@ -44,6 +50,8 @@ def _ambiguity(parameter: Parameter, session: Session) -> Ambiguity | None:
     kind = (parameter.type.element or parameter.type).kind
     if parameter.zone_use in (ZoneUse.CAST_AWAY, ZoneUse.COMPUTED):
         return None
+    if parameter.zone_use is ZoneUse.HIDDEN:
+        return readings.HIDDEN_TIME
     if parameter.zone_use is ZoneUse.DROPPED or (kind == "timestamp" and session.converts_offsets):
         return readings.CONVERTED_OFFSET
     if kind in ("instant", "timetz") or parameter.zone_use is ZoneUse.ADDED:

@@ -29,6 +29,10 @@ class ClockChange(Exception):
     """The session's zone skips or repeats a time, so only a session at a fixed offset can store that time."""
 
 
+class NeedsUtc(Exception):
+    """A time is read in UTC, and only a session in UTC would turn it into the same local time again."""
+
+
 class Session:
     """A connection during one batch. Only the server knows its zone's rules: MySQL's zone may not even have a name."""
 
@@ -96,6 +100,15 @@ class Session:
             if self._offset_s(int(time.replace(tzinfo=UTC).timestamp()) - offset_s) != offset_s:
                 raise ClockChange
 
+    def check_utc(self) -> None:
+        """Raise NeedsUtc unless this session comes from `in_utc`."""
+        if self._fixed_offset_s != 0:
+            raise NeedsUtc
+
+    def set_zone(self, zone: str) -> None:
+        """Set PostgreSQL's zone until the transaction ends. Call it before any other use of the session."""
+        self.execute(_SET_ZONE["postgresql"], zone)
+
     def parsed(self, value: str, zone: str) -> str:
         """Have PostgreSQL read a time as it would in this zone, and return it in ISO 8601. Raises Unfit."""
         from psycopg import DataError
@@ -106,8 +119,14 @@ class Session:
         except DataError:
             raise Unfit("is not a date or a time") from None
 
+    @functools.cached_property
+    def in_utc(self) -> Session:
+        """A session in UTC. See `activated`."""
+        return Session(self.dialect, self._db, 0)
+
+    @functools.cached_property
     def at_present_offset(self) -> Session:
-        """Return a session in which no time is skipped or repeated, and NOW() is the same. See `activated`."""
+        """A session in which no time is skipped or repeated, and NOW() is the same. See `activated`."""
         offset_s = self._offset_s(int(datetime.now(UTC).timestamp()))
         if self.dialect == "mysql" and not self.converts_offsets:
             offset_s = min(offset_s, _MARIADB_OFFSET_S_MAX)

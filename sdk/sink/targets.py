@@ -70,7 +70,7 @@ class _StatementsPlan:
 
     def bind(self, message: Message, reader: Reader) -> list[Bound]:
         document = document_of(message) if any(each.reads_body for each in self.templates) else None
-        return [(each, each.values(message, document, reader)) for each in self.templates]
+        return [each.without_unusable(each.values(message, document, reader)) for each in self.templates]
 
 
 class Statements:

@@ -15,7 +15,7 @@ from tallymq.sink.column_types import UNKNOWN, Columns, ColumnType
 from tallymq.sink.destinations import Destination, Destinations
 from tallymq.sink.fields import FIELD, Field
 from tallymq.sink.readings import Reader
-from tallymq.sink.values import Parameter
+from tallymq.sink.values import Parameter, Unusable
 from tallymq.types import Message
 
 _VERBS = {
@@ -33,6 +33,8 @@ _SYNTAX = {
 }
 """The comments, quoted texts and positional parameters of each dialect."""
 _ARITHMETIC, _COMPARISONS = {"+", "-", "*", "/", "%"}, {"<", ">", "<=", ">=", "<>", "<=>", "BETWEEN"}
+_OVERFLOW = "ABS(-9223372036854775807 - 1)"
+"""Fails on MySQL and SQLite, but only if it is evaluated."""
 
 
 class Template:
@@ -45,6 +47,8 @@ class Template:
     """The fields that stand where the statement does not show their type."""
     normal_form: Sequence[str] = ()
     """The tokens, in upper case except where case matters: in quotes and in the names of fields."""
+    unusable: Unusable | None = None
+    """The first value that `without_unusable` has replaced."""
 
     def __init__(
         self,
@@ -66,6 +70,23 @@ class Template:
     def values(self, message: Message, document: object, reader: Reader) -> list[object]:
         """Return the parameters for a message. Raises Reject."""
         return [each.value(message, document, reader) for each in self.parameters]
+
+    def without_unusable(self, values: list[object]) -> tuple[Template, list[object]]:
+        """Return the statement with an integer overflow in place of each Unusable, and the remaining values."""
+        unusable = next((each for each in values if isinstance(each, Unusable)), None)
+        if unusable is None:
+            return self, values
+        parts = [self.parts[0]]
+        parameters = []
+        for parameter, value, part in zip(self.parameters, values, self.parts[1:], strict=True):
+            if isinstance(value, Unusable):
+                parts[-1] += _OVERFLOW + part
+            else:
+                parts.append(part)
+                parameters.append(parameter)
+        template = Template(self.parameters[0].dialect, parts, parameters, self.words, self.table)
+        template.unusable = unusable
+        return template, [each for each in values if not isinstance(each, Unusable)]
 
     @functools.cached_property
     def versioned_sql(self) -> str:
@@ -106,12 +127,14 @@ def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnT
             found.append(destinations.of(place))
             parameter = _typed(parameter, found[-1], next(inferred, None))
             marker = destinations.null_marker(place)
+            zone_use = destinations.zone_use(place, parameter.type.kind) if dialect == "postgresql" else None
             parameter = replace(
                 parameter,
                 place=f"{table}.{found[-1].column.lower()}" if found[-1].column else "",
                 null_marker=None if marker is None else tokens[marker][0],
                 is_cast=destinations.has_cast(place),
-                zone_use=destinations.zone_use(place, parameter.type.kind) if dialect == "postgresql" else None,
+                zone_use=zone_use,
+                selects_zone=zone_use is not None and (found[-1].type or UNKNOWN).kind != "text",
             )
             parameters.append(parameter)
             parts.append(sql[end : token.start()])

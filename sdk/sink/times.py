@@ -57,6 +57,8 @@ _COUNT = re.compile(r"-?\d{1,25}(?:\.\d{1,18})?", re.ASCII)
 _COMPACT = re.compile(r"([1-9]\d{3}(?:0[1-9]|1[0-2])[0-3]\d)(\d{6})?", re.ASCII)
 _DIGITS_OF_MOMENT = re.compile(r"(?:19|20)\d\d(?:[01]\d[0-3]\d{7}\.\d+|\.?[0-3]\d\d)", re.ASCII)
 """A compact time with a fraction, or a year and its day."""
+_SHORT_YEAR = re.compile(r"\d\d[-/.]\d\d?[-/.]\d\d?(?!\d)", re.ASCII)
+_COMPACT_SHORT_YEAR = re.compile(r"\d\d(?:0[1-9]|1[0-2])[0-3]\d(?:[0-2]\d[0-5]\d[0-5]\d)?", re.ASCII)
 _DIGITS_OF_CLOCK = re.compile(r"(?:[01]\d|2[0-4])[0-5]\d(?P<seconds>[0-5]\d(?:\.\d+)?)?", re.ASCII)
 _SHARED_ABBREVIATIONS = {"CST": ("America/", "US/", "Canada/", "CST"), "IST": ("Asia/Jerusalem", "Israel")}
 """The zones in which these mean what PostgreSQL takes them for, and not China's or India's time."""
@@ -90,13 +92,16 @@ def zone_named(name: str) -> tzinfo | None:
 
 
 def time_text(value: object, kind: str, reader: Reader, zone_use: ZoneUse | None = None) -> str:
-    """Return the text for a column whose kind is one of TIMES. Raises Unfit and ClockChange."""
+    """Return the text for a column whose kind is one of TIMES. Raises Unfit, ClockChange and NeedsUtc."""
     if isinstance(value, bool) or not isinstance(value, (str, int, Decimal)):
         raise Unfit("is not a date or a time")
     text = as_text(value).strip()
     try:
         return _converted(text, kind, reader, zone_use)
     except _UnknownForm:
+        if _takes_short_year(text, kind, reader):
+            reader.warn("a date has no year of four digits, so its first two are the year. --reading 0.4 refuses it")
+            return text
         if not _is_left_to_server(text, kind, reader):
             raise
     reader.warn("a date or a time is not in ISO 8601, so the server reads it by its own settings")
@@ -113,6 +118,14 @@ def _converted(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None) -
         return _interval_text(text, reader) if kind == "interval" else _clock_text(text, kind, reader)
     except (ValueError, OverflowError):
         raise _UnknownForm("is no date of the calendar from the year 1 to 9999") from None
+
+
+def _takes_short_year(text: str, kind: str, reader: Reader) -> bool:
+    """Return whether a sink without options for times has a date that the server reads as YY-MM-DD."""
+    dialect = reader.session.dialect
+    if kind not in MOMENTS or reader.options.reading or reader.options.zone or reader.unit:
+        return False
+    return bool(_COMPACT_SHORT_YEAR.fullmatch(text) or (dialect == "mysql" and _SHORT_YEAR.match(text)))
 
 
 def _is_left_to_server(text: str, kind: str, reader: Reader) -> bool:
@@ -132,12 +145,14 @@ def _is_left_to_server(text: str, kind: str, reader: Reader) -> bool:
         return is_trusted or text == "0" or bool(clock and (clock["seconds"] or session.dialect == "postgresql"))
     if is_trusted:
         return True
+    converts_zones = reader.options.zone or reader.options.reading
     if session.dialect == "mysql":
-        if kind == "instant" and (reader.options.zone or reader.options.reading):
+        if kind == "instant" and converts_zones:
             return text.startswith("0000")
         # MySQL has no date style, and would take the 05 of 05/01/27 for the year.
         return bool(re.match(r"\d{4}" if kind in MOMENTS else r"-?\d+[ :]\d", text))
-    words = re.findall("[A-Z]+", text.upper()) if kind != "date" else []
+    ignores_zone = kind == "date" or (kind in ("timestamp", "time") and not converts_zones)
+    words = [] if ignores_zone else re.findall("[A-Z]+", text.upper())
     return all(session.zone_name.startswith(zones) for name, zones in _SHARED_ABBREVIATIONS.items() if name in words)
 
 
@@ -151,14 +166,25 @@ def sqlite_time(value: object, kind: str, reader: Reader) -> str | None:
 
 
 def _moment_text(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None) -> str:
-    dialect = reader.session.dialect
-    if dialect == "postgresql" and (far := _FAR.fullmatch(text)):
+    if reader.session.dialect == "postgresql" and (far := _FAR.fullmatch(text)):
         if text[-1] in "yY" or kind == "date" or bool(far["offset"]) == (kind == "instant"):
             return text
         raise _UnknownForm("is outside the years 1 to 9999, where the sink converts no zones")
     moment = _moment(text, kind, reader)
     if reader.unit and _COUNT.fullmatch(text):
         reader = reader.unambiguous()
+    if zone_use and reader.session.zone_name == str(reader.options.zone):
+        # The session converts as the sink would.
+        zone_use = None
+    return _text_for_use(moment, kind, reader, zone_use)
+
+
+def _text_for_use(moment: _Moment, kind: str, reader: Reader, zone_use: ZoneUse | None) -> str:
+    dialect = reader.session.dialect
+    if zone_use is ZoneUse.HIDDEN and not (moment.time.tzinfo or reader.options.zone or reader.session.is_utc):
+        if not reader.prefers_old(readings.HIDDEN_TIME):
+            reader.session.check_utc()
+        return moment.text()
     if zone_use in (ZoneUse.DROPPED, ZoneUse.CAST_AWAY, ZoneUse.COMPUTED):
         return _text_through_instant(moment, reader, zone_use)
     if zone_use is ZoneUse.ADDED and moment.time.tzinfo:

@@ -22,6 +22,13 @@ _NAME_CHARACTERS_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
+class Unusable:
+    """Stands for a value that does not fit. The message is applied only if a condition discards the value."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class Parameter:
     """One use of a field in a statement."""
 
@@ -45,6 +52,8 @@ class Parameter:
     """The constant that NULLIF compares it with, as the statement writes it."""
     is_cast: bool = False
     zone_use: ZoneUse | None = None
+    selects_zone: bool = False
+    """Whether it makes PostgreSQL run the batch in --time-zone."""
 
     @property
     def is_number(self) -> bool:
@@ -52,7 +61,7 @@ class Parameter:
         return self.type.kind in NUMBERS or (self.is_operand and self.type.kind in ("", "text", "other"))
 
     def value(self, message: Message, document: object, reader: Reader) -> object:
-        """Return what to bind. Raises Reject."""
+        """Return what to bind, or Unusable. Raises Reject."""
         value = self.field.read(message, document)
         if value is None or (isinstance(value, bytes) and not self.is_number):
             return value
@@ -66,12 +75,13 @@ class Parameter:
                 return self._conditional(value, reader)
             return self._bound(value, self.type, reader)
         except Unfit as error:
-            is_passed = reader.options.reading == "0.3" and reader.key not in reader.options.base64
-            if is_passed and self.is_conditional and not self.is_operand:
-                # The condition may be there to keep this value from the column.
-                with contextlib.suppress(Unfit):
-                    return self._plain(value)
-            raise Reject(self.described(str(error))) from None
+            reason = self.described(str(error))
+        if not self.is_conditional or self.is_operand:
+            raise Reject(reason)
+        if reader.options.reading == "0.3" and reader.key not in reader.options.base64:
+            with contextlib.suppress(Unfit):
+                return self._plain(value)
+        return Unusable(reason)
 
     def described(self, cause: str) -> str:
         """Return a reason that names the field and the type."""

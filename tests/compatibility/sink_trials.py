@@ -33,6 +33,7 @@ VALUES = {
         (["timestamp", "timestamptz"], [":c", "COALESCE(:c?, now())", ":c::timestamp"], ISO),
         (["timestamptz"], [":c::timestamptz", ":c::timestamptz + interval '1 hour'"], ISO),
         (["timestamp"], [":c::timestamptz AT TIME ZONE 'Asia/Tokyo'"], ISO),
+        (["timestamp", "timestamptz"], ["(SELECT c FROM unnest(ARRAY[COALESCE(:c, now())]) AS c)"], ISO[:2]),
         (["time", "timetz"], [""], TIMES),
         (["interval"], [""], INTERVALS),
         (["tstzrange", "daterange", "date[]"], [""], SPANS),

@@ -31,7 +31,6 @@ SERVERS["mysql"] = SERVERS["mariadb"]
 MISREAD = {
     "a count was taken for the digits of a time": r"(?!sqlite)\w+; (date.*|timestamp.*); ; (1798641215|20817|0)",
     "a count was taken for seconds": r"mysql; time; ; 45",
-    "the first number was taken for the year": r'mysql; .*; "05/01/27"',
     "the offset got the opposite sign": r'postgresql; timestamptz; ; ".* GMT\+8"',
     "a local time was moved out of a skipped hour": r'postgresql; timestamp; COALESCE.*; "2031-03-09 02:30:00"',
     "no amount became 0": r'postgresql; money; ; ""',

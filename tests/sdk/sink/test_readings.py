@@ -16,26 +16,54 @@ def db(databases, product):  # noqa: F811
 
 
 @on("postgresql")
-@pytest.mark.parametrize(("zone", "day"), [(None, 1), ("Asia/Tokyo", 2)])
-def test_a_cast_leaves_defaults_in_the_zone_of_the_server(db, zone, day):
+@pytest.mark.parametrize(("options", "day"), [({}, 1), ({"zone": "Asia/Tokyo", "reading": "0.3"}, 2)])
+def test_a_cast_leaves_defaults_in_the_zone_of_the_server(db, options, day):
     db.do("CREATE TABLE t (c date, made timestamp DEFAULT now())")
-    with running(db, "INSERT INTO t VALUES (:c::timestamptz::date)", zone=zone) as sink:
+    with running(db, "INSERT INTO t VALUES (:c::timestamptz::date)", **options) as sink:
         # The server's zone skips the first time.
         sink.apply('{"c": "2031-03-09 02:30"}', '{"c": "2031-07-01T22:00:00-04:00"}')
-        (risk,) = sink.sink.review()
-    assert f"PGTZ={zone or 'UTC'}" in risk
+        assert ["--time-zone UTC" in each for each in sink.sink.review()] == ([] if options else [True])
     rows = db.ask("SELECT c, abs(extract(epoch FROM made - localtimestamp)) < 1800 FROM t ORDER BY c")
     assert rows == [(date(2031, 3, 9), True), (date(2031, 7, day), True)]
 
 
 @on("postgresql")
-def test_the_advised_variable_sets_the_zone_of_the_statements(db, monkeypatch):
-    monkeypatch.setenv("PGTZ", "Asia/Tokyo")
-    db.do("CREATE TABLE t (c text)")
+def test_a_statement_that_converts_a_time_runs_in_the_zone_that_the_user_names(db):
+    db.do("CREATE TABLE t (c text, zone text DEFAULT current_setting('timezone'))")
     with running(db, "INSERT INTO t VALUES (to_char(:c::timestamptz, 'HH24'))", zone="Asia/Tokyo") as sink:
-        sink.apply('{"c": "2031-07-01T00:00Z"}')
-        assert sink.sink.review() == []
-    assert db.ask("SELECT c FROM t") == [("09",)]
+        sink.apply('{"c": "2031-07-01T00:00Z"}', '{"c": "2031-07-01 09:00"}')
+        (risk,) = sink.sink.review()
+    assert "--reading 0.3" in risk
+    assert db.ask("SELECT c, zone FROM t") == [("09", "Asia/Tokyo")] * 2
+
+
+@on("postgresql")
+@pytest.mark.parametrize(("reading", "utc_hour"), [(None, 1), ("0.3", 5)])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "CALL book(:c)",
+        "CALL book(c => :c)",
+        "MERGE INTO t USING (SELECT :c::timestamptz AS c) s ON false WHEN NOT MATCHED THEN INSERT VALUES (s.c, s.c)",
+    ],
+)
+def test_a_local_time_that_cannot_be_followed_keeps_its_clock(db, sql, reading, utc_hour):
+    db.do(
+        "CREATE TABLE t (clock timestamp, instant timestamptz)",
+        "CREATE OR REPLACE PROCEDURE book(c timestamptz) LANGUAGE sql AS 'INSERT INTO t VALUES (c, c)'",
+    )
+    with running(db, sql, reading=reading) as sink:
+        sink.apply('{"c": "2031-07-01 01:00"}', '{"c": "2031-07-02T12:00Z"}')
+    hours = "SELECT extract(hour FROM clock), extract(hour FROM instant AT TIME ZONE 'UTC') FROM t ORDER BY clock"
+    assert db.ask(hours) == [(1, utc_hour), (8, 12)]
+
+
+@on("postgresql")
+def test_a_merge_that_only_stores_and_compares_a_time_keeps_the_zone_of_the_server(db):
+    db.do("CREATE TABLE t (c timestamptz, zone text DEFAULT current_setting('timezone'))")
+    with running(db, "MERGE INTO t USING (SELECT 1) s ON c = :c WHEN NOT MATCHED THEN INSERT VALUES (:c)") as sink:
+        sink.apply('{"c": "2031-07-01 01:00"}')
+    assert db.ask("SELECT zone FROM t WHERE c = '2031-07-01 01:00Z'") == [("America/New_York",)]
 
 
 @on("postgresql")
@@ -131,3 +159,22 @@ def test_the_older_reading_leaves_an_unfit_value_to_the_condition_around_it(db):
     with running(db, "INSERT INTO t VALUES (CASE WHEN :is_count THEN :c END)", reading="0.3") as sink:
         sink.apply('{"is_count": false, "c": "route 66"}')
     assert db.ask("SELECT c FROM t") == [(None,)]
+
+
+@on("sqlite", "mariadb", "mysql")
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "REPLACE INTO t VALUES (1, CASE WHEN :is_used THEN :c ELSE :other END)",
+        "UPDATE t SET c = CASE WHEN n = :is_used THEN :c ELSE COALESCE(c, :other) END",
+        "UPDATE {ignore} t SET c = CASE WHEN :is_used THEN :c ELSE :other END",
+    ],
+)
+@pytest.mark.parametrize(("column", "other"), [("INT", "7"), ("DATE", "2031-07-01")])
+def test_an_unfit_value_is_refused_only_if_its_condition_uses_it(db, sql, column, other):
+    db.do(f"CREATE TABLE t (n INT PRIMARY KEY, c {column})", "INSERT INTO t (n) VALUES (1)")
+    with running(db, sql.format(ignore="IGNORE" if db.dialect == "mysql" else "OR IGNORE"), zone="UTC") as sink:
+        sink.apply(f'{{"is_used": 0, "c": "route 66", "other": "{other}"}}')
+        with pytest.raises(Reject, match=r"^field c "):
+            sink.apply(f'{{"is_used": 1, "c": "route 66", "other": "{other}"}}')
+    assert db.ask("SELECT CAST(c AS CHAR) FROM t") == [(other,)]
