@@ -20,7 +20,7 @@ class _FieldUnit(click.Choice):  # type: ignore[type-arg]  # older versions of c
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, str]:
         field, _, unit = value.rpartition("=")
-        return field, super().convert(unit, param, ctx)
+        return field, super().convert(unit if field else value, param, ctx)
 
 
 @click.command(
@@ -101,7 +101,7 @@ def sink(
     from tallymq.sink.fields import key_of
     from tallymq.sink.handler import Sink, logged_cause
     from tallymq.sink.readings import ValueOptions
-    from tallymq.sink.running import check, run_sink
+    from tallymq.sink.running import check, log_risks, run_sink
     from tallymq.sink.targets import Statements, Table
     from tallymq.sink.times import zone_named
 
@@ -129,5 +129,6 @@ def sink(
             run.client(inbox=driver.source, inbox_keep=keep) as client,
             logging_to_stderr(database, "tallymq.sink", logged_cause),
         ):
+            log_risks(handler)
             client.consumer(topic, group=group, ordered="key", lease_s=lease / 1000, **options)(handler.apply)
             run_sink(client, database, handler, listener)

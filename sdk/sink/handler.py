@@ -100,9 +100,11 @@ class Sink:
                 found = list(risks(plan.parameters, self._options, Session(self._driver.dialect, db)))
         except Exception as error:  # noqa: BLE001 - each driver has its own errors
             return [f"The server's settings could not be checked: {cause_without_values(error)}"]
-        for option, keys in (("--time-unit", self._options.units), ("--base64", self._options.base64)):
-            if unused := sorted(key for key in keys if key and not plan.reads(key)):
-                raise ConfigurationError(f"{option}: the sink uses no field {unused[0]!r}.")
+        for option, keys in (("--time-unit", set(self._options.units) - {""}), ("--base64", self._options.base64)):
+            if unused := sorted(key for key in keys if not plan.reads(key)):
+                used = ", ".join(sorted({each.field.name for each in plan.parameters}))
+                hint = f"Repeat the option for each field. The sink uses {used or 'none'}."
+                raise ConfigurationError(f"{option}: the sink uses no field {unused[0]!r}.", hint=hint)
         return found
 
     def apply(self, messages: list[Message], db: Any) -> None:

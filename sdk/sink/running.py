@@ -56,13 +56,23 @@ def _problem(database: Database, sink: Sink, identity: SinkIdentity) -> str:
     return ""
 
 
+def log_risks(sink: Sink) -> None:
+    """Log where the user should choose a reading. Raises ConfigurationError if an option names an unused field."""
+    for risk in sink.review():
+        log.error("%s", risk)
+
+
+def _is_informative(record: logging.LogRecord) -> bool:
+    """Drop psycopg's warning that it skipped the rest of a failed batch. The sink reports the failure itself."""
+    return not record.getMessage().endswith(": pipeline aborted")
+
+
 def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.socket | None) -> None:
     """Consume until SIGTERM or Ctrl-C, and then close the client, whose only consumer is the sink.
 
     It waits for a service that is unavailable. Raises TallyError if the service refuses the consumer.
     """
-    for risk in sink.review():
-        log.error("%s", risk)
+    logging.getLogger("psycopg").addFilter(_is_informative)
     (spec,) = client.consumers
     metrics = Metrics(spec.topic, spec.group)
     identity = SinkIdentity(database, sink.work)

@@ -62,6 +62,7 @@ _COMPACT_SHORT_YEAR = re.compile(r"\d\d(?:0[1-9]|1[0-2])[0-3]\d(?:[0-2]\d[0-5]\d
 _DIGITS_OF_CLOCK = re.compile(r"(?:[01]\d|2[0-4])[0-5]\d(?P<seconds>[0-5]\d(?:\.\d+)?)?", re.ASCII)
 _SHARED_ABBREVIATIONS = {"CST": ("America/", "US/", "Canada/", "CST"), "IST": ("Asia/Jerusalem", "Israel")}
 """The zones in which these mean what PostgreSQL takes them for, and not China's or India's time."""
+_NO_UNIT = "is a number, and no --time-unit says what it counts"
 _PLAUSIBLE_YEARS = range(1900, 2200)
 _NEAR_EPOCH = timedelta(days=60)
 """Any time of this century lands so near to 1970 if its unit is taken a thousand times too small."""
@@ -117,7 +118,8 @@ def _converted(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None) -
             return _moment_text(text, kind, reader, zone_use)
         return _interval_text(text, reader) if kind == "interval" else _clock_text(text, kind, reader)
     except (ValueError, OverflowError):
-        raise _UnknownForm("is no date of the calendar from the year 1 to 9999") from None
+        advice = f". {_unit_advice(kind, reader)}" if reader.unit and _COUNT.fullmatch(text) else ""
+        raise _UnknownForm(f"is no date of the calendar from the year 1 to 9999{advice}") from None
 
 
 def _takes_short_year(text: str, kind: str, reader: Reader) -> bool:
@@ -239,7 +241,15 @@ def _text_through_instant(moment: _Moment, reader: Reader, zone_use: ZoneUse) ->
     return _Moment(time, moment.fraction).text()
 
 
+def _unit_advice(kind: str, reader: Reader) -> str:
+    if kind == "date":
+        return f"A number for a date counts days, with any unit, such as --time-unit {reader.key}=s"
+    return f"The unit was {reader.unit}; for another, pass --time-unit {reader.key}=UNIT"
+
+
 def _counted_moment(count: str, kind: str, reader: Reader) -> _Moment:
+    if kind == "date" and not reader.unit:
+        raise _UnknownForm(f"{_NO_UNIT}. {_unit_advice(kind, reader)}")
     seconds, fraction = _split(_seconds(count, reader))
     if kind != "date":
         moment = _Moment(_EPOCH + timedelta(seconds=seconds), fraction)
@@ -250,8 +260,7 @@ def _counted_moment(count: str, kind: str, reader: Reader) -> _Moment:
     is_near_epoch = kind != "date" and Decimal(count) != 0 and abs(moment.time - _EPOCH) < _NEAR_EPOCH
     if is_near_epoch or moment.time.year not in _PLAUSIBLE_YEARS:
         when = "near 1970-01-01" if is_near_epoch else "before 1900 or after 2199"
-        advice = "A number for a date counts days" if kind == "date" else "Check the unit: --time-unit FIELD=UNIT"
-        reader.warn(f"a number became an implausible time, {when}. {advice}")
+        reader.warn(f"a number became an implausible time, {when}. {_unit_advice(kind, reader)}")
     return moment
 
 
@@ -338,7 +347,7 @@ def _interval_text(text: str, reader: Reader) -> str:
 
 def _seconds(count: str, reader: Reader) -> Decimal:
     if reader.unit is None:
-        raise _UnknownForm("is a number, and no --time-unit says what it counts")
+        raise _UnknownForm(_NO_UNIT)
     return Decimal(f"{count}e-{UNIT_DIGITS[reader.unit]}")
 
 

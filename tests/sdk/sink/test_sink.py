@@ -235,6 +235,7 @@ def test_a_row_without_its_parent_holds_up_only_its_key(shop, start, cluster, ti
     wait_for("the cause", lambda: 'constraint "has_parent"' in (tmp_path / "log").read_text())
     shop.do("INSERT INTO item VALUES (-1)")
     wait_for("the retry", lambda: shop.count("item") == 301)
+    assert "pipeline aborted" not in (tmp_path / "log").read_text()
 
 
 def test_sqlite_enforces_foreign_keys(shop):
@@ -268,7 +269,9 @@ def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare):
         (("--into", "item", "--time-zone", "../Mars"), "not the name of a zone"),
         (("--into", "item", "--time-unit", "n=days"), "'days' is not one of"),
         (("--into", "wallet", "--time-unit", "typo=ms"), "no field 'typo'"),
-        (("--sql", CREDIT, "--base64", "typo"), "no field 'typo'"),
+        (("--sql", CREDIT, "--base64", "typo"), "The sink uses amount, to."),
+        (("--sql", CREDIT, "--base64", ""), "no field ''"),
+        (("--sql", CREDIT, "--time-unit", "=ms"), "'=ms' is not one of"),
         (("--into", "item; DROP TABLE item"), "not a table name"),
         (("--into", "item", "--columns", "typo"), "no column 'typo'"),
     ]
@@ -278,6 +281,7 @@ def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare):
     for arguments, error in cases:
         ran = bare("--server", f"127.0.0.1:{free_port()}", "sink", "t", shop.url, "--group", "g", *arguments)
         assert (ran.code, error in ran.err) == (Exit.USAGE, True), ran.err
+        assert "never started" not in ran.err
 
 
 @pytest.fixture
